@@ -263,6 +263,17 @@ async def test_node_cuts_short_a_drain_when_it_stops(rig: Rig, drained_before: f
     assert current_time() - asked == pytest.approx(drains_on)
 
 
+async def test_node_stands_on_while_a_source_drains_a_group(rig: Rig) -> None:
+    usual = rig.resolved(API, WEB)
+    drained = evolve(usual, groups=(evolve(usual.groups[0], is_drained=True), usual.groups[1]))
+    async with rig.running(drained):
+        for resolved, fitness in ((drained, 0), (usual, 100), (drained, 0)):
+            await rig.change(resolved)
+            groups = [rig.board.groups[name]() for name in ("api", "web")]
+            assert [(it.fitness, it.problem) for it in groups] == [(fitness, ""), (100, "")]
+            assert rig.record.words == []
+
+
 async def test_node_opens_announcers_before_it_stands(rig: Rig) -> None:
     async with rig.running(rig.resolved(API)):
         assert rig.record.words.index("stand api") == len(rig.record.words) - 1

@@ -100,12 +100,16 @@ class NodeCheck:
 
 @frozen(kw_only=True)
 class Group:
-    """One leadership: its virtual IPs are held together by one node. `election` names an instance."""
+    """One leadership: its virtual IPs are held together by one node. `election` names an instance.
+
+    `is_drained`: this node holds them only while no other node can, as after `kubevip drain`.
+    """
 
     name: str
     election: str
     placement: Placement = Placement()
     health_check: NodeCheck | None = None
+    is_drained: bool = False
     places: Places = field(factory=Places, eq=False)
 
 

@@ -159,6 +159,9 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 return "none"
             same_socket = evolve(wanted.balancer, backends=()) == evolve(running.balancer, backends=())
             return "update" if same_socket else "restart"
+        case GroupUnit(), GroupUnit() if wanted != running:
+            is_same = evolve(wanted.group, is_drained=running.group.is_drained) == running.group
+            return "update" if is_same else "restart"
         case _:
             return "none" if wanted == running else "restart"
 

@@ -178,6 +178,13 @@ class Reconciler:
         else:
             standing.fitness.forget("drain")
 
+    def _apply_group_drain(self, unit: GroupUnit) -> None:
+        fitness = self._standing(unit.group.name).fitness
+        if unit.group.is_drained:
+            fitness.report("source", Health(level=Level.FAILED))  # without a reason: it is wanted, and no problem
+        else:
+            fitness.forget("source")
+
     def opened(self, kind: Kind, name: str) -> Any:
         """Return the open service of an instance; None while there is none. Any: the type is the provider's own."""
         return self._slots[service_key(kind, name)].content.value
@@ -243,6 +250,8 @@ class Reconciler:
             case ListenerUnit():
                 assert isinstance(running.task, ListenerTask)
                 running.task.backends.set(unit.balancer.backends)
+            case GroupUnit():
+                self._apply_group_drain(unit)
             case _:
                 raise AssertionError(f"{key} is never updated in place")
 
@@ -290,6 +299,7 @@ class Reconciler:
                 inside = self._inside(instance.kind, instance.name)
                 return ServiceTask(instance, slot, self._host, self._context, inside=inside)
             case GroupUnit(group=group):
+                self._apply_group_drain(unit)
                 election = self._slots[service_key(Kind.ELECTION, group.election)]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in sorted(unit.announcers)]
                 standing = self._standing(group.name)
