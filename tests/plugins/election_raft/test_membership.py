@@ -218,6 +218,19 @@ async def test_only_the_first_machine_founds_a_group(tmp_path: Path, port: int) 
     assert [record.name for record in found.members] == ["n1", "n3"]  # without itself, it founds nothing
 
 
+@pytest.mark.anyio
+async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port: int) -> None:
+    """The Secret was deleted, and another node has not noticed it yet."""
+    old, new = (peer(name, port, tmp_path, shared(tmp_path)) for name in ("n1", "n2"))
+    own, times = MemberRecord(name="n2"), count(step=5.0)
+    asks = ([new.endpoints["n1"], new.endpoints["n3"]], new.identity, new.transport._keyring, own)
+    how = {"is_first": True, "clock": lambda: next(times), "waits_for_other_keys": True}
+    async with old.running():
+        with pytest.raises(NoGroupError, match=r"127\.0\.0\.1:\d+ has the key of another group"):
+            await search_group(*asks, **how)
+    assert (await search_group(*asks, **how)).members == (own,)
+
+
 # The end of a group
 
 

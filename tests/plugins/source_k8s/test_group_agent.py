@@ -98,6 +98,16 @@ async def test_node_goes_on_with_what_it_knows_while_the_api_is_away(tmp_path: P
         assert again.reports[-1].level is Level.DEGRADED
 
 
+async def test_nodes_share_a_new_key_when_the_secret_is_gone(tmp_path: Path) -> None:
+    cluster = cluster_of("n1", "n2")
+    nodes = [Node(cluster, tmp_path, name) for name in ("n1", "n2")]
+    async with running(*nodes):
+        before = nodes[0].key
+        cluster.delete(SECRETS, "kube-system", "kubevip-services")
+        await until(lambda: before != nodes[0].key == nodes[1].key)
+        assert sorted(node.file["first"] for node in nodes) == [False, True]
+
+
 async def test_node_learns_of_others_that_come_later(tmp_path: Path) -> None:
     cluster = cluster_of("n1")
     node = Node(cluster, tmp_path, "n1")

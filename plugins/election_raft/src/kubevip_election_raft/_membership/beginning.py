@@ -100,9 +100,16 @@ async def begin(
         others = tuple(record for record in known if record.name != own.name)
         return Beginning(identity=identity, own=own, saved=saved, listed=(*others, own))
     at = meeting.endpoints(config.port)
-    patience = TOGETHER_SECONDS if config.group_file is not None else 0.0
+    is_in_cluster = config.group_file is not None
     found = await search_group(
-        at, identity, keys.keyring, own, is_first=meeting.is_first, clock=clock, patience_seconds=patience
+        at,
+        identity,
+        keys.keyring,
+        own,
+        is_first=meeting.is_first,
+        clock=clock,
+        patience_seconds=TOGETHER_SECONDS if is_in_cluster else 0.0,
+        waits_for_other_keys=is_in_cluster,
     )
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))

@@ -29,9 +29,10 @@ class FoundGroup:
 
 @frozen
 class NoGroup:
-    """No member of the group answered; `why` in a few words."""
+    """No member of the group answered; `why` in a few words. `has_other_keys`: a member of another group did."""
 
     why: str
+    has_other_keys: bool = False
 
 
 async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
@@ -55,7 +56,7 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
             why = str(error.strerror or "no answer").lower()
         except (ChannelError, FrameError) as error:
             why = str(error)
-    return NoGroup(why)
+    return NoGroup(why, has_other_keys=why == "wrong CA")
 
 
 def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity) -> FoundGroup | NoGroup:

@@ -49,13 +49,16 @@ async def search_group(
     is_first: bool,
     clock: Callable[[], float],
     patience_seconds: float = 0.0,
+    waits_for_other_keys: bool = False,
 ) -> FoundGroup:
     """Return the group to take part in; its `members` are without this machine, unless it founds the group.
 
     :param at: where members are asked: the virtual IP, or addresses of machines that may be some.
     :param own: this machine.
     :param patience_seconds: the first machine may have started at the same time, and has so long to found the group.
-    :raises NoGroupError: when nobody answers, and this machine is not the first.
+    :param waits_for_other_keys: a machine with other keys is of the group before this one, and may still hold its
+        addresses: the first machine founds the next group when all of them have left that one.
+    :raises NoGroupError: when nobody answers, and this machine may not found the group.
     """
     began, where = clock(), _show(at)
     while True:
@@ -68,11 +71,16 @@ async def search_group(
         else:
             why = "this machine alone had a vote, and has lost its disk"
         waited_seconds = clock() - began
-        if not is_first and waited_seconds >= patience_seconds:
+        if waits_for_other_keys and isinstance(found, NoGroup) and found.has_other_keys:
+            if waited_seconds >= patience_seconds:
+                raise NoGroupError(
+                    f"{why}: waiting until it has the new key; restart or stop kubevip there if it stays so"
+                )
+        elif not is_first and waited_seconds >= patience_seconds:
             raise NoGroupError(
                 f"no member of the group answers at {where} ({why}): waiting for one; only the first one founds a group"
             )
-        if is_first and waited_seconds >= FOUNDING_SECONDS:
+        elif is_first and waited_seconds >= FOUNDING_SECONDS:
             logger.info("nobody answers at %s (%s): this machine founds the group", where, why)
             return FoundGroup(answered_by="", members=(own,))
         await sleep(ASK_SECONDS)
@@ -92,11 +100,13 @@ async def watch_for_others(
 
 
 async def _look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
-    """Ask at all addresses, some at a time; return the first answer of a member, or why the last one gave none."""
+    """Ask at all addresses, some at a time; return the first answer of a member, or why there is none."""
     answers: list[FoundGroup | NoGroup] = [NoGroup("nobody else is known")]
 
     async def ask(endpoint: Endpoint) -> None:
         answer = await look_up(endpoint, identity, keyring)
+        if isinstance(answer, NoGroup) and answer.has_other_keys:
+            answer = evolve(answer, why=f"{endpoint} has the key of another group")
         answers.append(answer)
         if isinstance(answer, FoundGroup):
             tg.cancel_scope.cancel()
@@ -107,7 +117,7 @@ async def _look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyr
                 tg.start_soon(ask, endpoint)
         if found := next((answer for answer in answers if isinstance(answer, FoundGroup)), None):
             return found
-    return answers[-1]
+    return next((it for it in answers if isinstance(it, NoGroup) and it.has_other_keys), answers[-1])
 
 
 def _show(at: Sequence[Endpoint]) -> str:

@@ -2,6 +2,7 @@
 
 The nodes share a key, which is in a Secret. A node that finds none makes it, and founds the group; of several the API
 lets one do that. What is known is on the disk then, so a node that starts while the API is away goes on with it.
+Deleting the Secret ends the group: all nodes notice the next key within seconds, and form a new one.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import os
 import secrets
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, sleep, to_thread
+from anyio import CapacityLimiter, current_time, sleep, to_thread
 
 from kubevip import Backoff, Health, Level
 from kubevip_k8s import NODES, SECRETS, AlreadyExists, ApiError, NotFound, as_mapping
@@ -42,6 +43,9 @@ PAGE_OBJECTS = 100
 #: The pause after a failure.
 RETRY_SECONDS = 2.0
 
+#: The Secret is read so often. A watch would take more rights to Secrets than released manifests grant.
+SECRET_SECONDS = 15.0
+
 #: The other nodes matter only while this one looks for its group, so they are read more and more seldom.
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 15.0, 3600.0
 
@@ -56,11 +60,15 @@ class GroupAgent:
     async def run(self, report: Callable[[Health], None]) -> None:
         """Write the file, and keep it up to date, until cancelled."""
         backoff, told = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), ""
+        written: Founding | None = None
+        list_at = current_time()
         while True:
             try:
                 founding = await self._find_founding()
-                file = group_file(founding, await self._list_nodes(), self._node, str(self._key_file))
-                await to_thread.run_sync(self._write, founding, file, limiter=self._limiter)
+                if founding != written or current_time() >= list_at:
+                    file = group_file(founding, await self._list_nodes(), self._node, str(self._key_file))
+                    await to_thread.run_sync(self._write, founding, file, limiter=self._limiter)
+                    written, list_at = founding, current_time() + backoff.next(self._rng.random())
             except (ApiError, GroupError, OSError) as error:
                 if str(error) != told:
                     log.warning("the group of this node's election cannot be looked up: %s", error)
@@ -70,7 +78,7 @@ class GroupAgent:
                 continue
             told = ""
             report(Health())
-            await sleep(backoff.next(self._rng.random()))
+            await sleep(SECRET_SECONDS)
 
     async def _find_founding(self) -> Founding:
         """Return what the Secret says; make it if there is none."""
@@ -109,8 +117,13 @@ class GroupAgent:
         return self._config.file.with_name("group.key")
 
     def _write(self, founding: Founding, file: str) -> None:
-        """Write what is new; the key first, since the other file names it."""
-        for path, content in ((self._key_file, founding.key), (self._config.file, file)):
+        """Write what is new.
+
+        The first key comes before the file that names it. A later one comes last: the election begins anew when it
+        sees that, and has to find the new founder in the file.
+        """
+        files = [(self._key_file, founding.key), (self._config.file, file)]
+        for path, content in reversed(files) if self._key_file.exists() else files:
             if path.exists() and path.read_text() == content:
                 continue
             fresh = path.with_name(f".{path.name}.new")
