@@ -30,7 +30,7 @@ from tests.integration.test_kubernetes import (
 )
 
 from kubevip._cli.status import unready
-from kubevip_k8s import SERVICES
+from kubevip_k8s import NODES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER
 from kubevip_k8s.testing import CLUSTER_ROLES, ROLES
 from kubevip_lab._network import sandbox
@@ -92,11 +92,12 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
                 update(tmp_path, subject, kubectl, crowd)
                 eventually(lambda: crowd.pump(0.2) or holders(), "a holder by raft")
                 seen["two holders"] = crowd.doubles
-                Path("/tmp/gap").write_text(f"silent for {crowd.gaps}")
             eventually(lambda: voters() == 3, "three that vote")
             lines = [line for daemon in subject.daemons.values() for line in daemon.last_lines(1000)]
             seen["warnings of those that join"] = [it for it in lines if " WARNING " in it and "not a member" in it]
-            (holder,) = eventually(holders, "a holder")
+            (cordoned,) = eventually(holders, "a holder")
+            kubectl.change(NODES, "", cordoned, {"spec": {"unschedulable": True}})
+            (holder,) = eventually(lambda: cordoned not in (now := holders()) and now, "a holder that is not cordoned")
             files = [tmp_path / node / "cluster.jsonl" for node in lab.nodes]
             eventually(lambda: all(RAFT_HOLDER in it.read_text() for it in files), "a memory of whose the Lease is")
 

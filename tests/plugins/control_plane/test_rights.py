@@ -103,7 +103,7 @@ FINDING = [
     *SERVING,
     Deed(verb="get", resource=SECRETS, namespace="shop", name="kubevip-services"),
     Deed(verb="create", resource=SECRETS, namespace="shop"),
-    Deed(verb="list", resource=NODES),
+    *following(NODES, None),
 ]
 RBAC = [*(deed for deed in standing("shop", "plndr-cp-lock") if deed.verb != "create"), *SERVING]
 RBAC_LOCAL = [

@@ -16,7 +16,8 @@ async def test_doctor_reads_services_and_knows_the_mode_of_kube_proxy() -> None:
     cluster = FakeCluster()
     machine = Machine(interfaces=(Interface(name=IPVS_DEVICE),))
     mode, services = await examine(cluster.api(), Outlook(node_name="n1", instance="test", machine=machine))
-    assert (mode.is_good, services.is_good) == (False, True)
+    assert (mode.is_good, services.is_good) == (True, True)
+    assert "strictARP" in mode.fact
     assert cluster.requests[-1].path == SERVICES.path()
     stranger = cluster.api(cluster.service_account_token("shop", "nobody"))
     (refused,) = await examine(stranger, Outlook(node_name="n1", instance="test", machine=Machine()))

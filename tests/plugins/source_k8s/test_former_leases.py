@@ -23,7 +23,7 @@ from kubevip_election_k8s._config import LeaseConfig, Scope
 from kubevip_election_k8s._election.instance import open_election
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, SERVICES
 from kubevip_k8s.leases import RAFT_HOLDER
-from kubevip_k8s.testing import Drop, FakeCluster
+from kubevip_k8s.testing import Drop, Fail, FakeCluster
 from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import K8sSourceConfig
@@ -158,6 +158,26 @@ async def test_node_waits_until_a_dead_holder_has_lost_its_lease(cluster: FakeCl
         assert "kube-system/plndr-svcs-lock is held by n3" in node.source.status()["problems"][0]
         await until(lambda: SHARED in held(node), 2)
         assert node.source.status()["problems"] == []
+
+
+@pytest.mark.parametrize(("holder", "waits"), [("n3", True), ("n3_1-0123456789", False)])
+async def test_node_gives_kube_vip_time_to_remove_addresses(cluster: FakeCluster, holder: str, waits: bool) -> None:
+    metadata = {"namespace": "kube-system", "name": "plndr-svcs-lock"}
+    cluster.put(LEASES, {"metadata": metadata, "spec": {"holderIdentity": holder, "leaseDurationSeconds": 15}})
+    async with new_pod(cluster) as node:
+        await sleep(5)
+        cluster.put(LEASES, {"metadata": metadata, "spec": {"holderIdentity": "", "leaseDurationSeconds": 1}})
+        await sleep(1.5)
+        assert (SHARED not in held(node)) is waits
+        await until(lambda: SHARED in held(node), 1)
+
+
+async def test_node_says_so_when_it_may_not_read_the_lease(cluster: FakeCluster) -> None:
+    cluster.fail(Fail(status=403), when=lambda request: "leases" in request.path, times=1000)
+    async with new_pod(cluster) as node:
+        await sleep(20)
+        assert held(node) == [LOCAL]
+        assert "plndr-svcs-lock cannot be taken over: " in node.source.status()["problems"][0]
 
 
 async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeCluster, tmp_path: Path) -> None:

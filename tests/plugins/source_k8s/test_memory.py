@@ -14,8 +14,8 @@ from tests.plugins.source_k8s.following import Following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
 from kubevip_k8s import ENDPOINT_SLICES, SERVICES
-from kubevip_k8s.testing import Drop, FakeCluster, Stall
-from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory
+from kubevip_k8s.testing import Drop, Fail, FakeCluster, Stall
+from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory, remembering_reflector
 from kubevip_source_k8s._cluster.services_source import ServicesSource
 from kubevip_source_k8s._config import Balance, K8sSourceConfig
 from kubevip_source_k8s._objects.copies import read_copies
@@ -73,7 +73,7 @@ async def remembered(folder: Path) -> None:
     await until((folder / "cluster.jsonl").exists)
 
 
-@pytest.mark.parametrize("fault", [Drop(), Stall()])
+@pytest.mark.parametrize("fault", [Drop(), Stall(), Fail(status=401), Fail(status=403), Fail(status=429)])
 async def test_node_serves_what_it_knew_while_the_api_is_away(cluster: FakeCluster, tmp_path: Path, fault: Any) -> None:
     async with following(cluster, tmp_path) as before:
         await until_addresses(before, "192.168.0.80", "192.168.0.81")
@@ -84,6 +84,23 @@ async def test_node_serves_what_it_knew_while_the_api_is_away(cluster: FakeClust
         cluster.delete(SERVICES, "shop", "web")
         cluster.heal()
         await until_addresses(after, "192.168.0.81")
+
+
+async def test_memory_keeps_a_copy_that_is_not_listed_yet(cluster: FakeCluster, tmp_path: Path) -> None:
+    """A node that starts without the API recalls one collection after the other, and may end in between."""
+    file, api = tmp_path / "cluster.jsonl", cluster.api()
+    async with following(cluster, tmp_path) as before:
+        await until_addresses(before, "192.168.0.80", "192.168.0.81")
+        await remembered(tmp_path)
+    memory = Memory(file, api)
+    await memory.load()
+    file.unlink()
+    async with create_task_group() as tg:
+        tg.start_soon(memory.keep, [remembering_reflector(api, ENDPOINT_SLICES, dict, Random(1), memory)])
+        memory.touch()
+        await until(file.exists)
+        tg.cancel_scope.cancel()
+    assert "10.0.0.1" in file.read_text()
 
 
 async def test_node_remembers_where_a_service_leads(cluster: FakeCluster, tmp_path: Path) -> None:

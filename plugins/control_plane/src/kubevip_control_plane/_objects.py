@@ -115,7 +115,7 @@ def _service_roles(wanted: Wanted, part: Part, leases: Sequence[str]) -> tuple[J
     to_elect = any_lease_rights() if wanted.is_local_policy else election_rights(*leases, SERVICES_LEASE)
     if wanted.finds_nodes:
         to_elect = (*to_elect, *group_rights(GROUP_SECRET))
-    to_serve = (*_rights_to_services(wanted), *(NODE_RIGHTS if wanted.finds_nodes else ()))
+    to_serve = (*_rights_to_services(wanted), *(NODE_RIGHTS if wanted.election is Ways.RAFT else ()))
     return (*_role(wanted, part, to_elect), *_role(wanted, part, to_serve, is_cluster_wide=True))
 
 

@@ -72,8 +72,10 @@ def group_rights(secret: str) -> tuple[Right, ...]:
     )
 
 
-#: The same across the cluster.
-NODE_RIGHTS = (Right(group="", resource="nodes", verbs=("list",), why="know where the other nodes are"),)
+#: The rights across the cluster of nodes that elect among themselves for Services.
+NODE_RIGHTS = (
+    Right(group="", resource="nodes", verbs=("list", "watch"), why="find the other nodes, and follow a cordon"),
+)
 
 
 def config_map_rights(name: str) -> tuple[Right, ...]:

@@ -42,6 +42,13 @@ class EndpointsFrom(enum.Enum):
     ENDPOINTS = "endpoints"
 
 
+class NodeState(enum.Enum):
+    """A state of a Node in which other nodes are to hold the addresses."""
+
+    CORDONED = "cordoned"
+    EXCLUDED = "excluded"
+
+
 def _check_namespaces(_: object, __: object, names: tuple[str, ...]) -> None:
     for name in names:
         if not re.fullmatch(LABEL, name):
@@ -106,6 +113,9 @@ class K8sSourceConfig(ApiOptions):
     former_local_leases: bool = False
     """Whether Services of the policy Local had Leases of their own, named after that one. It takes rights to all Leases
     of the namespace."""
+    drain_when: tuple[NodeState, ...] = ()
+    """In these states this node holds only addresses that no other node can hold. cordoned: by `kubectl cordon` or
+    `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
     """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects."""
     write_status: bool = True
@@ -128,6 +138,8 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("formerLease: also set election or group, which hold the addresses now; or set lease")
         if self.former_local_leases and self.former_lease is None:
             raise ValueError("formerLocalLeases: also set formerLease")
+        if self.drain_when and (self.group is not None or self.mode is Mode.CONFIG_MAP):
+            raise ValueError("drainWhen: use it with mode services, and with election in the place of group")
         if not self.announce:
             raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
 

@@ -24,11 +24,7 @@ async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
     findings: list[Finding] = []
     if outlook.machine.interface(IPVS_DEVICE) is not None:
         findings.append(
-            Finding(
-                fact="kube-proxy runs in the mode ipvs",
-                consequence="every node has the address of every Service, so kubevip holds none of them",
-                remedy="set `mode: iptables` or `mode: nftables` in kube-proxy's configuration, and restart the node",
-            )
+            Finding(fact="kube-proxy runs in the mode ipvs: it balances, and should have `strictARP: true`")
         )
     try:
         await api.request("GET", SERVICES.path(), query={"limit": "1"}, timeout_seconds=ANSWER_SECONDS)

@@ -59,7 +59,7 @@ class Reflector(Generic[KeptT]):
     may be old now, "" when it is followed. Objects are never changed, only replaced.
 
     :param keep: returns what is kept of an object; the rest, most of which nobody reads, is forgotten at once. Pure.
-    :param recall: returns a copy of before, with its version, or None. It is used when the server does not answer at
+    :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at
         the start; what has changed since is told when it does.
     """
 
@@ -125,11 +125,11 @@ class Reflector(Generic[KeptT]):
                 if not self.problem:
                     log.warning("cannot follow %s: %s", self._path, error)
                 self.problem, is_outage = str(error), isinstance(error, Unreachable | ServerError)
+                self._has_been_away |= is_outage
+                if not self.synced.value:  # after a refusal, too: a process that runs also goes on with what it knows
+                    await self._begin_with_copy(on_changes)
                 if isinstance(error, Forbidden | NotFound) and self.refusal.value != self.problem:
                     self.refusal.set(self.problem)
-                self._has_been_away |= is_outage
-                if is_outage and not self.synced.value:
-                    await self._begin_with_copy(on_changes)
                 pause = self._next_pause()
                 if isinstance(error, TooManyRequests) and error.retry_after_seconds is not None:
                     pause = max(pause, error.retry_after_seconds)

@@ -11,6 +11,7 @@ from anyio import Event, create_task_group, current_time, move_on_at
 
 from kubevip_k8s import LEASES, MERGE_PATCH, AlreadyExists, ApiError, Conflict, NotFound, Reflector, as_mapping
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
+from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._objects.former_lease import FormerLease, kept_lease
 
 if TYPE_CHECKING:
@@ -55,16 +56,7 @@ class FormerLeases:
         self._news = Event()
         self._followed: set[Reflector[JsonObject]] = set()
         self._trouble = ""
-
-        def follow(**selector: str) -> Reflector[JsonObject]:
-            def recall() -> Any:  # Any: as for all reflectors
-                return memory.recall(made.path) if memory is not None else None
-
-            made: Reflector[JsonObject] = Reflector(
-                api, LEASES, keep=kept_lease, namespace=self._base.namespace, rng=rng, recall=recall, **selector
-            )
-            return made
-
+        follow = partial(remembering_reflector, api, LEASES, kept_lease, rng, memory, self._base.namespace)
         self._shared = follow(field_selector=f"metadata.name={self._base.name}")
         self._local = follow(label_selector=f"{SCOPE_LABEL}={scope_label(self._base)}") if with_local else None
 
@@ -86,8 +78,8 @@ class FormerLeases:
             return ""
         name, holder = waiting[0]
         more = f", and {len(waiting) - 1} more Leases" if len(waiting) > 1 else ""
-        if self._trouble:
-            return f"Lease {self._base.namespace}/{name} cannot be taken over{more}: {self._trouble}"
+        if trouble := next((it.refusal.value for it in self.reflectors if it.refusal.value), self._trouble):
+            return f"Lease {self._base.namespace}/{name} cannot be taken over{more}: {trouble}"
         who = f"is held by {holder.partition('_')[0]}" if holder else "is about to be taken over"
         return f"Lease {self._base.namespace}/{name} {who}{more}: until then this node holds none of its addresses"
 
@@ -152,9 +144,9 @@ class FormerLeases:
 
     async def _take(self, name: str) -> None:
         lease, namespace = self._leases[name], self._base.namespace
-        body = lease.taken(micro_time(datetime.now(UTC)))
+        body, version = lease.taken(micro_time(datetime.now(UTC))), lease.version
         try:
-            if lease.is_there:
+            if version:
                 method, path, kind = "PATCH", LEASES.path(namespace, name), MERGE_PATCH
             else:
                 labels = {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
@@ -170,4 +162,5 @@ class FormerLeases:
             lease.postpone(current_time() + TROUBLE_SECONDS * self._rng.uniform(0.5, 1))
         else:
             self._trouble = ""
-            self._note(name, kept_lease(as_mapping(made)))
+            if lease.version == version:  # else the watch was faster than the answer, and may know a later holder
+                self._note(name, kept_lease(as_mapping(made)))

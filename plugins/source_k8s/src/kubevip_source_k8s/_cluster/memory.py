@@ -6,20 +6,23 @@ import hashlib
 import logging
 import os
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from anyio import CapacityLimiter, Event, move_on_after, to_thread
 
-from kubevip_k8s import SupportsCredentials
+from kubevip_k8s import Reflector, SupportsCredentials
 from kubevip_source_k8s._objects.copies import Copy, lines_of, read_copies
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
     from pathlib import Path
+    from random import Random
 
-    from kubevip_k8s import Api, Key, Reflector
+    from kubevip_k8s import Api, JsonObject, Key, Resource
 
 log = logging.getLogger("kubevip.k8s")
+
+KeptT = TypeVar("KeptT")
 
 #: Its name in the state directory.
 MEMORY_FILE = "cluster.jsonl"
@@ -36,7 +39,8 @@ class Memory:
 
     def __init__(self, path: Path, api: Api) -> None:
         self._path, self._api = path, api
-        self._cluster, self._copies = "", dict[str, Copy]()
+        self._cluster = ""
+        self._copies: dict[str, Copy] = {}
         self._limiter, self._changed, self._is_urgent = CapacityLimiter(1), Event(), Event()
 
     def touch(self, *, is_urgent: bool = False) -> None:
@@ -77,15 +81,13 @@ class Memory:
             with move_on_after(pause):
                 await self._is_urgent.wait()
             self._is_urgent, pause = Event(), SAVE_SECONDS
-            copies = [
-                Copy(path=it.path, version=it.version, objects=dict(it.objects))
-                for it in reflectors
-                if it.version is not None
-            ]
-            if all(it.synced.value for it in reflectors):
-                self._copies = {}  # nobody asks any more
+            cluster = self._identity() or self._cluster
+            before = self._copies if cluster == self._cluster else {}
+            # A collection that is being listed keeps its copy of before: the API may be away before the list is whole.
+            copies = [copy for it in reflectors if (copy := _copy_of(it) or before.get(it.path)) is not None]
+            self._cluster, self._copies = cluster, {copy.path: copy for copy in copies}
             try:
-                await to_thread.run_sync(partial(self._write, self._identity(), copies), limiter=self._limiter)
+                await to_thread.run_sync(partial(self._write, cluster, copies), limiter=self._limiter)
             except OSError as error:
                 log.warning("%s cannot be written: %s", self._path, error.strerror)
 
@@ -104,3 +106,28 @@ class Memory:
             file.flush()
             os.fsync(file.fileno())
         fresh.replace(self._path)
+
+
+def _copy_of(reflector: Reflector[Any]) -> Copy | None:
+    version = reflector.version
+    return None if version is None else Copy(path=reflector.path, version=version, objects=dict(reflector.objects))
+
+
+def remembering_reflector(
+    api: Api,
+    resource: Resource,
+    keep: Callable[[JsonObject], KeptT],
+    rng: Random,
+    memory: Memory | None,
+    namespace: str | None = None,
+    **selectors: str,
+) -> Reflector[KeptT]:
+    """Return a reflector that begins with its copy in `memory` when the API gives none."""
+
+    def recall() -> tuple[str, Mapping[Key, KeptT]] | None:
+        return memory.recall(made.path) if memory is not None else None
+
+    made: Reflector[KeptT] = Reflector(
+        api, resource, keep=keep, namespace=namespace, rng=rng, recall=recall, **selectors
+    )
+    return made

@@ -12,6 +12,8 @@ from anyio.lowlevel import checkpoint
 from kubevip import Latest
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
+from kubevip_source_k8s._cluster.memory import remembering_reflector
+from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.own_node import OwnNode
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
@@ -25,7 +27,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from kubevip import Feed, IPAddress, PersistentMap, Problem, Snapshot
-    from kubevip_k8s import Api, Change, JsonObject, Resource
+    from kubevip_k8s import Api, Change, JsonObject
     from kubevip_source_k8s._cluster.memory import Memory
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.fields import Key
@@ -47,16 +49,10 @@ class Scope:
         self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, memory: Memory | None
     ) -> None:
         endpoints, kept = ENDPOINTS_BY[config.endpoints]
-
-        def recall(resource: Resource) -> Any:  # Any: each reflector's own kind of copies
-            return memory.recall(resource.path(namespace)) if memory is not None else None
-
-        self.services: Reflector[JsonObject] = Reflector(
-            api, SERVICES, keep=kept_service, namespace=namespace, rng=rng, recall=partial(recall, SERVICES)
+        self.services: Reflector[JsonObject] = remembering_reflector(
+            api, SERVICES, kept_service, rng, memory, namespace
         )
-        self.endpoints: Reflector[Listed] = Reflector(
-            api, endpoints, keep=kept, namespace=namespace, rng=rng, recall=partial(recall, endpoints)
-        )
+        self.endpoints: Reflector[Listed] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
         self.needs_endpoints = Latest(False)
         """Whether any Service has ever depended on endpoints; until then nobody asks for them."""
         self.waiting: dict[Key, Wish] = {}
@@ -156,6 +152,7 @@ class ServicesSource:
         )
 
         self._own_node = OwnNode(api, node)
+        self._drain = NodeDrain(api, node, config.drain_when, rng=rng, memory=memory, on_change=self._on_drain)
 
     async def run(self, feed: Feed) -> None:
         """Publish what the Services want, now and after each change, until cancelled."""
@@ -166,6 +163,9 @@ class ServicesSource:
             if self._former is not None:
                 reflectors += self._former.reflectors
                 tg.start_soon(self._former.run, partial(self._election_is_open, feed.status))
+            if self._config.drain_when:
+                reflectors += self._drain.reflectors
+                tg.start_soon(self._drain.run)
             if self._memory is not None:
                 tg.start_soon(self._memory.keep, reflectors)
             for scope in self._scopes:
@@ -188,14 +188,17 @@ class ServicesSource:
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
         former = self._former.problem if self._former is not None else ""
+        own = (self._own_node.problem, self._drain.problem, former)
+        reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
         return {
             "mode": self._config.mode.value,
             "services": len(self._translator),
             "snapshots": self._publication.snapshots,
             "requests": sum(it.requests for it in reflectors) + self._writer.requests + self._own_node.requests,
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
-            "problems": [*filter(None, (self._own_node.problem, former)), *self._publication.problems(old)],
+            "problems": [*filter(None, own), *self._publication.problems(old)],
             "api": api,
+            "drained": self._drain.reason,
             "events_dropped": self._event_writer.dropped,
         }
 
@@ -281,6 +284,10 @@ class ServicesSource:
 
     def _on_taken(self, address: IPAddress | None) -> None:
         self._translator.look_again(address)
+        self._publication.touch()
+
+    def _on_drain(self, is_drained: bool) -> None:
+        self._translator.set_drained(is_drained)
         self._publication.touch()
 
     def _remember(self) -> None:

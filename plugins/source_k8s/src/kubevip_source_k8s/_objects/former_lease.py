@@ -8,6 +8,7 @@ elector of before ever holds again, and nobody has to renew anything.
 from __future__ import annotations
 
 import math
+import re
 from typing import TYPE_CHECKING
 
 from kubevip_k8s.leases import RAFT_HOLDER
@@ -29,6 +30,12 @@ UNKNOWN_SECONDS = 15.0
 
 #: An elector that lets go leaves no holder, and this duration.
 _RELEASED_SECONDS = 1
+
+#: kube-vip releases its Lease first, and removes its addresses then; it gets so long for that. kubevip needs no time.
+WITHDRAW_SECONDS = 2.0
+
+#: The identity of a kubevip: node, incarnation, and a number drawn by chance. kube-vip's is the name of its node.
+_KUBEVIP = re.compile(r".+_\d+-[0-9a-f]+")
 
 
 def kept_lease(value: JsonObject) -> JsonObject:
@@ -59,15 +66,19 @@ class FormerLease:
         self._version = text(lease, "metadata", "resourceVersion") if lease is not None else ""
         if record == self._record:
             return  # nothing is renewed by another version of the same record
-        self._record, self.holder = record, text(spec, "holderIdentity")
+        before, self._record, self.holder = self.holder, record, text(spec, "holderIdentity")
         seconds = spec.get("leaseDurationSeconds")
         if self.holder == RAFT_HOLDER:
             self.is_taken, self.free_at = True, math.inf
         elif self.holder:
             self.is_taken = False
             self.free_at = now + (seconds if isinstance(seconds, int) and seconds > 0 else UNKNOWN_SECONDS)
-        else:  # who has it writes it again at once
-            self.free_at = now + (0.0 if self.is_taken or seconds == _RELEASED_SECONDS else VACANT_SECONDS)
+        elif self.is_taken:  # its holders write it again at once
+            self.free_at = now
+        elif seconds == _RELEASED_SECONDS:
+            self.free_at = now + (0.0 if _KUBEVIP.fullmatch(before) else WITHDRAW_SECONDS)
+        else:
+            self.free_at = now + VACANT_SECONDS
 
     def postpone(self, until: float) -> None:
         """Leave it alone until then: an attempt has failed."""
@@ -87,6 +98,6 @@ class FormerLease:
         return {"metadata": {"resourceVersion": self._version} if self._version else {}, "spec": spec}
 
     @property
-    def is_there(self) -> bool:
-        """Whether the API has it."""
-        return bool(self._version)
+    def version(self) -> str:
+        """Its resourceVersion; "" if the API has no such Lease."""
+        return self._version

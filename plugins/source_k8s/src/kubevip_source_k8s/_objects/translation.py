@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, Section, VirtualIP
 from kubevip_source_k8s._objects.endpoints import active, backends_of, resting_of
@@ -97,6 +97,7 @@ class Translator:
         :param may_hold: says whether an address may be held here that only some nodes may hold; None: all the others.
         """
         self._terms, self._may_hold = terms, may_hold
+        self._is_drained = False
         self._wishes: dict[Hashable, Wish] = {}
         self._endpoints: dict[Key, tuple[Endpoint, ...]] = {}
         self._of_service: dict[Key, dict[Hashable, None]] = {}
@@ -170,6 +171,12 @@ class Translator:
     def look_again(self, address: IPAddress | None) -> None:
         """Work out again who may hold `address`; None: each of those that may be held everywhere."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
+
+    def set_drained(self, is_drained: bool) -> None:
+        """Take over whether this node leaves all groups to others."""
+        groups = tuple(evolve(group, is_drained=is_drained) for group in self._terms.groups)
+        self._is_drained, self._terms = is_drained, evolve(self._terms, groups=groups)
+        self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
         """Work out up to `most` of what depends on the changes; return whether there is more to do."""
@@ -254,9 +261,10 @@ class Translator:
             taken.update({(port.number, port.protocol): wish.label for port in wish.ports})
         granted = [self._wishes[key] for key in sharers]
         only_local = any(wish.only_local for wish in granted)
-        group = (
-            Group(name=str(address), election=self._terms.local_election, places=first.places) if only_local else None
-        )
+        group = None
+        if only_local:
+            election = self._terms.local_election
+            group = Group(name=str(address), election=election, is_drained=self._is_drained, places=first.places)
         vip = VirtualIP(
             name=str(address),
             address=address,
