@@ -1,0 +1,85 @@
+"""A rolling update from Pods that elect by Leases to Pods that elect among themselves: silences, and two holders.
+
+`make bench-update`, or python benchmarks/update.py [--json FILE] [--before PYTHON]. The interpreter PYTHON has the
+kubevip that prints the first manifest and runs the first Pods: an earlier release, or by default this one. Three nodes
+serve five Services of the policy Cluster and five of the policy Local. The new manifest is applied, and each Pod is
+replaced when the one before is ready. A client asks each address every 4 ms, and all nodes at once every 10 ms.
+
+Needs root, and `make apiserver` once.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+import tempfile
+import time
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+from attrs import asdict
+from cluster import FIRST_ADDRESS, Cluster, manifest, open_cluster, wait_for
+from report import Row, argument_parser, publish, row
+
+from kubevip._cli.status import unready
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.daemon import send
+from kubevip_lab._programs.priority import become_punctual
+from kubevip_lab._rounds.show import Lines
+from kubevip_lab._watch.crowd import Crowd, open_crowd
+
+EACH = 5
+SHOW = Lines()
+
+#: For so long the old Pods run under the new objects, and each new Pod before the next is replaced.
+PAUSE_SECONDS = 5.0
+
+
+def replace_pod(cluster: Cluster, crowd: Crowd, node: str) -> None:
+    daemon = cluster.pods.daemons[node]
+    send(daemon.tree()[:1], signal.SIGTERM)
+    wait_for(crowd, f"the Pod of {node} to end", lambda: daemon.pid is None)
+    cluster.start_pod(node)
+    wait_for(crowd, f"the Pod of {node} to be ready", lambda: not unready(cluster.status(node)))
+
+
+def run(directory: Path, before: str) -> list[dict[str, Any]]:
+    old, new = manifest("--election", "k8s", "--local-policy", python=before), manifest("--local-policy")
+    with open_cluster(directory, 3) as cluster:
+        nodes = cluster.lab.nodes
+        cluster.api.add_services(range(EACH), nodes, "Cluster")
+        cluster.api.add_services(range(EACH, 2 * EACH), nodes, "Local")
+        cluster.apply(old)
+        cluster.pods.services = 2 * EACH
+        for node in nodes:
+            cluster.start_pod(node, before)
+        become_punctual()
+        with open_crowd(cluster.lab.client, [FIRST_ADDRESS + number for number in range(2 * EACH)]) as crowd:
+            wait_for(crowd, "all addresses", lambda: not crowd.due)
+            cluster.apply(new)
+            crowd.begin(time.monotonic())
+            for node in nodes:
+                crowd.pump(PAUSE_SECONDS)
+                SHOW.say(f"{crowd.unanswered()} addresses are silent; replacing the Pod of {node}")
+                replace_pod(cluster, crowd, node)
+            wait_for(crowd, "all addresses again", lambda: not crowd.unanswered() and not cluster.pods.trouble())
+            crowd.pump(PAUSE_SECONDS)
+            silences = [1000 * gap for gap in crowd.gaps]
+            rows = [
+                row("policy Cluster: longest silence of an address", silences[:EACH], "ms"),
+                row("policy Local: longest silence of an address", silences[EACH:], "ms"),
+                row("answered by two nodes", [len(crowd.doubles)], "questions"),
+                row("the client itself was late", [1000 * crowd.late_seconds], "ms"),
+            ]
+        return [asdict(each) for each in rows]
+
+
+if __name__ == "__main__":
+    parser = argument_parser(__doc__, rounds=1)
+    parser.add_argument("--before", metavar="PYTHON", default=sys.executable, help="the interpreter of the old Pods")
+    parser.add_argument("--keep", type=Path, metavar="FOLDER", help="an empty folder for logs and state")
+    given = parser.parse_args()
+    with tempfile.TemporaryDirectory() as created:
+        results: Any = sandbox.call(partial(run, given.keep or Path(created), given.before))
+        publish([Row(**each) for each in results], given.json)
