@@ -43,6 +43,7 @@ class Target:
         "key",
         "name",
         "reason",
+        "unanswered",
         "weight",
     )
 
@@ -64,6 +65,8 @@ class Target:
         self.weight = weight
         self.reason = ""
         """Why it is down; empty: it is up."""
+        self.unanswered = 0
+        """Requests in a row that it accepted and left without a response."""
         self.down_until = 0.0
         self.is_silent = False
         self.is_asked = False

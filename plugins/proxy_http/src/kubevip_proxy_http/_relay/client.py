@@ -45,6 +45,7 @@ class Client(Wire):
         "_tunnel",
         "_why",
         "is_leaving",
+        "is_repeatable",
         "request",
         "server",
         "since",
@@ -65,6 +66,8 @@ class Client(Wire):
         self._began_at = 0.0
         self.request: Request | None = None
         self._message = b""  # what of the request was received with its head, as it goes on
+        self.is_repeatable = False
+        """Whether the request can be sent again: its method allows that, and `_message` has all of it."""
         self._tried: tuple[Target, ...] = ()
         self._why = ""
         self.server: Server | None = None
@@ -104,6 +107,7 @@ class Client(Wire):
             body = bytes(self.cut_body(body))
         elif body:
             self.rest, body = body, b""
+        self.is_repeatable = self.left == 0 and METHODS[request.method]
         self._is_last = request.is_last or listener.is_closing
         if listener.log is not None:
             self._began_at = time.monotonic()
@@ -152,12 +156,6 @@ class Client(Wire):
     def turn_away(self, reason: str) -> None:
         """Tell the client that no backend has room for its request."""
         self.refuse(503, reason)
-
-    @property
-    def is_repeatable(self) -> bool:
-        """Whether the request can be sent again when nothing came back."""
-        request = self.request
-        return request is not None and METHODS[request.method] and not self.is_in_body
 
     def may_repeat(self, server: Server) -> bool:
         """Whether the request can go to another backend, after `server` ended without an answer.
@@ -288,6 +286,7 @@ class Client(Wire):
             self.close()
             return
         self.left, self.chunks, self.rest = 0, None, b""
+        self._drop_pipe()
         self.since = self._listener.now
         try:
             self.sock.shutdown(socket.SHUT_WR)

@@ -116,7 +116,7 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def connection_to(self, target: Target, client: Client) -> Server | None:
         """Return a connection to `target` for `client`, idle or new; None when it refused at once, which was noted."""
-        idle = self._idle.get(target)
+        idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
         if idle and (self._loop.now - idle[-1].idle_since < FRESH_SECONDS or client.is_repeatable):
             server = idle.pop()
             server.is_reused = True

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
 #: before was longer, only the head is: the rest goes through a pipe, which is cheaper from here on.
 WHOLE_BYTES = 36 << 10
 
+#: A backend that leaves so many requests in a row without a response is left out, like one that refuses.
+MOST_UNANSWERED = 3
+
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
@@ -152,7 +155,7 @@ class Server(Wire):
             client.on_interim(response)
         self.response, fields = response, response.fields
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
-        self.passed = 0
+        self.passed = self.target.unanswered = 0
         head = client.head_for(response)
         if client.is_without_body(response.status):
             self.rest = data
@@ -193,6 +196,7 @@ class Server(Wire):
 
     def on_refused(self, error: Refused) -> None:
         """Tell the client that the backend's answer cannot be read."""
+        self._count_unanswered()
         self._fail(error.reason if self.response is None else "")
 
     def on_end(self) -> None:
@@ -211,11 +215,19 @@ class Server(Wire):
             self.unsent = b""
             self.read()  # it may have said why, before it ended the connection
             return
+        self._count_unanswered()
         if client is not None and self.response is None and not self.rest and client.may_repeat(self):
             self.close()
             client.repeat(self)
             return
         self._fail("the backend ended the connection before it answered")
+
+    def _count_unanswered(self) -> None:
+        """Leave out a backend that accepts connections but serves nobody. It is free to end one that was idle."""
+        if self.client is not None and self.response is None and not self.is_reused:
+            self.target.unanswered += 1
+            if self.target.unanswered >= MOST_UNANSWERED:
+                self._listener.failed(self.target, "it accepts connections but sends no response", is_silent=False)
 
     def _fail(self, reason: str) -> None:
         client, response = self.client, self.response

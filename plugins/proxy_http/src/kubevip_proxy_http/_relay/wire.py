@@ -6,7 +6,7 @@ Rules of this module
   may be there to read, until a read finds nothing or fills less than the buffer (epoll(7), questions 9).
 * At most one buffer, or pipe, waits for a socket; while it does, nothing is read that would go there.
 * Small pieces are copied through one buffer that all connections share; long bodies go through a pipe (splice(2)),
-  where neither side is encrypted.
+  where neither side is encrypted. A pipe never outlasts its body, and the bytes in it count as `left`.
 * What cannot be dealt with yet, because its end is missing or its turn has not come, waits in `rest`.
 """
 
@@ -196,7 +196,7 @@ class Wire:
         data: bytes | memoryview
         for _ in range(BUDGET):
             left = self.left
-            if left and left >= SPLICE_FROM_BYTES and (pipe := self._take_pipe()) is not None:
+            if left and (left >= SPLICE_FROM_BYTES or self._pipe) and (pipe := self._take_pipe()) is not None:
                 if not self._splice(pipe, left):
                     return
             else:
@@ -308,7 +308,7 @@ class Wire:
             self._drop_pipe()
             self.on_end()
             return False
-        self.left, self._in_pipe = left - size, size
+        self._in_pipe = size
         if not other._flush():
             return False
         self._end_splice()
@@ -368,8 +368,10 @@ class Wire:
                 self.unsent = b""
             if other is not None and other._pipe is not None:
                 read_fd = other._pipe.read_fd
-                while other._in_pipe:
-                    other._in_pipe -= os.splice(read_fd, self.fd, other._in_pipe, flags=_SPLICE_FLAGS)
+                while other._in_pipe and other.left:
+                    sent = os.splice(read_fd, self.fd, other._in_pipe, flags=_SPLICE_FLAGS)
+                    other._in_pipe -= sent
+                    other.left -= sent
         except BlockingIOError:
             self.want_out()
             return False

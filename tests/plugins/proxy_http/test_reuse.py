@@ -1,0 +1,106 @@
+"""Connections to backends carry one request after another: each leaves nothing behind for the next."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+
+import pytest
+from tests.plugins.dataplane.bench import Server, is_readable
+
+from kubevip_dataplane.worker import RETRY_SECONDS
+
+from .bench import GET, OK, HttpBench
+
+Make = Callable[..., HttpBench]
+
+PUT = b"PUT / HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n"
+
+
+def begin(bench: HttpBench, server: Server, head: bytes = GET) -> tuple[socket.socket, socket.socket]:
+    """Return a new client, and the new connection on which `server` has read its head."""
+    client = bench.client()
+    client.send(head)
+    taken = bench.taken(server)
+    bench.receive(taken, b"\r\n\r\n")
+    return client, taken
+
+
+def test_put_is_not_repeated_without_its_body(make_bench: Make) -> None:
+    """The proxy keeps only the bytes that came with the head."""
+    first, second = Server(), Server()
+    bench = make_bench([first, second])
+    client, taken = begin(bench, first, PUT % 2)
+    client.send(b"hi")
+    bench.receive(taken, b"hi")
+    taken.close()
+    assert bench.is_quiet(second.listening)
+    assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+
+
+def test_response_is_whole_after_one_that_was_spliced(make_bench: Make) -> None:
+    """Scenario 100: the first one ends with a piece that is too short for a pipe, the second has a slow client."""
+    server = Server()
+    bench = make_bench([server])
+    client, taken = begin(bench, server)
+    for piece in (b"HTTP/1.1 200 OK\r\nContent-Length: 40001\r\n\r\n", bytes(40_000), b"!"):
+        assert bench.pump(taken, client, piece) == piece
+    (relayed,) = bench.listener._connections
+    relayed.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    client.send(GET)
+    bench.receive(taken, b"\r\n\r\n")
+    taken.send(b"HTTP/1.1 200 OK\r\n\r\n")
+    bench.receive(client, b"\r\n\r\n")
+    assert bench.pump(taken, client, bytes(300_000)) == bytes(300_000)
+
+
+def test_backend_connection_ends_with_a_body_in_the_pipe(make_bench: Make) -> None:
+    """Scenario 98: a backend that answered early would take the next request for the rest of that body."""
+    server = Server()
+    server.listening.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1)
+    bench = make_bench([server])
+    client, taken = begin(bench, server, PUT % 40_000)
+    (relayed,) = bench.listener._connections
+    relayed.server.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1)
+    client.sendall(bytes(40_000))
+    bench.settle()
+    taken.send(OK)
+    assert bench.rest(client) == OK
+    assert len(bench.rest(taken)) < 40_000
+
+
+def test_backend_comes_back_beside_an_idle_connection(make_bench: Make) -> None:
+    server = Server()
+    bench = make_bench([server])
+    client, taken = begin(bench, server)
+    server.stop()
+    (other := bench.client()).send(GET)
+    assert bench.receive(other, b"\n").startswith(b"HTTP/1.1 502 ")
+    taken.send(OK)
+    bench.receive(client, b"ok")
+    bench.server(port=server.port)
+    bench.advance(RETRY_SECONDS)
+    client.send(GET)
+    bench.until(lambda: not bench.listener.health()["down"])
+
+
+@pytest.mark.parametrize("said", [b"", b"SSH-2.0-x\r\n"])
+def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) -> None:
+    """Scenario 89: it would pass a health check of the type tcp."""
+    bad = Server()
+    bench = make_bench([bad], tries=1)
+    good = bench.server()
+    for _ in range(3):
+        assert not bench.listener.health()["down"]
+        client, taken = begin(bench, bad)
+        taken.send(said)
+        taken.close()
+        assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+    assert bench.listener.health()["down"] == {bad.target().key: "it accepts connections but sends no response"}
+    bench.listener.set_backends([bad.target(), good.target()], 0.0)
+    for _ in range(3):
+        begin(bench, good)
+    bench.advance(RETRY_SECONDS)
+    for _ in range(2):
+        bench.client().send(GET)
+    bench.until(lambda: is_readable(bad.listening) and not bench.listener.health()["down"])
