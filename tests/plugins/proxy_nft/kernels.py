@@ -13,9 +13,10 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 import anyio
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import Backend, Listener, ListenerHealth
+from kubevip._contract.machine import read_machine
 from kubevip.abc import Proxy
 from kubevip.testing import make_host, make_tenure
 from kubevip_lab._network import sandbox
@@ -58,6 +59,8 @@ def _serve_udp(server: socket.socket, name: str) -> None:
         try:
             _, peer = server.recvfrom(99)
         except OSError:
+            return
+        if peer is None:  # it was shut down
             return
         server.sendto(f"{name} {peer[0]}".encode(), peer)
 
@@ -147,11 +150,11 @@ def scene() -> Generator[Scene]:
             made.stop(name)
 
 
-def play(act: Callable[[Scene, Proxy], Awaitable[Any]]) -> Any:
+def play(act: Callable[[Scene, Proxy], Awaitable[Any]], **config: Any) -> Any:
     """Return what `act` does beside a proxy on the node."""
 
     async def main(made: Scene, folder: str) -> Any:
-        async with NFT.open(NftConfig(), make_host(Path(folder))) as proxy:
+        async with NFT.open(NftConfig(**config), evolve(make_host(Path(folder)), machine=read_machine)) as proxy:
             return await act(made, proxy)
 
     def body() -> Any:
@@ -169,3 +172,20 @@ def listener(protocol: str, version: int | None, *backends: Backend, **more: Any
 
 
 def ignore(health: ListenerHealth) -> None: ...
+
+
+async def until(see: Callable[[], object], wanted: object) -> None:
+    with anyio.fail_after(20):
+        while see() != wanted:
+            await anyio.sleep(0.02)
+
+
+def say_soon(client: socket.socket) -> str:
+    """Ask once, and wait for a moment only: a datagram may be lost while its connection is ended."""
+    client.settimeout(0.2)
+    try:
+        return say(client)
+    except TimeoutError:
+        return ""
+    finally:
+        client.settimeout(5)

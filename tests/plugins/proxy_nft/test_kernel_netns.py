@@ -7,14 +7,12 @@ import signal
 import socket
 import subprocess
 import sys
-from collections.abc import Callable
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
 
 import anyio
 import pytest
-from attrs import evolve
 from tests.plugins.proxy_nft.kernels import (
     PORT,
     VIPS,
@@ -25,6 +23,8 @@ from tests.plugins.proxy_nft.kernels import (
     play,
     run,
     say,
+    say_soon,
+    until,
     who,
 )
 
@@ -35,7 +35,6 @@ from kubevip.testing import make_host
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
-from kubevip_proxy_nft._kernel.endings import open_endings
 from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
@@ -47,30 +46,12 @@ pytestmark = pytest.mark.netns
 #: Holds a table as the daemon does, until it is killed.
 HOLDER = """
 import time
-from kubevip_proxy_nft._kernel.endings import open_endings
 from kubevip_proxy_nft._kernel.table import Table
 table = Table("kubevip_balance_test")
 table.open()
 print("ready", flush=True)
 time.sleep(60)
 """
-
-
-async def until(see: Callable[[], object], wanted: object) -> None:
-    with anyio.fail_after(20):
-        while see() != wanted:
-            await anyio.sleep(0.02)
-
-
-def say_soon(client: socket.socket) -> str:
-    """Ask once, and wait for a moment only: a datagram may be lost while its connection is ended."""
-    client.settimeout(0.2)
-    try:
-        return say(client)
-    except TimeoutError:
-        return ""
-    finally:
-        client.settimeout(5)
 
 
 @pytest.mark.parametrize("version", [4, 6])
@@ -82,7 +63,8 @@ def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
         a, b = scene.backend("a", version, weight=3), scene.backend("b", version)
         async with proxy.serve(listener(protocol, version, a, b), ignore) as serving:
             seen: dict[str, Any] = {"shares": who([ask(scene, protocol, version) for _ in range(100)])}
-            seen["from the node"] = who([ask(scene, protocol, version, scene.node) for _ in range(20)])
+            seen["from the node"] = who([ask(scene, protocol, version, scene.node) for _ in range(60)])
+            seen["hairpin"] = "a" in who([ask(scene, protocol, version, scene.backends["a"]) for _ in range(20)])
             client = scene.connect(protocol, version)
             first = say(client)
             serving.set_backends([b if first.startswith("a") else a])
@@ -96,7 +78,7 @@ def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
     assert 50 < seen["shares"].pop("a") < 95, "a has three of four turns"
     assert sorted(seen.pop("shares")) == ["b"]
     assert sorted(seen.pop("from the node")) == ["a", "b"]
-    assert seen == {"later": True, "kept": True, "left": "reset" if protocol == "tcp" else "refused"}
+    assert seen == {"hairpin": True, "later": True, "kept": True, "left": "reset" if protocol == "tcp" else "refused"}
 
 
 def test_connections_outlive_changes_of_backends() -> None:
@@ -128,32 +110,6 @@ def test_connections_outlive_changes_of_backends() -> None:
         "others": "ab",
         "drained": "b",
     }
-
-
-def test_connections_of_many_listeners_are_listed_at_once() -> None:
-    """What each gets is what it would get alone, also beside a listener on every address."""
-
-    async def act(scene: Scene, proxy: Proxy) -> list[int]:
-        places = [Balanced(transport=number, address=VIPS[4], port=PORT) for number in (6, 17)]
-        found: dict[int, int] = {}
-        backend = scene.backend("a")
-        async with (
-            open_endings() as endings,
-            proxy.serve(listener("tcp", 4, backend), ignore),
-            proxy.serve(listener("udp", None, backend, drain_seconds=0), ignore),
-        ):
-            clients = [scene.connect(protocol, 4) for protocol in ("tcp", "tcp", "udp")]
-            assert {say(client)[0] for client in clients} == {"a"}
-
-            async def look(place: Balanced) -> None:
-                found[place.transport] = len(await endings.connections(place))
-
-            async with anyio.create_task_group() as tg:
-                for place in (*places, evolve(places[0], port=1)):
-                    tg.start_soon(look, place)
-            return [len(await endings.connections(place)) for place in places] + [found[17]]
-
-    assert play(act) == [2, 1, 1]
 
 
 def test_idle_client_hears_of_the_end() -> None:

@@ -96,17 +96,20 @@ def test_backup_has_its_turn_when_others_are_down() -> None:
     assert (used({}), used({"10.0.0.1:80": "refused"})) == (["10.0.0.1"], ["10.0.0.2"])
 
 
-def test_flowtable_takes_in_what_is_translated() -> None:
+def test_flowtable_takes_in_own_connections_only() -> None:
     """Bytes as nft(8) sends them for `flowtable established { hook ingress priority 0; devices = { e0, e1 }; }`."""
-    table, chain, rule = flowtable.install("t", ["e0", "e1"])
+    table, chain, *rules = flowtable.install("t", ["e0", "e1"])
     named = attributes_of(table.attributes, 0)
     hook = attributes_of(named[3], 0)
     assert (table.kind, named[2], hook[1], hook[2]) == (22, b"established\0", bytes(4), bytes(4))
     assert [value for _, value in each_attribute(hook[3], 0)] == [b"e0\0", b"e1\0"]
     assert chain.kind == nft.NEWCHAIN
-    expressions = [attributes_of(it, 0) for _, it in each_attribute(attributes_of(rule.attributes, 0)[4], 0)]
-    assert [it[1] for it in expressions] == [b"ct\0", b"bitwise\0", b"cmp\0", b"flow_offload\0"]
-    assert attributes_of(expressions[-1][2], 0) == {1: b"established\0"}
+    for rule, own in zip(rules, ("4_at", "6_at", "4_any", "6_any"), strict=True):
+        *_, lookup, offload, _ = (
+            attributes_of(it, 0) for _, it in each_attribute(attributes_of(rule.attributes, 0)[4], 0)
+        )
+        assert attributes_of(lookup[2], 0)[1] == f"bytes{own}\0".encode()
+        assert (offload[1], attributes_of(offload[2], 0)) == (b"flow_offload\0", {1: b"established\0"})
 
 
 def test_counts_go_on_when_the_table_is_made_anew() -> None:

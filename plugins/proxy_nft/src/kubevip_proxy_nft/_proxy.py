@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_proxy_nft._kernel.endings import Endings
     from kubevip_proxy_nft._kernel.table import Table
+
 log = logging.getLogger("kubevip.nft")
 
 #: How often is read what the kernel counted. With many listeners or connections that takes longer, and the pause is so
@@ -49,6 +50,10 @@ class NftProxy:
         async with create_task_group() as tg:
             tg.start_soon(self._settings.run)
             tg.start_soon(self._count)
+            problem = ""
+            while True:
+                problem = await self._table.problem.wait_for_change(problem)
+                self._tell_all()
 
     async def _count(self) -> None:
         limiter, is_refused = CapacityLimiter(1), False

@@ -7,12 +7,13 @@ import math
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, current_time, move_on_after
+from anyio import CancelScope, Event, current_time, move_on_after, to_thread
 from attrs import evolve
 
-from kubevip import BackendCheck
+from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
+from kubevip_proxy_nft._kernel.settings import is_local
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of, end_of, key_of
 from kubevip_proxy_nft._selection import read_address, select
@@ -37,6 +38,9 @@ log = logging.getLogger("kubevip.nft")
 LOOK_SECONDS = 0.2
 #: How long a listener that is left waits for the kernel: a transaction takes milliseconds.
 SETTLE_SECONDS = 5.0
+#: For backends of TCP without a `healthCheck`. The kernel tries no second backend, so one failure takes a backend out.
+#: The timeout leaves room for a lost SYN, which is sent again after a second (RFC 6298 2.1).
+DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), fall=1)
 
 
 class KernelListener:
@@ -57,7 +61,7 @@ class KernelListener:
         self._health = HealthTeller(listener.name, report)
         check = listener.health_check
         if check is None and listener.protocol == "tcp":
-            check = BackendCheck(type="tcp")  # nobody else would notice: the kernel tries no second backend
+            check = DEFAULT_CHECK
         self._watch = BackendWatch(pool, self._backends, check, self._update)
         address = None if listener.address is None else ip_address(str(listener.address).partition("%")[0])
         self._balanced = Balanced(
@@ -77,6 +81,7 @@ class KernelListener:
         self._left_at: float | None = None
         self._had: set[End] = set()  # backends that were given connections
         self._ends_at: dict[End, float] = {}  # when connections to some of them end
+        self._may_have_refused = False  # clients of UDP, while there was no backend for them
         self._down: dict[str, str] = {}
         self._has_changed = Event()
 
@@ -113,6 +118,9 @@ class KernelListener:
         """End the connections to backends that are gone when it is time."""
         while True:
             self._has_changed = Event()
+            if self._may_have_refused:
+                self._may_have_refused = False
+                await self._forget_refused()
             now = current_time()
             over = [end for end, when in self._ends_at.items() if when <= now]
             if over:
@@ -125,6 +133,18 @@ class KernelListener:
                 continue
             with move_on_after(min(self._ends_at.values(), default=math.inf) - now):
                 await self._has_changed.wait()
+
+    async def _forget_refused(self) -> None:
+        """Let clients of UDP get a backend that began to send while there was none.
+
+        The kernel translates a flow at its first datagram only, and remembers it for as long as datagrams come.
+        """
+        await self._table.settle()
+        refused = await self._endings.connections(self._balanced, is_translated=False)
+        if self._balanced.address is None:  # flows to the same port of other machines are listed, too
+            own = await to_thread.run_sync(lambda: {*filter(is_local, {one.listener[0] for one in refused})})
+            refused = [one for one in refused if one.listener[0] in own]
+        await self._endings.end(refused)
 
     async def leave(self) -> None:
         """Balance no more, and end the connections or let them drain; returns when it is done, also when cancelled."""
@@ -158,6 +178,8 @@ class KernelListener:
         watch, versions = self._watch, self._balanced.versions
         targets, self._down = select(self._backends, watch.down(), watch.address, versions)
         self._note_ends({(target.address, target.port) for target in targets})
+        if self._listener.protocol == "udp" and _versions(targets) - _versions(self._balanced.targets):
+            self._may_have_refused = True
         former = frozenset(Target(address=address, port=port) for address, port in self._had)
         self._balanced = evolve(self._balanced, targets=targets, former=former)
         self._table.put(self._place, self, elements_of(self._balanced, ORDERS[self._balanced.draws]))
@@ -208,3 +230,7 @@ class KernelListener:
     @property
     def _on(self) -> str:
         return f"{show_place(self._listener.address, self._listener.port)}/{self._listener.protocol}"
+
+
+def _versions(targets: Sequence[Target]) -> set[int]:
+    return {target.address.version for target in targets}

@@ -41,7 +41,7 @@ class Conntrack:
         self._socket.close()
 
     def connections(self, balanced: Balanced) -> list[Connection]:
-        """Return the connections to a listener that were given a backend.
+        """Return the connections to a listener, with or without a backend.
 
         :raises OSError: when the kernel refuses.
         """
@@ -49,22 +49,25 @@ class Conntrack:
         for version in balanced.versions:
             self._sequence += 1
             self._socket.send(messages.question(balanced, version, self._sequence))
-            found += filter(None, map(messages.read, self._answers()))
+            found += map(messages.read, self._each_answer())
         return [one for one in found if balanced.address in (None, one.listener[0])]
 
-    def connections_of_many(self, listeners: Collection[bytes]) -> dict[bytes, list[Connection]]:
+    def connections_of_many(
+        self, listeners: Collection[bytes], *, is_translated: bool
+    ) -> dict[bytes, list[Connection]]:
         """Return the same for several listeners, by their keys, from one list.
 
+        :param is_translated: which kind is wanted; an old kernel lists both.
         :raises OSError: when the kernel refuses.
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
         self._sequence += 1
-        self._socket.send(messages.question_for_all(self._sequence))
+        self._socket.send(messages.question_for_all(self._sequence, is_translated=is_translated))
         for body in self._each_answer():
             place = messages.place_of(body)
             listener = None if place is None else messages.listener_among(place[0], found)
-            if listener is not None and (connection := messages.read(body)) is not None:
-                found[listener].append(connection)
+            if listener is not None:
+                found[listener].append(messages.read(body))
         return found
 
     def open_connections(self) -> Iterator[tuple[bytes, bytes]]:

@@ -14,6 +14,7 @@ from kubevip_netfilter import translation as to
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._kernel.conntrack import Conntrack
+from kubevip_proxy_nft._rules.connections import listener_among
 
 if TYPE_CHECKING:
     from collections.abc import Collection
@@ -51,10 +52,8 @@ def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float
                 for key, _, total in to.counts_of(elements):
                     found[key[:size]][key[size:]].transferred_bytes = total
     with closing(Conntrack()) as conntrack:
-        for listener, backend in conntrack.open_connections():
-            if listener not in listeners:
-                listener = listener[:4] + listener[-4:]
-                if listener not in listeners:
-                    continue
-            found[listener][backend].connections += 1
+        for key, backend in conntrack.open_connections():
+            listener = listener_among(key, listeners)
+            if listener is not None and backend in found[listener]:  # other programs translate the same ports
+                found[listener][backend].connections += 1
     return found, time.thread_time() - began

@@ -6,7 +6,8 @@ import logging
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, to_thread
+from anyio import CancelScope, CapacityLimiter, Lock, to_thread
+from attrs import define, field
 
 from kubevip_proxy_nft._kernel.conntrack import Conntrack, explain
 from kubevip_proxy_nft._rules.table import key_of
@@ -19,8 +20,13 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: Connections by the keys of their listeners.
-Listing = dict[bytes, "Sequence[Connection]"]
+
+@define
+class _Listing:
+    """One question to the kernel and its answer, by the keys of listeners."""
+
+    asked: dict[bytes, Balanced] = field(factory=dict[bytes, "Balanced"])
+    found: dict[bytes, list[Connection]] = field(factory=dict[bytes, "list[Connection]"])
 
 
 class Endings:
@@ -32,33 +38,34 @@ class Endings:
 
     def __init__(self) -> None:
         self._conntrack: Conntrack | None = None
-        self._asked: dict[bytes, Balanced] = {}
-        self._listed: Listing = {}
-        self._limiter = CapacityLimiter(1)
+        self._next: dict[bool, _Listing] = {}  # listings that have not begun, by `is_translated`
+        self._lock, self._limiter = Lock(), CapacityLimiter(1)
         self._problem = ""
 
-    async def connections(self, balanced: Balanced) -> Sequence[Connection]:
-        """Return the connections to a listener that were given a backend."""
-        key = key_of(balanced)
-        self._asked[key] = balanced
-        self._listed.pop(key, None)  # that was before
-        await self._work(lambda conntrack: self._list(conntrack, key, balanced))
-        return self._listed.pop(key, ())
+    async def connections(self, balanced: Balanced, *, is_translated: bool = True) -> Sequence[Connection]:
+        """Return the connections to a listener that were given a backend, or those that were given none."""
+        key, listing = key_of(balanced), self._next.setdefault(is_translated, _Listing())
+        listing.asked[key] = balanced
 
-    def _list(self, conntrack: Conntrack, key: bytes, balanced: Balanced) -> None:
-        """List the connections of all who asked meanwhile, unless somebody else has done it for `key`."""
-        if key in self._listed:
-            return
-        asked, self._asked = {**self._asked, key: balanced}, {}
-        if len(asked) == 1:
-            self._listed[key] = conntrack.connections(balanced)
-        else:
-            self._listed.update(conntrack.connections_of_many(asked))
+        def list_all(conntrack: Conntrack) -> None:
+            if len(listing.asked) == 1:
+                listing.found = {key: conntrack.connections(balanced)}
+            else:
+                listing.found = conntrack.connections_of_many(listing.asked, is_translated=is_translated)
+
+        with CancelScope(shield=True):  # bounded by the socket's timeout
+            async with self._lock:
+                if self._next.get(is_translated) is listing:
+                    del self._next[is_translated]
+                    await self._work(list_all)
+        return [one for one in listing.found.get(key, ()) if one.is_translated == is_translated]
 
     async def end(self, connections: Sequence[Connection]) -> None:
         """End connections, and tell their clients."""
         if connections:
-            await self._work(lambda conntrack: conntrack.end(connections))
+            with CancelScope(shield=True):
+                async with self._lock:
+                    await self._work(lambda conntrack: conntrack.end(connections))
 
     def close(self) -> None:
         """Let go of the kernel."""
@@ -73,8 +80,7 @@ class Endings:
             do(self._conntrack)
 
         try:
-            with CancelScope(shield=True):  # bounded by the socket's timeout
-                await to_thread.run_sync(work, limiter=self._limiter)
+            await to_thread.run_sync(work, limiter=self._limiter)
         except OSError as error:
             self.close()
             if (problem := explain(error)) != self._problem:

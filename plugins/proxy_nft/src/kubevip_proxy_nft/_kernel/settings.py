@@ -17,9 +17,10 @@ from kubevip_proxy_nft._conditions import EMPTIER, FORWARDING, NEARLY_FULL, Cond
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from ipaddress import IPv4Address, IPv6Address
 
     from kubevip import Interface, Machine
-    from kubevip_proxy_nft._rules.balanced import Balanced, Target
+    from kubevip_proxy_nft._rules.balanced import Balanced
 
 log = logging.getLogger("kubevip.nft")
 
@@ -28,6 +29,7 @@ LOOK_SECONDS = 5.0
 #: How many of these looks there are for one at the devices, which may have thousands of addresses.
 LOOKS_PER_MACHINE = 12
 
+_DISCARD = 9
 _TRACKED, _MOST_TRACKED = "net.netfilter.nf_conntrack_count", "net.netfilter.nf_conntrack_max"
 
 
@@ -58,7 +60,7 @@ class Settings:
     def _finding(self, balanced: Balanced) -> Finding | None:
         conditions = self._conditions
         off = {version for version, is_on in conditions.forwards.items() if not is_on}
-        stuck = {it.address.version for it in balanced.targets if it.address.version in off and not _is_here(it)}
+        stuck = {ip.version for it in balanced.targets if (ip := it.address).version in off and not is_local(ip)}
         if (found := _conditions.forwarding(conditions, stuck)) is not None:
             return found
         if balanced.address is not None and balanced.address.version == 4:
@@ -123,12 +125,16 @@ def _read(name: str) -> int | None:
         return None
 
 
-def _is_here(target: Target) -> bool:
-    """Whether the backend is on this machine: nothing has to be passed on then."""
-    family = socket.AF_INET6 if target.address.version == 6 else socket.AF_INET
+def is_local(address: IPv4Address | IPv6Address) -> bool:
+    """Whether this machine has `address`. It sends nothing."""
+    family = socket.AF_INET6 if address.version == 6 else socket.AF_INET
     try:
         with socket.socket(family, socket.SOCK_DGRAM) as probe:
-            probe.bind((str(target.address), 0))
+            probe.bind((str(address), 0))
+            if address.version == 4:  # with ip_nonlocal_bind every address binds, but only an own one has a route
+                probe.connect((str(address), _DISCARD))
+            elif _read("net.ipv6.ip_nonlocal_bind"):
+                return address.packed.hex() in Path("/proc/net/if_inet6").read_text()
     except OSError:
         return False
     return True

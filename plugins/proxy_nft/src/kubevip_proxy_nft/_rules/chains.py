@@ -100,8 +100,8 @@ def rules_of_sources() -> Iterator[bytes]:
         yield start + any_ + to.is_in(f"masquerade{version}_any") + to.masquerade()
 
 
-def rules_that_count() -> Iterator[bytes]:
-    """Yield what counts the bytes of a translated connection, whichever way they go."""
+def rules_that_count(then: bytes = b"") -> Iterator[bytes]:
+    """Yield rules that count the bytes of this table's connections, whichever way they go, and do `then` for them."""
     for place in ("at", "any"):
         for version, family in FAMILIES.items():
             loads, word = to.load_meta(0, nft.META_L4PROTO), 1
@@ -111,7 +111,7 @@ def rules_that_count() -> Iterator[bytes]:
             loads += to.load_original(word, to.CT_DESTINATION_PORT)
             loads += to.load_answering(word + 1, to.CT_SOURCE[version])
             loads += to.load_answering(word + 1 + family.words, to.CT_SOURCE_PORT)
-            yield _is_of(version) + loads + to.is_in(f"bytes{version}_{place}")
+            yield _is_of(version) + loads + to.is_in(f"bytes{version}_{place}") + then + nft.verdict(nft.ACCEPT)
 
 
 def _load_key(version: int, place: str) -> tuple[bytes, int]:

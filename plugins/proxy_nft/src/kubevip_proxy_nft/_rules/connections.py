@@ -35,7 +35,7 @@ End = tuple[IPv4Address | IPv6Address, int]
 
 @frozen(kw_only=True)
 class Connection:
-    """A connection that was given a backend."""
+    """A connection to a listener."""
 
     transport: int
     client: End
@@ -45,6 +45,11 @@ class Connection:
     """Whether both sides know that it has ended."""
     tuple_: bytes
     """How the kernel knows it."""
+
+    @property
+    def is_translated(self) -> bool:
+        """Whether it was given a backend."""
+        return self.backend != self.listener
 
 
 def question(balanced: Balanced, version: int, sequence: int) -> bytes:
@@ -67,10 +72,10 @@ def ending(connection: Connection, sequence: int) -> bytes:
     return _message(_DELETE, REQUEST | ACK, version, sequence, nested(_ORIGINAL, connection.tuple_))
 
 
-def question_for_all(sequence: int) -> bytes:
-    """Ask for every connection that was given another destination; before Linux 5.18 for every one."""
-    status = struct.pack("!I", _TRANSLATED)
-    return _message(_GET, REQUEST | DUMP, 0, sequence, attribute(_STATUS, status) + attribute(_STATUS_MASK, status))
+def question_for_all(sequence: int, *, is_translated: bool = True) -> bytes:
+    """Ask for every connection that was given another destination, or none; before Linux 5.18 for every one."""
+    status, mask = struct.pack("!I", _TRANSLATED if is_translated else 0), struct.pack("!I", _TRANSLATED)
+    return _message(_GET, REQUEST | DUMP, 0, sequence, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))
 
 
 def place_of(body: bytes) -> tuple[bytes, bytes] | None:
@@ -113,13 +118,11 @@ def _address_size(body: bytes) -> int:
     return 4 if body[0] == _FAMILIES[4] else 16
 
 
-def read(body: bytes) -> Connection | None:
-    """Return the connection that the kernel lists; None if it was given no other destination."""
+def read(body: bytes) -> Connection:
+    """Return the connection that the kernel lists."""
     found = attributes_of(body, 4)
     client, listener, transport = _ends(found.get(_ORIGINAL, b""))
     backend = _ends(found.get(_REPLY, b""))[0]
-    if backend == listener:
-        return None
     state = attributes_of(attributes_of(found.get(_PROTOINFO, b""), 0).get(1, b""), 0).get(1, b"\0")[0]
     return Connection(
         transport=transport,
