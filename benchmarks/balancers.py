@@ -19,6 +19,8 @@ from report import Row, row
 from kubevip.errors import KubevipError
 
 PEER = "haproxy"
+#: HAProxy at its best for bulk, and no balancer at all.
+SPLICING, DIRECT = "ha splice", "direct"
 
 
 @frozen(kw_only=True)
@@ -40,7 +42,7 @@ def wrk(
     headers: Mapping[str, str],
     delay: str = "",
 ) -> dict[str, float]:
-    """Ask for `url` as fast as it goes; return requests a second, and the slowest hundredth in milliseconds.
+    """Ask for `url` as fast as it goes; return the requests, their rate, and the slowest hundredth in milliseconds.
 
     :param delay: how many milliseconds each connection pauses before a request, as an expression of Lua.
     """
@@ -60,28 +62,45 @@ def wrk(
     rate, p99 = re.search(r"Requests/sec:\s+([\d.]+)", said), re.search(r"99%\s+([\d.]+)(us|ms|s)", said)
     assert rate is not None
     assert p99 is not None
-    return {"rate": float(rate[1]), "p99": float(p99[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[p99[2]]}
+    requests = float(said.partition(" requests in")[0].split()[-1])
+    return {
+        "requests": requests,
+        "rate": float(rate[1]),
+        "p99": float(p99[1]) * {"us": 0.001, "ms": 1.0, "s": 1000.0}[p99[2]],
+    }
+
+
+def half_load(subject: Subject, url: str, rate: float, *, seconds: int, headers: Mapping[str, str]) -> float:
+    """Return the slowest hundredth in milliseconds at half of `rate` requests a second; clients ask when they like."""
+    connections = 256
+    delay = f"math.random(0, {round(4000 * connections / rate)})"
+    return wrk(subject, url, connections=connections, seconds=seconds, headers=headers, delay=delay)["p99"]
 
 
 def compare(
-    case: str, unit: str, subjects: Sequence[Subject], rounds: int, measure: Callable[[Subject], float]
+    case: str,
+    unit: str,
+    subjects: Sequence[Subject],
+    rounds: int,
+    measure: Callable[[Subject], float],
+    peer: str = PEER,
 ) -> list[Row]:
-    """Measure each subject once a round, in an order of its own, and put all beside HAProxy."""
+    """Measure each subject once a round, in an order of its own, and put all beside `peer`."""
     values: dict[str, list[float]] = {subject.name: [] for subject in subjects}
     for _ in range(rounds):
         for subject in random.sample(subjects, len(subjects)):
             values[subject.name].append(measure(subject))
-    return beside_peer(case, unit, values)
+    return beside_peer(case, unit, values, peer)
 
 
-def beside_peer(case: str, unit: str, values: Mapping[str, Sequence[float]]) -> list[Row]:
+def beside_peer(case: str, unit: str, values: Mapping[str, Sequence[float]], peer: str = PEER) -> list[Row]:
     """Return a row for each subject; a ratio is the median of the rounds' ratios."""
     rows: list[Row] = []
     for name, own in values.items():
         one = row(case, own, unit, subject=name)
-        if name != PEER and all(values.get(PEER, ())):
-            ratios = [mine / other for mine, other in zip(own, values[PEER], strict=True)]
-            one = evolve(one, peer=PEER, ratio=statistics.median(ratios))
+        if name != peer and all(values.get(peer, (0,))):
+            ratios = [mine / other for mine, other in zip(own, values[peer], strict=True)]
+            one = evolve(one, peer=peer, ratio=statistics.median(ratios))
         rows.append(one)
     return rows
 

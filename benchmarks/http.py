@@ -1,5 +1,8 @@
 """HTTP through kubevip, HAProxy and nginx, one worker each, side by side: how much, how soon, how much memory.
 
+Long bodies also go through an HAProxy that splices, and straight to the server: the most that this machine allows any
+balancer. The congestion control is set, because machines differ in it, and BBR paces even on loopback.
+
 With --processor it tells what one request takes of a worker's time: the least of many short spells. That holds on a
 machine that has other work, too, where the other figures tell of that work.
 
@@ -25,12 +28,24 @@ from functools import partial
 from pathlib import Path
 
 from anyio import run, sleep_forever
-from balancers import Subject, compare, megabytes, processor_seconds, workers, wrk
+from balancers import (
+    DIRECT,
+    SPLICING,
+    Subject,
+    beside_peer,
+    compare,
+    half_load,
+    megabytes,
+    processor_seconds,
+    workers,
+    wrk,
+)
 from report import Row, argument_parser, enter_network_namespace, publish
 
 BACKEND_PORT = 8000
 TLS, TCP = 100, 200  # from the plain port of a proxy to its others
 BODIES = {"128 bytes": 128, "64 kB": 64 << 10, "1 MB": 1 << 20, "16 MB": 16 << 20}
+CASES = ("small", "bodies", "tls", "idle")
 
 #: For the least time of a processor: so many spells, each of so many requests on every connection.
 SPELLS, ROUNDS_PER_SPELL = 20, 4
@@ -63,13 +78,15 @@ PROXIES = """
 HAPROXY = """
 global
     nbthread 1
-    maxconn 8192
+    maxconn 4096
+    {tuning}
 defaults
     mode http
     timeout connect 5s
     timeout client 60s
     timeout server 60s
     option forwardfor
+    {options}
 frontend front
     bind 127.0.0.1:{port}
     bind 127.0.0.1:{tls_port} ssl crt {pem}
@@ -84,6 +101,7 @@ backend bytes
     mode tcp
     server one 127.0.0.1:{backend}
 """
+SPLICE = {"tuning": "tune.pipesize 1048576\n    tune.bufsize 65536", "options": "option splice-response"}
 
 
 @contextlib.contextmanager
@@ -108,6 +126,7 @@ def wait_for(port: int) -> None:
 @contextlib.contextmanager
 def subjects(folder: Path, python: str = sys.executable) -> Generator[tuple[Subject, ...]]:
     """Run the backend and the proxies before it, kubevip with the interpreter `python`."""
+    folder.chmod(0o755)  # the workers of nginx are nobody
     for name, size in BODIES.items():
         (folder / name.replace(" ", "")).write_bytes(os.urandom(size))
     served = SERVES.format(port=BACKEND_PORT, folder=folder)
@@ -116,17 +135,19 @@ def subjects(folder: Path, python: str = sys.executable) -> Generator[tuple[Subj
     proxied = PROXIES.format(port=8002, tls_port=8002 + TLS, backend=BACKEND_PORT, pem=pem)
     (folder / "back.conf").write_text(NGINX.format(folder=folder, content=served))
     (folder / "nginx.conf").write_text(NGINX.format(folder=folder, content=proxied).replace("nginx.pid", "front.pid"))
-    ports = {"port": 8001, "tls_port": 8001 + TLS, "tcp_port": 8001 + TCP}
-    (folder / "haproxy.cfg").write_text(HAPROXY.format(**ports, backend=BACKEND_PORT, pem=pem))
+    for name, port, tuned in (("haproxy", 8001, dict.fromkeys(SPLICE, "")), ("splice", 8004, SPLICE)):
+        ports = {"port": port, "tls_port": port + TLS, "tcp_port": port + TCP}
+        (folder / f"{name}.cfg").write_text(HAPROXY.format(**ports, **tuned, backend=BACKEND_PORT, pem=pem))
     commands = {
         "kubevip": (python, __file__, "--serve", "8003", "--pem", str(pem)),
         "haproxy": ("haproxy", "-db", "-f", str(folder / "haproxy.cfg")),
         "nginx": ("nginx", "-c", str(folder / "nginx.conf")),
+        SPLICING: ("haproxy", "-db", "-f", str(folder / "splice.cfg")),
     }
     with contextlib.ExitStack() as stack:
         stack.enter_context(process("nginx", "-c", str(folder / "back.conf")))
         started = {name: stack.enter_context(process(*command)) for name, command in commands.items()}
-        own = {"haproxy": 8001, "nginx": 8002, "kubevip": 8003}
+        own = {"haproxy": 8001, "nginx": 8002, "kubevip": 8003, SPLICING: 8004}
         for port in (BACKEND_PORT, *own.values(), *(port + TLS for port in own.values()), 8001 + TCP, 8003 + TCP):
             wait_for(port)
         yield tuple(Subject(name=name, port=own[name], pid=pid) for name, pid in started.items())
@@ -177,16 +198,14 @@ def ask(
     *,
     connections: int,
     seconds: int,
-    delay_ms: int = 0,
     is_encrypted: bool = False,
     is_kept: bool = True,
 ) -> dict[str, float]:
-    """Ask for `path` as fast as it goes, or with a pause on each connection; see `wrk`."""
+    """Ask for `path` as fast as it goes; see `wrk`."""
     headers = HEADERS if is_kept else {**HEADERS, "Connection": "close"}
     scheme, port = ("https", subject.port + TLS) if is_encrypted else ("http", subject.port)
     url = f"{scheme}://{subject.address}:{port}/{path}"
-    delay = str(delay_ms) if delay_ms else ""
-    return wrk(subject, url, connections=connections, seconds=seconds, headers=headers, delay=delay)
+    return wrk(subject, url, connections=connections, seconds=seconds, headers=headers)
 
 
 def processor(
@@ -260,59 +279,65 @@ def processor_rows(running: tuple[Subject, ...], rounds: int) -> list[Row]:
     return rows
 
 
+def body_rows(running: tuple[Subject, ...], body: str, *, connections: int, rounds: int, seconds: int) -> list[Row]:
+    """Measure the throughput with long bodies, and what each takes of the workers' time."""
+    costs: dict[str, list[float]] = {subject.name: [] for subject in running}
+
+    def throughput(subject: Subject) -> float:
+        pids = workers(subject) if subject.name in costs else []
+        before = sum(map(processor_seconds, pids))
+        found = ask(subject, body.replace(" ", ""), seconds=seconds, connections=connections)
+        if pids:
+            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
+        return found["rate"] * BODIES[body] * 8 / 1e9
+
+    rows = compare(body, "Gbit/s", (*running, Subject(name=DIRECT, port=BACKEND_PORT, pid=0)), rounds, throughput)
+    return rows + beside_peer(f"processor, {body}", "us", costs)
+
+
 def main(options: argparse.Namespace) -> None:
     missing = [program for program in ("haproxy", "nginx", "wrk") if shutil.which(program) is None]
     if missing:
         sys.exit(f"not installed: {', '.join(missing)}")
     enter_network_namespace()
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    seconds, rounds = options.seconds, options.rounds
+    Path("/proc/sys/net/ipv4/tcp_congestion_control").write_text(options.congestion)
+    seconds, rounds, asked = options.seconds, options.rounds, options.only or CASES
     rows: list[Row] = []
     with tempfile.TemporaryDirectory() as name, subjects(Path(name), options.python) as running:
+        plain = tuple(it for it in running if it.name != SPLICING)
         if options.processor:
-            publish(processor_rows(running, rounds), options.json)
+            publish(processor_rows(plain, rounds), options.json)
             return
-        rows += compare(
-            "128 bytes", "1/s", running, rounds, lambda it: ask(it, "128bytes", seconds=seconds, connections=64)["rate"]
-        )
-        half = next(each.median for each in rows if each.subject == "haproxy") / 2
-        delay_ms = max(1, round(64 / half * 1000))
-        rows += compare(
-            f"p99, {64 / delay_ms * 1000:,.0f}/s",
-            "ms",
-            running,
-            rounds,
-            lambda it: ask(it, "128bytes", seconds=seconds, connections=64, delay_ms=delay_ms)["p99"],
-        )
-        for body, connections in (("64 kB", 16), ("1 MB", 8), ("16 MB", 4)):
-            path, size = body.replace(" ", ""), BODIES[body]
-            rows += compare(
-                body,
-                "Gbit/s",
-                running,
-                rounds,
-                lambda it, path=path, size=size, connections=connections: (  # type: ignore[misc]
-                    ask(it, path, seconds=seconds, connections=connections)["rate"] * size * 8 / 1e9
-                ),
-            )
-        for case, is_kept in (("TLS, 128 bytes", True), ("TLS, a handshake each", False)):
-            rows += compare(
-                case,
-                "1/s",
-                running,
-                rounds,
-                lambda it, is_kept=is_kept: (  # type: ignore[misc]
-                    ask(it, "128bytes", seconds=seconds, connections=64, is_encrypted=True, is_kept=is_kept)["rate"]
-                ),
-            )
-        rows += compare("memory, 1,000 idle", "MB", running, 1, memory)
+
+        def rate(subject: Subject, **how: bool) -> float:
+            return ask(subject, "128bytes", seconds=seconds, connections=64, **how)["rate"]
+
+        def p99(subject: Subject, most: float) -> float:
+            url = f"http://{subject.address}:{subject.port}/128bytes"
+            return half_load(subject, url, most, seconds=seconds, headers=HEADERS)
+
+        if "small" in asked:
+            rows += compare("128 bytes", "1/s", plain, rounds, rate)
+            most = next(each.median for each in rows if each.subject == "haproxy")
+            rows += compare(f"p99, {most / 2:,.0f}/s", "ms", plain, rounds, partial(p99, most=most))
+        if "bodies" in asked:
+            for body, connections in (("64 kB", 16), ("1 MB", 8), ("16 MB", 4)):
+                rows += body_rows(running, body, connections=connections, rounds=rounds, seconds=seconds)
+        if "tls" in asked:
+            for case, is_kept in (("TLS, 128 bytes", True), ("TLS, a handshake each", False)):
+                rows += compare(case, "1/s", plain, rounds, partial(rate, is_encrypted=True, is_kept=is_kept))
+        if "idle" in asked:
+            rows += compare("memory, 1,000 idle", "MB", plain, 1, memory)
     publish(rows, options.json)
 
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=5)
-    parser.add_argument("--seconds", type=int, default=2, help="how long each measurement takes")
+    parser.add_argument("--seconds", type=int, default=1, help="how long each measurement takes")
     parser.add_argument("--python", default=sys.executable, help="the interpreter of kubevip, if not this one")
+    parser.add_argument("--only", nargs="+", choices=CASES, help="what to measure; default: everything")
+    parser.add_argument("--congestion", default="reno", help="TCP's congestion control; default: reno, as in the lab")
     parser.add_argument("--processor", action="store_true", help="only what a request takes of a worker's time")
     parser.add_argument("--serve", type=int, metavar="PORT", help=argparse.SUPPRESS)
     parser.add_argument("--pem", type=Path, help=argparse.SUPPRESS)

@@ -3,6 +3,7 @@
 Every balancer has one worker and a host of its own; so have the clients, and the servers. The hosts are network
 namespaces on one switch, and share the machine's processors. Every round asks all of them, in an order of its own; a
 ratio is the median of the rounds' ratios. In the kernel no process relays, so there is no processor time to tell.
+"direct" is the client straight to a server: the most that this machine allows any balancer.
 
 Bulk comes from `sendfile` and is thrown away uncopied (MSG_TRUNC), so that client and server take little. At the end
 each balancer is started anew with 1,000 ports of 10 backends each, and then one port gets other backends: HAProxy and
@@ -22,231 +23,36 @@ import resource
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import tempfile
 import threading  # noqa: TID251 -- clients that block, while no loop runs
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
-from anyio import create_task_group, open_signal_receiver, run, sleep, sleep_forever
-from balancers import Subject, beside_peer, compare, megabytes, processor_seconds, wait_until, workers, wrk
+from balancers import (
+    DIRECT,
+    SPLICING,
+    Subject,
+    beside_peer,
+    compare,
+    half_load,
+    megabytes,
+    processor_seconds,
+    wait_until,
+    workers,
+    wrk,
+)
 from report import Row, argument_parser, publish, row
+from tcp_rig import BACKENDS, CHANGED, FEW, IDLE, LISTENERS, MANY, OTHER_WEB, STREAM, WEB, Rig, configure
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import Host
-from kubevip_lab._network.network import SUBNET, open_network
 
-#: The port of a balancer is that of its backends: bytes, an endless stream, and the server of the changed listener.
-WEB, STREAM, OTHER_WEB = 8000, 8001, 8002
-#: From here on there are the ports of the balancer that has many.
-FIRST = 10_000
-LISTENERS = 1000
-#: A connection takes two descriptors of a balancer: as many idle ones as this process may have, 10,000 at most.
-IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 200)
-BACKENDS = tuple(str(SUBNET[256 + last]) for last in range(1, 11))
 SUBJECTS = ("kubevip", "kernel", "haproxy", "nginx")
-CASES = ("connections", "requests", "p99", "bulk", "idle", "listeners")
-
-SERVERS = """
-daemon off; pid {folder}/servers.pid; error_log /dev/null; worker_processes 1;
-events {{ worker_connections {connections}; }}
-http {{ access_log off; keepalive_requests 1000000000; keepalive_timeout 600s; tcp_nodelay on;
-    server {{ listen {web} backlog=4096; listen {other} backlog=4096;
-        location / {{ return 200 "$server_port {filling}"; }} }} }}
-"""
-STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")  # where Debian has it
-NGINX = """
-{load} daemon off; pid {folder}/{name}.pid; error_log /dev/null; worker_processes 1;
-events {{ worker_connections {connections}; }}
-stream {{ {listeners} }}
-"""
-NGINX_LISTENER = """
-    upstream u{port} {{ {servers} }}
-    server {{ listen {port} backlog=4096; proxy_pass u{port}; }}
-"""
-HAPROXY = """
-global
-    nbthread 1
-    {tuning}
-defaults
-    mode tcp
-    timeout connect 5s
-    timeout client 600s
-    timeout server 600s
-    {options}
-{listeners}
-"""
-HAPROXY_LISTENER = """
-listen l{port}
-    bind :{port} backlog 4096
-    {servers}
-"""
-PLAIN = {"tuning": f"maxconn {IDLE + 100}", "options": ""}
-#: HAProxy's best for bulk: it splices, with long pipes.
-SPLICE = {
-    "tuning": "maxconn 1000\n    tune.pipesize 1048576\n    tune.bufsize 65536",
-    "options": "option splice-request\n    option splice-response",
-}
-
-#: Which port of the backends each port of the balancer leads to.
-Ports = Mapping[int, int]
-FEW = {WEB: WEB, STREAM: STREAM}
-MANY = {FIRST + number: WEB for number in range(LISTENERS)}
-CHANGED = {**MANY, FIRST + LISTENERS - 1: OTHER_WEB}
-
-
-def configure(name: str, ports: Ports, folder: Path) -> list[str]:
-    """Write the file of a balancer; return the command that starts it."""
-    file = folder / f"{name}.conf"
-    if name == "nginx":
-        listeners = [
-            NGINX_LISTENER.format(port=port, servers=" ".join(f"server {host}:{to};" for host in BACKENDS))
-            for port, to in ports.items()
-        ]
-        load = f"load_module {STREAM_MODULE};" if STREAM_MODULE.exists() else ""  # others have it built in
-        file.write_text(
-            NGINX.format(load=load, folder=folder, name=name, connections=2 * IDLE + 200, listeners="".join(listeners))
-        )
-        return ["nginx", "-c", str(file)]
-    listeners = [
-        HAPROXY_LISTENER.format(
-            port=port, servers="\n    ".join(f"server s{index} {host}:{to}" for index, host in enumerate(BACKENDS))
-        )
-        for port, to in ports.items()
-    ]
-    tuned = SPLICE if name == "haproxy, splice" else PLAIN if ports is FEW else {**PLAIN, "tuning": "maxconn 1000"}
-    file.write_text(HAPROXY.format(listeners="".join(listeners), **tuned))
-    return ["haproxy", "-W", "-f", str(file)]
-
-
-class Rig:
-    """Clients, servers and balancers, each on a host of its own."""
-
-    def __init__(self, folder: Path, python: str) -> None:
-        self.folder, self._python = folder, python
-        self._stack = contextlib.ExitStack()
-        self.network = self._stack.enter_context(open_network())
-        self.client = self.network.add_host("client", SUBNET[11])
-        self._servers = self.network.add_host("servers", SUBNET[12])
-        self._count = 20
-
-    def close(self) -> None:
-        self._stack.close()
-
-    def start_servers(self) -> None:
-        with self._servers.entered():
-            for address in BACKENDS:
-                subprocess.run(["ip", "address", "add", f"{address}/16", "dev", "e0"], check=True)
-        file = self.folder / "servers.conf"
-        settings = {"folder": self.folder, "filling": 120 * ".", "connections": 2 * IDLE + 200}
-        file.write_text(SERVERS.format(**settings, web=WEB, other=OTHER_WEB))
-        self._servers.start(["nginx", "-c", str(file)])
-        self._servers.start([sys.executable, __file__, "--stream"])
-        for port in (WEB, STREAM):
-            wait_until(lambda port=port: self.answers(BACKENDS[0], port), "the servers listen")  # type: ignore[misc]
-
-    @contextlib.contextmanager
-    def balancer(self, name: str, ports: Ports) -> Generator[tuple[Subject, float]]:
-        """Run a balancer; yield it, and how many seconds passed until its last port answered."""
-        self._count += 1
-        host = self.network.add_host(f"h{self._count}", SUBNET[self._count])
-        with host.entered():
-            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
-            Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("20000 65000")  # not the ports that it listens on
-        if name in ("kubevip", "kernel"):
-            command = [self._python, __file__, "--serve", name, *(["--many"] if ports is MANY else [])]
-        else:
-            command = configure(name, ports, self.folder)
-        with host.start(command, environment=environment(), errors=subprocess.DEVNULL) as started:
-            try:
-                took = wait_until(lambda: self.answers(str(host.address), max(ports)), f"{name} answers")
-                yield Subject(name=name, address=str(host.address), port=min(ports), pid=started.pid), took
-            finally:
-                started.terminate()
-
-    def answers(self, address: str, port: int, by: int = WEB) -> bool:
-        """Whether the server at the port `by` answers clients of `port`; of the stream, whether it comes."""
-        with self.client.entered(), socket.create_connection((address, port), 1) as sock:
-            sock.settimeout(1)
-            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
-            if port == STREAM:
-                return bool(sock.recv(1))
-            said = b""
-            while more := sock.recv(4096):
-                said += more
-            return f"\r\n\r\n{by} ".encode() in said
-
-
-def environment() -> dict[str, str]:
-    packages = [place for place in sys.path[1:] if not place.startswith(sys.base_prefix)]
-    return {**os.environ, "PYTHONPATH": os.pathsep.join(packages)}  # for an interpreter outside of the environment
-
-
-# What the processes do that this file starts
-
-
-async def serve(name: str, ports: Ports) -> None:
-    """Be kubevip's balancer; with SIGUSR1 the last listener gets other backends."""
-    from contextlib import AsyncExitStack
-
-    from kubevip import Backend, Listener, Serving
-    from kubevip.testing import make_host
-    from kubevip_proxy_nft._config import NftConfig
-    from kubevip_proxy_nft.plugin import NFT
-    from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
-    from kubevip_proxy_tcp.plugin import TCP
-
-    def backends(port: int) -> tuple[Backend, ...]:
-        return tuple(Backend(address=address, port=port) for address in BACKENDS)
-
-    async with AsyncExitStack() as stack:
-        host = make_host(Path(stack.enter_context(tempfile.TemporaryDirectory())))
-        is_kernel = name == "kernel"
-        opened = NFT.open(NftConfig(), host) if is_kernel else TCP.open(TcpConfig(), host)
-        proxy = await stack.enter_async_context(opened)
-        options = None if is_kernel else TcpOptions(max_connections=IDLE + 100)
-        signals = stack.enter_context(open_signal_receiver(signal.SIGUSR1))
-        serving: dict[int, Serving] = {}
-
-        async def listen(port: int, to: int) -> None:
-            listener = Listener(
-                name=f"l{port}", protocol="tcp", address=None, port=port, backends=backends(to), options=options
-            )
-            async with proxy.serve(listener, lambda health: None) as serving[port]:
-                await sleep_forever()
-
-        async with create_task_group() as tg:  # each in a task of its own, as the core has it
-            for pair in ports.items():
-                tg.start_soon(listen, *pair)
-            async for _ in signals:
-                while max(ports) not in serving:  # the kernel may balance before this process knows that it does
-                    await sleep(0.001)
-                serving[max(ports)].set_backends(backends(OTHER_WEB))
-
-
-def stream() -> None:
-    """Send without end to everybody who says something."""
-    size = 16 << 20
-    source = os.memfd_create("stream")
-    os.truncate(source, size)
-    os.pwrite(source, os.urandom(size), 0)
-
-    def send(client: socket.socket) -> None:
-        with client, contextlib.suppress(OSError):
-            client.recv(99)
-            while os.sendfile(client.fileno(), source, 0, size):
-                pass
-
-    with socket.create_server(("", STREAM), backlog=128) as server:
-        while True:
-            threading.Thread(target=send, args=(server.accept()[0],), daemon=True).start()
-
-
-# Measurements
+CASES = ("connections", "requests", "p99", "bulk", "idle", "workers", "listeners")
 
 
 def bulk(client: Host, subject: Subject, streams: int, seconds: float) -> float:
@@ -276,18 +82,18 @@ def rates(
 ) -> tuple[list[Row], float]:
     """Measure requests a second, and what each takes of the workers' time; return HAProxy's rate, too."""
     case = "requests on kept connections" if is_kept else "new connections"
-    costs: dict[str, list[float]] = {subject.name: [] for subject in subjects if subject.name != "kernel"}
+    costs: dict[str, list[float]] = {subject.name: [] for subject in subjects if subject.name not in ("kernel", DIRECT)}
 
     def ask(subject: Subject) -> float:
-        pids = workers(subject)
+        pids = workers(subject) if subject.name in costs else []
         before = sum(map(processor_seconds, pids))
         headers = {} if is_kept else {"Connection": "close"}
         url = f"http://{subject.address}:{WEB}/"
         with client.entered():
-            rate = wrk(subject, url, connections=64, seconds=seconds, headers=headers)["rate"]
+            found = wrk(subject, url, connections=64, seconds=seconds, headers=headers)
         if subject.name in costs:
-            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / rate / seconds)
-        return rate
+            costs[subject.name].append((sum(map(processor_seconds, pids)) - before) * 1e6 / found["requests"])
+        return found["rate"]
 
     rows = compare(case, "1/s", subjects, rounds, ask)
     peer = next(each.median for each in rows if each.subject == "haproxy")
@@ -295,12 +101,33 @@ def rates(
 
 
 def p99(client: Host, subject: Subject, rate: float, seconds: int) -> float:
-    """Return the slowest hundredth in milliseconds while clients ask `rate` times a second, each when it likes."""
-    connections = 256
-    delay = f"math.random(0, {round(2000 * connections / rate)})"
+    """Return the slowest hundredth in milliseconds at half of `rate` requests a second."""
     with client.entered():
-        url = f"http://{subject.address}:{WEB}/"
-        return wrk(subject, url, connections=connections, seconds=seconds, headers={}, delay=delay)["p99"]
+        return half_load(subject, f"http://{subject.address}:{WEB}/", rate, seconds=seconds, headers={})
+
+
+def two_workers(rig: Rig, rounds: int, seconds: int) -> list[Row]:
+    """Put two workers beside one: new connections a second, and for each second of the busiest thread's time."""
+
+    def spent(subject: Subject) -> list[float]:
+        threads = [file for pid in workers(subject) for file in sorted(Path(f"/proc/{pid}/task").glob("*/schedstat"))]
+        return [int(file.read_text().split()[0]) / 1e9 for file in threads]
+
+    def ask(subject: Subject, carried: dict[str, list[float]]) -> float:
+        before, url = spent(subject), f"http://{subject.address}:{WEB}/"
+        with rig.client.entered():
+            found = wrk(subject, url, connections=64, seconds=seconds, headers={"Connection": "close"})
+        busiest = max(after - start for start, after in zip(before, spent(subject), strict=True))
+        carried.setdefault(subject.name, []).append(found["requests"] / busiest)
+        return found["rate"]
+
+    rows: list[Row] = []
+    for name in ("kubevip", "haproxy"):
+        carried: dict[str, list[float]] = {}
+        with rig.balancer(name, FEW) as (one, _), rig.balancer(f"{name} x 2", FEW) as (two, _):
+            rows += compare("workers", "1/s", (one, two), rounds, partial(ask, carried=carried), peer=name)
+        rows += beside_peer("workers, by the busiest one's time", "1/s", carried, peer=name)
+    return rows
 
 
 def idle(client: Host, subject: Subject) -> float:
@@ -330,9 +157,11 @@ def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
     rig = Rig(folder, options.python)
     with contextlib.closing(rig), contextlib.ExitStack() as stack:
         rig.start_servers()
-        asked = [name for name in (*SUBJECTS, "haproxy, splice") if not options.subjects or name in options.subjects]
+        asked = [name for name in (*SUBJECTS, SPLICING) if not options.subjects or name in options.subjects]
         running = [stack.enter_context(rig.balancer(name, FEW))[0] for name in asked]
-        plain, client = [it for it in running if it.name != "haproxy, splice"], rig.client
+        if not options.subjects:
+            running.append(Subject(name=DIRECT, address=BACKENDS[0], port=WEB, pid=0))
+        plain, client = [it for it in running if it.name != SPLICING], rig.client
         if is_asked("connections"):
             rows += rates(client, plain, rounds, seconds, is_kept=False)[0]
         if is_asked("requests") or is_asked("p99"):
@@ -340,16 +169,18 @@ def measure(options: argparse.Namespace, folder: Path) -> list[Row]:
             rows += found
             if is_asked("p99"):
                 case = f"p99 at {peer / 2:,.0f} requests a second"
-                rows += compare(case, "ms", plain, rounds, lambda it: p99(client, it, peer / 2, seconds))
+                rows += compare(case, "ms", plain, rounds, lambda it: p99(client, it, peer, seconds))
         for streams in (1, 8) if is_asked("bulk") else ():
             measured = partial(bulk, client, streams=streams, seconds=seconds)
             rows += compare(f"bulk, {streams} stream{'s' * (streams > 1)}", "Gbit/s", running, rounds, measured)
         if is_asked("idle"):
-            relaying = [it for it in plain if it.name != "kernel"]
+            relaying = [it for it in plain if it.name not in ("kernel", DIRECT)]
             rows += compare(f"memory, {IDLE:,} idle connections", "MB", relaying, 1, partial(idle, client))
         stack.close()
+        if is_asked("workers"):
+            rows += two_workers(rig, rounds, seconds)
         if is_asked("listeners"):
-            costs = {it.name: many(rig, it.name) for it in plain}
+            costs = {it.name: many(rig, it.name) for it in plain if it.name != DIRECT}
             for what, unit in (("start", "s"), ("one change", "s"), ("memory", "MB")):
                 rows += [row(f"{LISTENERS:,} listeners, {what}", [costs[it][what]], unit, subject=it) for it in costs]
     return rows
@@ -378,13 +209,4 @@ if __name__ == "__main__":
     parser.add_argument("--python", default=sys.executable, help="the interpreter of kubevip, if not this one")
     parser.add_argument("--only", nargs="+", choices=CASES, help="what to measure; default: everything")
     parser.add_argument("--subjects", nargs="+", choices=SUBJECTS, help="whom to ask, haproxy included; default: all")
-    parser.add_argument("--serve", choices=("kubevip", "kernel"), help=argparse.SUPPRESS)
-    parser.add_argument("--many", action="store_true", help=argparse.SUPPRESS)
-    parser.add_argument("--stream", action="store_true", help=argparse.SUPPRESS)
-    given = parser.parse_args()
-    if given.stream:
-        stream()
-    elif given.serve is not None:
-        run(serve, given.serve, MANY if given.many else FEW)
-    else:
-        main(given)
+    main(parser.parse_args())

@@ -1,0 +1,234 @@
+"""The hosts of `tcp.py` and the programs on them: clients, servers, and each balancer with its configuration."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+import threading  # noqa: TID251 -- clients that block, while no loop runs
+from collections.abc import Generator, Mapping
+from pathlib import Path
+
+from anyio import create_task_group, open_signal_receiver, run, sleep, sleep_forever
+from balancers import SPLICING, Subject, wait_until
+
+from kubevip_lab._network.network import SUBNET, open_network
+
+#: The port of a balancer is that of its backends: bytes, an endless stream, and the server of the changed listener.
+WEB, STREAM, OTHER_WEB = 8000, 8001, 8002
+#: From here on there are the ports of the balancer that has many.
+FIRST = 10_000
+LISTENERS = 1000
+#: A connection takes two descriptors of a balancer: as many idle ones as this process may have, 10,000 at most.
+IDLE = min(10_000, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 2 - 200)
+BACKENDS = tuple(str(SUBNET[256 + last]) for last in range(1, 11))
+
+SERVERS = """
+daemon off; pid {folder}/servers.pid; error_log /dev/null; worker_processes 1;
+events {{ worker_connections {connections}; }}
+http {{ access_log off; keepalive_requests 1000000000; keepalive_timeout 600s; tcp_nodelay on;
+    server {{ listen {web} backlog=4096; listen {other} backlog=4096;
+        location / {{ return 200 "$server_port {filling}"; }} }} }}
+"""
+STREAM_MODULE = Path("/usr/lib/nginx/modules/ngx_stream_module.so")  # where Debian has it
+NGINX = """
+{load} daemon off; pid {folder}/{name}.pid; error_log /dev/null; worker_processes 1;
+events {{ worker_connections {connections}; }}
+stream {{ {listeners} }}
+"""
+NGINX_LISTENER = """
+    upstream u{port} {{ {servers} }}
+    server {{ listen {port} backlog=4096; proxy_pass u{port}; }}
+"""
+HAPROXY = """
+global
+    nbthread {threads}
+    {tuning}
+defaults
+    mode tcp
+    timeout connect 5s
+    timeout client 600s
+    timeout server 600s
+    {options}
+{listeners}
+"""
+HAPROXY_LISTENER = """
+listen l{port}
+    bind :{port} backlog 4096
+    {servers}
+"""
+PLAIN = {"tuning": f"maxconn {IDLE + 100}", "options": ""}
+#: HAProxy's best for bulk: it splices, with long pipes.
+SPLICE = {
+    "tuning": "maxconn 1000\n    tune.pipesize 1048576\n    tune.bufsize 65536",
+    "options": "option splice-request\n    option splice-response",
+}
+
+#: Which port of the backends each port of the balancer leads to.
+Ports = Mapping[int, int]
+FEW = {WEB: WEB, STREAM: STREAM}
+MANY = {FIRST + number: WEB for number in range(LISTENERS)}
+CHANGED = {**MANY, FIRST + LISTENERS - 1: OTHER_WEB}
+
+
+def count_workers(name: str) -> int:
+    return 2 if name.endswith(" x 2") else 1
+
+
+def configure(name: str, ports: Ports, folder: Path) -> list[str]:
+    """Write the file of a balancer; return the command that starts it."""
+    file = folder / f"{name}.conf"
+    if name == "nginx":
+        listeners = [
+            NGINX_LISTENER.format(port=port, servers=" ".join(f"server {host}:{to};" for host in BACKENDS))
+            for port, to in ports.items()
+        ]
+        load = f"load_module {STREAM_MODULE};" if STREAM_MODULE.exists() else ""  # others have it built in
+        file.write_text(
+            NGINX.format(load=load, folder=folder, name=name, connections=2 * IDLE + 200, listeners="".join(listeners))
+        )
+        return ["nginx", "-c", str(file)]
+    listeners = [
+        HAPROXY_LISTENER.format(
+            port=port, servers="\n    ".join(f"server s{index} {host}:{to}" for index, host in enumerate(BACKENDS))
+        )
+        for port, to in ports.items()
+    ]
+    tuned = SPLICE if name == SPLICING else PLAIN if ports is FEW else {**PLAIN, "tuning": "maxconn 1000"}
+    file.write_text(HAPROXY.format(listeners="".join(listeners), threads=count_workers(name), **tuned))
+    return ["haproxy", "-W", "-f", str(file)]
+
+
+class Rig:
+    """Clients, servers and balancers, each on a host of its own."""
+
+    def __init__(self, folder: Path, python: str) -> None:
+        self.folder, self._python = folder, python
+        self._stack = contextlib.ExitStack()
+        self.network = self._stack.enter_context(open_network())
+        self.client = self.network.add_host("client", SUBNET[11])
+        self._servers = self.network.add_host("servers", SUBNET[12])
+        self._count = 20
+
+    def close(self) -> None:
+        self._stack.close()
+
+    def start_servers(self) -> None:
+        with self._servers.entered():
+            for address in BACKENDS:
+                subprocess.run(["ip", "address", "add", f"{address}/16", "dev", "e0"], check=True)
+        file = self.folder / "servers.conf"
+        settings = {"folder": self.folder, "filling": 120 * ".", "connections": 2 * IDLE + 200}
+        file.write_text(SERVERS.format(**settings, web=WEB, other=OTHER_WEB))
+        self._servers.start(["nginx", "-c", str(file)])
+        self._servers.start([sys.executable, __file__, "stream"])
+        for port in (WEB, STREAM):
+            wait_until(lambda port=port: self.answers(BACKENDS[0], port), "the servers listen")  # type: ignore[misc]
+
+    @contextlib.contextmanager
+    def balancer(self, name: str, ports: Ports) -> Generator[tuple[Subject, float]]:
+        """Run a balancer; yield it, and how many seconds passed until its last port answered."""
+        self._count += 1
+        host = self.network.add_host(f"h{self._count}", SUBNET[self._count])
+        with host.entered():
+            Path("/proc/sys/net/ipv4/ip_forward").write_text("1")
+            Path("/proc/sys/net/ipv4/ip_local_port_range").write_text("20000 65000")  # not the ports that it listens on
+        if name.startswith(("kubevip", "kernel")):
+            command = [self._python, __file__, name, "many" if ports is MANY else "few"]
+        else:
+            command = configure(name, ports, self.folder)
+        with host.start(command, environment=environment(), errors=subprocess.DEVNULL) as started:
+            try:
+                took = wait_until(lambda: self.answers(str(host.address), max(ports)), f"{name} answers")
+                yield Subject(name=name, address=str(host.address), port=min(ports), pid=started.pid), took
+            finally:
+                started.terminate()
+
+    def answers(self, address: str, port: int, by: int = WEB) -> bool:
+        """Whether the server at the port `by` answers clients of `port`; of the stream, whether it comes."""
+        with self.client.entered(), socket.create_connection((address, port), 1) as sock:
+            sock.settimeout(1)
+            sock.sendall(b"GET / HTTP/1.0\r\n\r\n")
+            if port == STREAM:
+                return bool(sock.recv(1))
+            said = b""
+            while more := sock.recv(4096):
+                said += more
+            return f"\r\n\r\n{by} ".encode() in said
+
+
+def environment() -> dict[str, str]:
+    packages = [place for place in sys.path[1:] if not place.startswith(sys.base_prefix)]
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(packages)}  # for an interpreter outside of the environment
+
+
+# What the processes do that this file starts
+
+
+async def serve(name: str, ports: Ports) -> None:
+    """Be kubevip's balancer; with SIGUSR1 the last listener gets other backends."""
+    from contextlib import AsyncExitStack
+
+    from kubevip import Backend, Listener, Serving
+    from kubevip.testing import make_host
+    from kubevip_proxy_nft._config import NftConfig
+    from kubevip_proxy_nft.plugin import NFT
+    from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
+    from kubevip_proxy_tcp.plugin import TCP
+
+    def backends(port: int) -> tuple[Backend, ...]:
+        return tuple(Backend(address=address, port=port) for address in BACKENDS)
+
+    async with AsyncExitStack() as stack:
+        host = make_host(Path(stack.enter_context(tempfile.TemporaryDirectory())))
+        is_kernel = name == "kernel"
+        opened = NFT.open(NftConfig(), host) if is_kernel else TCP.open(TcpConfig(workers=count_workers(name)), host)
+        proxy = await stack.enter_async_context(opened)
+        options = None if is_kernel else TcpOptions(max_connections=IDLE + 100)
+        signals = stack.enter_context(open_signal_receiver(signal.SIGUSR1))
+        serving: dict[int, Serving] = {}
+
+        async def listen(port: int, to: int) -> None:
+            listener = Listener(
+                name=f"l{port}", protocol="tcp", address=None, port=port, backends=backends(to), options=options
+            )
+            async with proxy.serve(listener, lambda health: None) as serving[port]:
+                await sleep_forever()
+
+        async with create_task_group() as tg:  # each in a task of its own, as the core has it
+            for pair in ports.items():
+                tg.start_soon(listen, *pair)
+            async for _ in signals:
+                while max(ports) not in serving:  # the kernel may balance before this process knows that it does
+                    await sleep(0.001)
+                serving[max(ports)].set_backends(backends(OTHER_WEB))
+
+
+def stream() -> None:
+    """Send without end to everybody who says something."""
+    size = 16 << 20
+    source = os.memfd_create("stream")
+    os.truncate(source, size)
+    os.pwrite(source, os.urandom(size), 0)
+
+    def send(client: socket.socket) -> None:
+        with client, contextlib.suppress(OSError):
+            client.recv(99)
+            while os.sendfile(client.fileno(), source, 0, size):
+                pass
+
+    with socket.create_server(("", STREAM), backlog=128) as server:
+        while True:
+            threading.Thread(target=send, args=(server.accept()[0],), daemon=True).start()
+
+
+if __name__ == "__main__":
+    if sys.argv[1] == "stream":
+        stream()
+    else:
+        run(serve, sys.argv[1], MANY if sys.argv[2] == "many" else FEW)
