@@ -104,3 +104,14 @@ def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) ->
     for _ in range(2):
         bench.client().send(GET)
     bench.until(lambda: is_readable(bad.listening) and not bench.listener.health()["down"])
+
+
+def test_backend_has_the_bytes_of_all_its_requests(make_bench: Make) -> None:
+    server = Server()
+    bench = make_bench([server])
+    client, taken, total = bench.client(), None, 0
+    for response in (OK, b"HTTP/1.1 200 OK\r\nContent-Length: 300000\r\n\r\n" + bytes(300_000)):
+        client.send(GET)
+        taken = taken or bench.taken(server)
+        total += len(bench.receive(taken, b"\r\n\r\n")) + len(bench.pump(taken, client, response))
+    assert bench.listener.health()["traffic"] == {server.target().key: (0, 1, total)}

@@ -47,7 +47,7 @@ def test_listener_gives_each_backend_its_share(make_bench: Make) -> None:
 
 
 def test_client_notices_nothing_when_a_backend_refuses(make_bench: Make) -> None:
-    """Scenario 84."""
+    """Scenarios 84 and 89: no health check has found it ill."""
     refusing, server = Server(), Server()
     refusing.stop()
     bench = make_bench([refusing, server])

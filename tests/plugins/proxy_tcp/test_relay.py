@@ -63,6 +63,17 @@ def test_relay_passes_bytes_unchanged_in_both_directions(make_bench: Make, sizes
     else:
         _exchange(bench, client, taken, sizes, seed=sum(sizes))
     bench.until(lambda: bench.connections() == 0)
+    assert bench.listener.health()["traffic"] == {server.target().key: (0, 1, sum(sizes))}
+
+
+def test_relay_acks_promptly_after_a_client_spoke_first(make_bench: Make) -> None:
+    server = Server()
+    bench = make_bench([server])
+    bench.client().send(b"hi")
+    taken = bench.taken(server)
+    assert bench.read(taken, 2) == b"hi"
+    (relayed,) = bench.listener._connections
+    assert relayed._server.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK), "later ACKs are prompt"
 
 
 def test_relay_splices_bulk_and_copies_small_messages(make_bench: Make, monkeypatch: pytest.MonkeyPatch) -> None:

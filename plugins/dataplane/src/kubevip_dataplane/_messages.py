@@ -11,7 +11,8 @@ control -> worker
 `ping`                nothing: to be answered
 worker -> control
 `health`              id, connections, waiting, down ({key: reason}), problem, and since it was opened accepted
-                      (connections) and connectErrors; on changes, at most one a second
+                      (connections), connectErrors and traffic ({key: [connections, accepted, bytes]}); on changes, at
+                      most one a second
 `checked`             id, down ({key: reason}), problem: what the health checks found out, on changes
 `closed`              id: nothing listens and nothing is relayed any more
 `pong`                nothing: the answer

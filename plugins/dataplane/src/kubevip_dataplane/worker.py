@@ -16,7 +16,7 @@ import socket
 import sys
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._backends.backends import BUSY, RETRY_SECONDS, Backends, Target
+from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends, Target
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._messages import Message
 from kubevip_dataplane._worker.end import WATCH, WATCH_ALL, End, Pair
@@ -38,6 +38,7 @@ __all__ = [
     "BUSY",
     "IGNORED_SIGNALS",
     "LINGER_ZERO",
+    "NOBODY",
     "PIPE_BYTES",
     "RETRY_SECONDS",
     "WATCH",

@@ -31,6 +31,7 @@ class Target:
     """One backend, with what was last seen of it. Compared by identity; `key` tells which backend it is."""
 
     __slots__ = (
+        "accepted",
         "address",
         "connections",
         "down_until",
@@ -43,6 +44,7 @@ class Target:
         "key",
         "name",
         "reason",
+        "transferred_bytes",
         "unanswered",
         "weight",
     )
@@ -57,6 +59,8 @@ class Target:
         self.is_encrypted = is_encrypted
         self.connections = 0
         """Clients that it serves now, in this process."""
+        self.accepted = self.transferred_bytes = 0
+        """The connections that it accepted from this process, and their bytes in both directions."""
         self.is_backup = False
         """Whether it is used only while no other one is up."""
         self.illness = ""
@@ -89,6 +93,8 @@ class Target:
 
 #: What `Backends.choose` returns when everybody that could serve the client has as many as it may.
 BUSY = Target("busy", "", 0)
+#: Counts the bytes of a client while that has no backend.
+NOBODY = Target("nobody", "", 0)
 
 
 class Backends:
@@ -248,6 +254,7 @@ class Backends:
 
     def answered(self, target: Target) -> None:
         """Take note that `target` accepted a connection."""
+        target.accepted += 1
         if target.reason:
             target.reason, target.is_silent = "", False
             if self._slow_seconds and target in self._targets:
@@ -276,3 +283,7 @@ class Backends:
     def down(self) -> dict[str, str]:
         """Return why each backend that is down is so, by key."""
         return {target.key: target.reason for target in self._targets if target.reason}
+
+    def traffic(self) -> dict[str, tuple[int, int, int]]:
+        """Return the clients, accepted connections and bytes of each backend that was used, by key."""
+        return {it.key: (it.connections, it.accepted, it.transferred_bytes) for it in self._targets if it.accepted}

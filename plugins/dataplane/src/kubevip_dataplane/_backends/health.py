@@ -28,6 +28,16 @@ class Traffic:
 
 
 _NOT_COUNTED: Mapping[str, Traffic] = {}
+_UNUSED = Traffic()
+
+
+def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequence[int]]]) -> dict[str, Traffic]:
+    """Return the sums of what each worker has counted, by `str(backend)`."""
+    sums = dict.fromkeys(map(str, backends), _UNUSED)
+    for key in {key for report in reports for key in report}:
+        connections, accepted, transferred = map(sum, zip(*(it[key] for it in reports if key in it), strict=True))
+        sums[key] = Traffic(connections=connections, accepted=accepted, transferred_bytes=transferred)
+    return sums
 
 
 class HealthTeller:

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import logging
+from collections.abc import Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, current_time
-from attrs import frozen
+from attrs import field, frozen
 
 from kubevip import Serving
-from kubevip_dataplane._backends.health import HealthTeller
+from kubevip_dataplane._backends.health import HealthTeller, add_traffic
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
 from kubevip_dataplane._control.names import is_literal
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Callable, Iterator, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Callable, Iterator
 
     from kubevip import Backend, BackendCheck, Listener, ListenerHealth
     from kubevip_dataplane._control.pool import WorkerPool
@@ -38,6 +39,7 @@ class _Report:
     problem: str = ""
     accepted: int = 0
     connect_errors: int = 0
+    traffic: Mapping[str, Sequence[int]] = field(factory=dict[str, Sequence[int]])
     has_ended: bool = False
     """Whether that worker is gone, which the pool has logged."""
 
@@ -110,6 +112,7 @@ class ServedListener:
                     problem=str(message["problem"]),
                     accepted=int(message["accepted"]),
                     connect_errors=int(message["connectErrors"]),
+                    traffic=message.get("traffic", {}),
                 )
                 self._report()
             case "checked":
@@ -181,6 +184,7 @@ class ServedListener:
             problem=next((report.problem for report in self._reports.values() if report.problem), self._check_problem),
             accepted=sum(report.accepted for report in self._reports.values()),
             connect_errors=sum(report.connect_errors for report in self._reports.values()),
+            traffic=add_traffic(self._backends, [report.traffic for report in self._reports.values()]),
         )
         if told is not None and not any(report.has_ended for report in self._reports.values()):
             self._pool.troubles.follow(self._title, told.problem)

@@ -15,6 +15,9 @@ if TYPE_CHECKING:
     from kubevip_dataplane._tcp.listener import TcpListener
     from kubevip_dataplane.worker import Socket, Target
 
+#: As much is read of a client before it has a backend: most first messages are shorter.
+FIRST_BYTES = 4 << 10
+
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
@@ -23,6 +26,7 @@ class Connection:
 
     __slots__ = (
         "_client",
+        "_first",
         "_host",
         "_is_kept_alive",
         "_listener",
@@ -41,6 +45,7 @@ class Connection:
         self._client = End(self, sock, listener.shop)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
+        self._first = b""
         self._is_kept_alive = False
         self.target: Target | None = None
         """The backend that is tried, or that accepted."""
@@ -53,7 +58,14 @@ class Connection:
         self.is_over = False
 
     def start(self) -> None:
-        """Find a backend for it."""
+        """Find a backend for it. If the client has spoken already, its bytes save a packet of the handshake there."""
+        try:
+            self._first = self._client.sock.recv(FIRST_BYTES)
+        except BlockingIOError:
+            pass
+        except OSError:
+            self.reset()
+            return
         self._listener.find_backend(self)
 
     @property
@@ -87,7 +99,7 @@ class Connection:
     def _begin(self, target: Target) -> bool:
         """Begin to connect to `target`; return whether that is under way."""
         listener = self._listener
-        sock = listener.connect(target)
+        sock = listener.connect(target, has_data=self._first != b"")
         if sock is None:
             return False
         self.target, self.deadline = target, listener.now + listener.options.connect_seconds
@@ -144,12 +156,16 @@ class Connection:
         self._tried = ()
         self.is_up, self.active_at = True, listener.now
         client.other, server.other = server, client
+        client.target = server.target = self.target
+        first, self._first = self._first, b""
         if listener.options.proxy_protocol is not None:
-            client.send_first(self._header(listener.options.proxy_protocol))
-        client.pump()  # most clients have spoken by now
-        if not self.is_over:
-            client.watch(WATCH)  # reports what has come since, also if that was reported before
+            first = self._header(listener.options.proxy_protocol) + first
+        client.watch(WATCH)  # reports what has come since, also if that was reported before
+        if events != select.EPOLLOUT:
             server.on_events(events & ~select.EPOLLOUT)  # a server that speaks first, or has left already
+        if first and not self.is_over and client.send_first(first):
+            # A backend that writes twice may wait for the ACK of the first piece (RFC 896).
+            cast("Socket", server.sock).setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
 
     def _header(self, version: Literal["v1", "v2"]) -> bytes:
         """Return what tells the backend of the client."""

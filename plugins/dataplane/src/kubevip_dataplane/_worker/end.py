@@ -12,7 +12,7 @@ Rules of this module
 * Small messages are copied through one buffer that all connections share. After `SPLICE_AFTER` full buffers in a row a
   direction is spliced through a pipe, until a turn moves less than a buffer.
 * An end of data is passed on as a FIN once everything before it was sent; any error resets both ends, so that nobody
-  takes a part for the whole.
+  takes a part for the whole. A FIN that came with the last bytes leaves in one packet with them.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ from __future__ import annotations
 import os
 import select
 import socket
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
+from kubevip_dataplane._backends.backends import NOBODY
 from kubevip_dataplane._worker.pipes import PIPE_BYTES
 from kubevip_dataplane._worker.sockets import LINGER_ZERO
 from kubevip_dataplane._worker.workshop import BUFFER_BYTES
 
 if TYPE_CHECKING:
     from kubevip_dataplane._worker.pipes import Pipe
-    from kubevip_dataplane._worker.sockets import Stream
+    from kubevip_dataplane._worker.sockets import Socket, Stream
     from kubevip_dataplane._worker.workshop import Workshop
 
 #: Full buffers in a row after which a direction is spliced.
@@ -39,6 +40,9 @@ BUDGET = 8
 
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
 _DOUBTFUL = select.EPOLLPRI | select.EPOLLERR | select.EPOLLHUP
+
+_IN, _OUT = select.EPOLLIN, select.EPOLLOUT
+_TURN = range(BUDGET)
 
 #: What a client is watched for; EPOLLOUT is added when it first does not take what it is sent.
 WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
@@ -115,12 +119,15 @@ class End:
         "mask",
         "other",
         "sock",
+        "target",
     )
 
     def __init__(self, connection: Pair, sock: Stream, shop: Workshop, *, can_splice: bool = True) -> None:
         self.connection: Pair = connection
         self.sock, self.fd, self._shop = sock, sock.fileno(), shop
         self.other: End | None = None
+        self.target = NOBODY
+        """The backend for which the bytes count that are sent on from here."""
         self.mask = 0
         """What the loop watches it for; 0: not yet."""
         self._is_holding = False  # bytes wait here that the other end did not take
@@ -150,10 +157,16 @@ class End:
         if received:
             self._hold(received)
 
-    def send_first(self, data: bytes) -> None:
-        """Send `data` to the other end before anything that is received here."""
+    def send_first(self, data: bytes) -> bool:
+        """Send `data` to the other end before anything that is received here; False: that reset the connection."""
+        assert self.other is not None
         self._hold(data)
-        self.pump()
+        try:
+            self._flush(self.other)
+        except OSError:
+            self.connection.reset()
+            return False
+        return True
 
     def _hold(self, data: bytes) -> None:
         self._pending, self._is_holding = memoryview(data), True
@@ -171,7 +184,15 @@ class End:
             return
         connection.active_at = self._shop.loop.now
         other = self.other
-        if events & select.EPOLLOUT and other is not None and other._is_holding:
+        if other is None:
+            return
+        if events & ~_OUT == _IN and not (self._is_holding or other._is_holding or self._full_reads):
+            try:  # the usual case: a small message, and nothing waits
+                self._copy(other)
+            except OSError:
+                connection.reset()
+            return
+        if events & _OUT and other._is_holding:
             other.pump()
             if connection.is_over:
                 return
@@ -202,19 +223,24 @@ class End:
             self.connection.reset()
 
     def _copy(self, other: End) -> None:
-        buffer, receive, send = self._shop.buffer, self.sock.recv_into, other.sock.send
-        for _ in range(BUDGET):
+        buffer = self._shop.buffer
+        for _ in _TURN:
             try:
-                size = receive(buffer)
+                size = self.sock.recv_into(buffer)
             except BlockingIOError:
                 return
             if size == 0:
                 self._finish(other)
                 return
+            is_empty = size < BUFFER_BYTES and not self._is_doubtful
             try:
-                sent = send(buffer[:size])
+                if is_empty and self._has_hung_up:
+                    sent = cast("Socket", other.sock).send(buffer[:size], socket.MSG_MORE)
+                else:
+                    sent = other.sock.send(buffer[:size])
             except BlockingIOError:
                 sent = 0
+            self.target.transferred_bytes += sent
             if size == BUFFER_BYTES:
                 self._full_reads += 1
             else:
@@ -223,7 +249,7 @@ class End:
                 self._hold(bytes(buffer[sent:size]))
                 other._want_out()
                 return
-            if size < BUFFER_BYTES and not self._is_doubtful:
+            if is_empty:
                 if self._has_hung_up:
                     self._finish(other)
                 return
@@ -238,7 +264,7 @@ class End:
             self._copy(other)
             return
         moved = 0
-        for _ in range(BUDGET):
+        for _ in _TURN:
             try:
                 size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=_SPLICE_FLAGS)
             except BlockingIOError:
@@ -251,6 +277,7 @@ class End:
                 self._finish(other)
                 return
             moved += size
+            self.target.transferred_bytes += size
             self._in_pipe, self._is_holding = size, True
             if not self._flush(other):
                 return
@@ -262,6 +289,7 @@ class End:
         try:
             if self._pending is not None:
                 sent = other.sock.send(self._pending)
+                self.target.transferred_bytes += sent
                 if sent < len(self._pending):
                     self._pending = self._pending[sent:]
                     other._want_out()

@@ -191,8 +191,11 @@ class BalancedListener(Generic[SettingsT]):
         if self._queue is not None:
             self._queue.wake()
 
-    def connect(self, target: Target) -> Socket | None:
-        """Begin to connect to `target`; return None when that failed at once, which is noted."""
+    def connect(self, target: Target, *, has_data: bool = False) -> Socket | None:
+        """Begin to connect to `target`; return None when that failed at once, which is noted.
+
+        :param has_data: the last ACK of the handshake waits for the first bytes; set TCP_QUICKACK once they are sent.
+        """
         try:
             sock = new_socket(target.family)
         except OSError as error:
@@ -200,6 +203,8 @@ class BalancedListener(Generic[SettingsT]):
             if (last := self._last_socket(target)) is None:
                 return None
             sock = last
+        if has_data:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
         code = sock.connect_ex(target.address)
         if code and code != errno.EINPROGRESS:
             sock.close()
@@ -316,6 +321,8 @@ class BalancedListener(Generic[SettingsT]):
             return
         for connection in tuple(self._connections):
             connection.check_time(self.now)
+        if self._connections:
+            self._notices.changed()  # they may have moved bytes
         self.tidy(self.now)
         self._loop.call_at(self.now + self._sweep_seconds, self._sweep)
 
@@ -399,4 +406,5 @@ class BalancedListener(Generic[SettingsT]):
             "problem": self._complaint,
             "accepted": self._accepted,
             "connectErrors": self._connect_errors,
+            "traffic": self.backends.traffic(),
         }

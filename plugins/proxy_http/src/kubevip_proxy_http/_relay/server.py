@@ -7,6 +7,7 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane.worker import NOBODY
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import ResponseReader
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
@@ -47,7 +48,8 @@ class Server(Wire):
 
     def __init__(self, listener: HttpListener, sock: Socket, target: Target) -> None:
         super().__init__(listener.shop, sock)
-        self._listener, self.target = listener, target
+        self._listener = listener
+        self.target = self.counted_for = target
         self._reader = ResponseReader()
         self.client: Client | None = None
         self.response: Response | None = None
@@ -65,7 +67,7 @@ class Server(Wire):
     def assign(self, client: Client, message: bytes) -> None:
         """Carry the request of `client`, of which `message` is what there is so far."""
         self.client = self.other = client
-        client.other = self
+        client.other, client.counted_for = self, self.target
         self.target.connections += 1
         if self.is_up:
             Wire.send(self, message)
@@ -80,6 +82,7 @@ class Server(Wire):
     def release(self) -> None:
         """Let go of the client, without a word to it."""
         if self.client is not None:
+            self.client.counted_for = NOBODY
             self.client.other = self.client = self.other = None
             self._listener.leave(self.target)
 
@@ -96,6 +99,7 @@ class Server(Wire):
                 self._listener.encrypt(self)
                 return
             self.is_up = True
+            self.target.transferred_bytes += len(self.unsent)
             self._listener.connecting.pop(self, None)
             self._listener.answered(self.target)
             super().on_events(events)

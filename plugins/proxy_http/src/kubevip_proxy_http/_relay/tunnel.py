@@ -34,6 +34,7 @@ class Tunnel:
         self._client = End(self, client.sock, listener.shop, can_splice=can_splice)
         self._server = End(self, server.sock, listener.shop, can_splice=can_splice)
         self._client.other, self._server.other = self._server, self._client
+        self._client.target = self._server.target = self.target
         to_client = bytes(client.unsent) + to_client
         for wire, end, received in ((client, self._client, to_server), (server, self._server, to_client)):
             end.take_over(wire.detach(), received)

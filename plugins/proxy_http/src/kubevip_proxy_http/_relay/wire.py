@@ -19,7 +19,7 @@ from fcntl import ioctl
 from termios import FIONREAD
 from typing import TYPE_CHECKING, cast
 
-from kubevip_dataplane.worker import BUFFER_BYTES, LINGER_ZERO, PIPE_BYTES
+from kubevip_dataplane.worker import BUFFER_BYTES, LINGER_ZERO, NOBODY, PIPE_BYTES
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._relay.own_code import give_own_code
@@ -60,6 +60,7 @@ class Wire:
         "_shop",
         "active_at",
         "chunks",
+        "counted_for",
         "fd",
         "has_hung_up",
         "has_more",
@@ -87,6 +88,8 @@ class Wire:
         self.other: Wire | None = None
         self.active_at = shop.loop.now
         """When something was last heard of the socket."""
+        self.counted_for = NOBODY
+        """The backend for which the bytes count that are sent here."""
         self.mask = 0
         """What the loop watches it for; 0: not yet."""
         self.has_more = self.has_hung_up = self.is_closed = False
@@ -309,6 +312,7 @@ class Wire:
             self.on_end()
             return False
         self._in_pipe = size
+        other.counted_for.transferred_bytes += size
         if not other._flush():
             return False
         self._end_splice()
@@ -337,6 +341,7 @@ class Wire:
 
     def send(self, data: bytes | memoryview) -> None:
         """Send `data`, later what the socket does not take now."""
+        self.counted_for.transferred_bytes += len(data)
         if self.unsent:
             self.unsent = b"".join((self.unsent, data))
             return
