@@ -77,7 +77,7 @@ class ElectionTimer:
     def wait(self, moment: float, rank: int | None = None) -> None:
         """Stand after `moment`, later by its own rank or `rank`, and by a little chance."""
         places = self.rank if rank is None else rank
-        self.at = moment + places * self.timing.rank_seconds + self._rng.random() * self.timing.jitter_seconds
+        self.at = moment + places * self.timing.rank_seconds + self._rng.uniform(0.0, self.timing.jitter_seconds)
 
     def retry(self, now: float) -> None:
         """Stand again after a round that failed."""
