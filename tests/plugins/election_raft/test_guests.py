@@ -180,6 +180,22 @@ def test_group_grows_from_its_first_member() -> None:
     assert group.leaders == group.holders != []
 
 
+def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
+    group = Group(1, most_voters=5)
+    group.elect()
+    group.invite("n2")
+    group.advance(3)
+    group.offer("n1", is_leaving=True)
+    assert group["n1"].passes_vote(group.now)
+    for _ in range(80):
+        group.advance(0.01)
+        assert group.holders == ["n2"]
+    assert [record.name for record in group["n1"].state.agreed.members] == ["n2"]
+    group.crash("n1")
+    group.advance(5)
+    assert group.leaders == group.holders == ["n2"]
+
+
 def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:
     group = Group(1, most_voters=3)
     group.elect()
@@ -213,6 +229,20 @@ def test_guest_votes_for_a_leader_that_was_making_it_a_voter() -> None:
     group.advance(1)
     assert group.leaders == ["n1"]
     assert group["n2"].members == ("n1", "n2")
+
+
+def test_guest_gets_no_vote_before_it_has_the_log() -> None:
+    """It has lost its disk. If the only voter restarted now, the guest might never learn that its vote is needed."""
+    group = Group(1)
+    group.elect()
+    group.invite("n2")
+    group.advance(0.5)
+    group.join("n2")
+    _promote(group, "n2")
+    group.advance(0.06, delivers=False)
+    group.deliver(group.take(to="n2"))
+    group.deliver(group.take(to="n1"))
+    assert _promote(group, "n2") == "n2 has to catch up first"
 
 
 def _promote(group: Group, name: str) -> str:

@@ -52,6 +52,8 @@ TELL_SECONDS_PER_GROUP = 1e-4
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
+#: And for another member to vote in its place: two changes of the members, a promise apart.
+VOTE_SECONDS = 1.2
 
 
 class RaftElection:
@@ -161,18 +163,20 @@ class RaftElection:
         """Have everything that is held here placed elsewhere; return when nothing is held here any more.
 
         Returns early when nobody can take it, and in any case within 1.1 s. From now on this member stands for nothing
-        that others can take.
+        that others can take. The only voter of a group also passes its vote to a guest, within `VOTE_SECONDS` more.
         """
         driver = self._driver
         if driver is None:
             return
         self._is_leaving = True
         kept: Latest[int | None] = Latest(None)
+        passes_vote = Latest(False)
         offers, promise_seconds = self._offers(), self._promise_seconds
 
         def leave(node: Node, now: float) -> Ready:
             ready = node.offer(offers, now, is_leaving=True, request=request, promise_seconds=promise_seconds)
             if node.state.role is Role.LEADER:
+                passes_vote.set(node.passes_vote(now))
                 kept.set(node.held_by_me)
             return ready
 
@@ -183,6 +187,12 @@ class RaftElection:
             if (left := kept.value) is not None:
                 with move_on_after(RELIEF_SECONDS):
                     await self._state.wait_until(lambda state: state is not None and self._count(state) <= left)
+        if passes_vote.value:
+            with move_on_after(VOTE_SECONDS):
+                await self._state.wait_until(self._has_no_vote)
+
+    def _has_no_vote(self, state: SoftState | None) -> bool:
+        return state is not None and all(record.name != self._process.name for record in state.agreed.members)
 
     async def move(self, group: str, to: str) -> None:
         """Move `group` to the member `to`; return when that holds it.

@@ -62,6 +62,11 @@ class MemberChanges(Placing):
             return MembersResponse(
                 request=0, refusal=f"{member.name} does not answer", wait_seconds=self.timing.heartbeat_seconds
             )
+        if not is_removal and member.name in self.guests and not leader.followers[member.name].has_caught_up:
+            leader.ask_again(member.name)  # 4.2.1; without a log it might never learn that it has a vote
+            return MembersResponse(
+                request=0, refusal=f"{member.name} has to catch up first", wait_seconds=self.timing.heartbeat_seconds
+            )
         members = tuple(record for record in self.records if record.name != member.name)
         if not is_removal:
             guest = self.guests.get(member.name)  # who is one votes from now on

@@ -23,6 +23,12 @@ class SelfOrganizing(MemberChanges):
     _review_at = -math.inf
     _admitted_count = -1  # of the introductions, when it was looked last who asks to be let in
 
+    def passes_vote(self, now: float) -> bool:
+        """Return whether this leader is being stopped, and has to pass its vote on first: the group needs it."""
+        if not (self.offers.is_leaving and self.most_voters and self._leader is not None):
+            return False
+        return len(self.members) < quorum.FEW and self._next_change(now) is not None
+
     def _organize(self, now: float) -> None:
         """Do what is due, as leader; it may have to let another one lead."""
         if not self.most_voters or self._leader is None:
@@ -31,7 +37,7 @@ class SelfOrganizing(MemberChanges):
             self._admitted_count = self.introductions.count
             if asking := self._find_asking(now):
                 self.add_guests(asking, now)
-        if now >= self._review_at:
+        if now >= self._review_at or self.passes_vote(now):
             self._review_at = now + self.patience.review_seconds
             self._review_voters(now)
 
@@ -48,8 +54,7 @@ class SelfOrganizing(MemberChanges):
 
     def _review_voters(self, now: float) -> None:
         """Make the next change of those that vote, if there is one; it may have to wait for the one before it."""
-        members = [self._describe(record, now) for record in (*self.records, *self.guests.values())]
-        change = quorum.next_change(members, self.most_voters, self.patience)
+        change = self._next_change(now)
         if change is None:
             return
         answer = self.change_members(
@@ -57,10 +62,15 @@ class SelfOrganizing(MemberChanges):
         )
         self._review_at = now + (answer.wait_seconds or self.timing.promise_seconds)
 
+    def _next_change(self, now: float) -> quorum.Change | None:
+        members = [self._describe(record, now) for record in (*self.records, *self.guests.values())]
+        return quorum.next_change(members, self.most_voters, self.patience)
+
     def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
         peer = self.peers.get(record.name)  # None: this leader
         away_seconds = now - peer.alive_at if peer is not None else 0.0
         is_here = away_seconds < GUEST_SILENCE_SECONDS and record.name not in self._leaving_members
+        offers = self.offers if peer is None else peer.offers
         return quorum.Member(
             name=record.name,
             votes=record.name not in self.guests,
@@ -68,4 +78,5 @@ class SelfOrganizing(MemberChanges):
             is_control_plane=record.is_control_plane,
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
             away_seconds=away_seconds,
+            is_stopping=offers is not None and offers.is_leaving,
         )

@@ -7,6 +7,8 @@ entry of the log, so of a partition only the side with most voters can; and one 
 The order matters, because with an even number of voters one more of them has to be there. A voter that is lost goes
 first, and then another one comes: meanwhile those that are there are enough. To have a better one in the place of a
 good one, the better one comes first.
+
+The only voter passes its vote to a guest when it is stopped: the group could not go on without it.
 """
 
 from __future__ import annotations
@@ -48,6 +50,7 @@ class Member:
     is_control_plane: bool = False
     here_seconds: float = 0.0
     away_seconds: float = 0.0
+    is_stopping: bool = False
 
 
 @frozen(kw_only=True)
@@ -67,13 +70,15 @@ def next_change(members: Sequence[Member], most: int, patience: Patience = PATIE
     voters = [member for member in members if member.votes]
     lost = {voter.name for voter in voters if voter.away_seconds >= patience.lost_seconds}
     ready = [member for member in members if not member.votes and member.here_seconds >= patience.ready_seconds]
-    size = _size(len(ready) + len(voters) - len(lost), len(voters), most)
+    ready = [guest for guest in ready if not guest.is_stopping]
+    going = lost | {voter.name for voter in voters if voter.is_stopping and len(voters) < FEW}
+    size = _size(len(ready) + len(voters) - len(going), len(voters), most)
     if len(voters) > size:
         ready = []
-    elif len(voters) == size and not lost:
+    elif len(voters) == size and not going:
         ready = [guest for guest in ready if guest.here_seconds >= patience.settled_seconds]
     places = {member.name: place for place, member in enumerate(members)}
-    chosen = _choose([*voters, *ready], lost, size, places)
+    chosen = _choose([*voters, *ready], going, size, places)
     new = next((member for member in chosen if not member.votes), None)
     needless = sorted((voter for voter in voters if voter not in chosen), key=lambda voter: voter.name not in lost)
     if needless and (needless[0].name in lost or new is None):

@@ -33,7 +33,8 @@ class Progress:
     """The progress of one follower: up to where its log agrees (`matched`), and where to go on (`next_index`; 3.5).
 
     `contact`: when the newest round was sent that it answered. Of guests: `beat_at` is when it hears of the leader next
-    although nothing is new, `retries` how often it is asked again before, as long as it does not answer.
+    although nothing is new, `retries` how often it is asked again before, as long as it does not answer;
+    `has_caught_up`: by its last answer it had all that was committed.
     """
 
     next_index: int
@@ -41,6 +42,7 @@ class Progress:
     contact: float = -math.inf
     beat_at: float = -math.inf
     retries: int = 0
+    has_caught_up: bool = False
 
 
 class Leader:
@@ -159,6 +161,8 @@ class Leader:
         follower.retries = 0
         if name not in self._guests:
             self.longest_promise_seconds = max(self.longest_promise_seconds, response.promise_seconds)
+        else:
+            follower.has_caught_up = (response.matched or 0) >= self._log.commit
         sent_at = self._sent.get(response.round)
         if sent_at is not None:
             follower.contact = max(follower.contact, sent_at)
