@@ -5,9 +5,10 @@
 kube-apiserver and etcd; every Service has an endpoint on each node. Writes are those to Leases that the server counts.
 
 The API is away in three ways: frozen (SIGSTOP), stopped (its port is closed), refusing (403 to all that the Pods ask).
-Meanwhile a client asks all addresses once a second. An address counts as silent if it misses a round, or if its node
-has not held it without a break. Then, in each round, the node with most addresses crashes, and starts again without the
-API; the client asks as in `make bench-many`, and is right to 4 ms. When the API is back, a new Service has to answer.
+Meanwhile a client asks all addresses once a second. An address was given up unless one node has held it all the time.
+Then the node with most addresses fails, and starts again without the API: its control process is killed, or it crashes
+(all processes killed, link cut). The client asks as in `make bench-many`, and is right to 4 ms. When the API is back,
+a new Service has to answer.
 
 Needs root, and `make apiserver` once.
 """
@@ -41,6 +42,7 @@ from kubevip_lab._watch.crowd import Crowd, open_crowd
 
 REST_SECONDS = 10.0
 SHOW = Lines()
+FAULTS = {"kill": "control process killed", "crash": "node crashed"}
 
 
 def processes(*names: str) -> list[int]:
@@ -122,19 +124,23 @@ def measure_away(cluster: Cluster, crowd: Crowd, how: str, options: argparse.Nam
         while (now := time.monotonic()) < end:
             silent |= find_silent(crowd)
             crowd.pause(max(now + 1 - time.monotonic(), 0))
-        silent |= {address for address, _, _ in before - holdings(cluster)}
-        SHOW.say(f"{title}: {len(silent)} addresses were silent")
-        for _ in range(options.rounds):
+        lost = before - holdings(cluster)
+        SHOW.say(f"{title}: {len(silent)} addresses missed a round, {len(lost)} were given up")
+        for fault in options.rounds * list(FAULTS):
             wait_until_spread(cluster, crowd)
-            moves.append(move_addresses(cluster.lab, SHOW, crowd, "crash", START_SECONDS))
+            moves.append(move_addresses(cluster.lab, SHOW, crowd, fault, START_SECONDS))
             SHOW.say(f"{title}: {moves[-1]}")
-    rows = [row(f"{title}: silent", [len(silent)], "addresses")]
-    if moves:
-        rows += [
-            row(f"{title}, a node crashes: median address", [it.median_ms for it in moves], "ms"),
-            row(f"{title}, a node crashes: worst address", [it.worst_ms for it in moves], "ms"),
-            row(f"{title}, a node crashes: two holders", [it.two_holders_ms for it in moves], "ms"),
-        ]
+    rows = [
+        row(f"{title}: missed a round", [len(silent)], "addresses"),
+        row(f"{title}: given up", [len(lost)], "addresses"),
+    ]
+    for fault, what in FAULTS.items():
+        if found := [it for it in moves if it.fault == fault]:
+            rows += [
+                row(f"{title}, {what}: median address", [it.median_ms for it in found], "ms"),
+                row(f"{title}, {what}: worst address", [it.worst_ms for it in found], "ms"),
+                row(f"{title}, {what}: two holders", [it.two_holders_ms for it in found], "ms"),
+            ]
     return rows
 
 
