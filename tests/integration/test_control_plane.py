@@ -57,9 +57,7 @@ virtualIPs:
 """)
         self.subject = prepare_kubevip(network, plan, self.folder, config=config)
         for daemon in self.subject.daemons.values():
-            arguments = list(daemon.arguments)
-            arguments[arguments.index("raft,arp,tcp")] = "raft,arp,apiserver"
-            daemon.arguments = arguments
+            daemon.arguments = [*daemon.arguments, "--plugins", "raft,arp,apiserver"]
         return self.subject
 
     def install(self) -> None:

@@ -8,8 +8,7 @@ from attrs import field, frozen
 
 from kubevip import Duration
 from kubevip_election_k8s._lease.timing import Timing
-from kubevip_k8s.leases import LeaseName, parse_lease_name
-from kubevip_k8s.options import ApiOptions
+from kubevip_k8s.options import ApiOptions, LeaseName, parse_lease_name
 
 #: kube-vip's name for the Lease of its control plane; that of its services, plndr-svcs-lock, is the source's.
 DEFAULT_LEASE = "kube-system/plndr-cp-lock"

@@ -16,6 +16,34 @@ if TYPE_CHECKING:
 #: RFC 1123, as the API server checks names: of a namespace a label, of other objects a subdomain.
 LABEL = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 SUBDOMAIN = rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*"
+#: The parts of a Lease's name may be longer than a label.
+LEASE_NAME, LONGEST_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*", 253
+
+
+@frozen
+class LeaseName:
+    """Namespace and name of a Lease."""
+
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.namespace}/{self.name}"
+
+
+def parse_lease_name(text: str) -> LeaseName:
+    """Read "NAMESPACE/NAME".
+
+    :raises ValueError: naming what is wrong with it.
+    """
+    namespace, slash, name = text.partition("/")
+    if not slash:
+        raise ValueError(f'lease: expected "NAMESPACE/NAME", such as kube-system/plndr-svcs-lock, got "{text[:80]}"')
+    if not re.fullmatch(LABEL, namespace):
+        raise ValueError(f'lease: "{namespace[:80]}" is no name of a namespace: a-z, 0-9 and dashes, at most 63')
+    if len(name) > LONGEST_NAME or not re.fullmatch(LEASE_NAME, name):
+        raise ValueError(f'lease: "{name[:80]}" is no name of a Lease: a-z, 0-9, dashes and dots, at most 253')
+    return LeaseName(namespace, name)
 
 
 def _check_server(_: object, __: object, url: str | None) -> None:
