@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import pytest
-from anyio import Event, sleep, to_thread
+from anyio import Event, sleep, sleep_forever, to_thread
 from tests.event_loops import on_asyncio
 
 from kubevip.testing import free_port
@@ -16,6 +16,8 @@ from kubevip_observing import server
 from kubevip_observing.server import Answer, Request
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
+
+GET = b"GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
 
 @pytest.fixture(autouse=True)
@@ -73,33 +75,55 @@ async def test_server_answers_bad_requests_shortly(monkeypatch: pytest.MonkeyPat
             assert status_of(await aside(send, port, sent)) == 408
 
 
-async def test_server_turns_away_too_many_clients() -> None:
+async def test_server_turns_away_too_many_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Scenario 156."""
+    monkeypatch.setattr(server, "MOST_REQUESTS", 1)
+    port, is_asked = free_port(), Event()
+
+    async def answer(request: Request) -> Answer:
+        is_asked.set()
+        await sleep_forever()
+        return Answer()
+
+    async with server.serving(answer, "127.0.0.1", port, name="test"):
+        with socket.create_connection(("127.0.0.1", port)) as first:
+            first.sendall(GET)
+            await is_asked.wait()
+            assert status_of(await aside(send, port, GET)) == 503
+
+
+async def test_silent_clients_make_room_for_one_that_asks() -> None:
     port = free_port()
 
     async def answer(request: Request) -> Answer:
         return Answer()
 
     async with server.serving(answer, "127.0.0.1", port, name="test"):
-        with ExitStack() as idle:
-            for _ in range(server.MOST_CONNECTIONS):
-                idle.enter_context(socket.create_connection(("127.0.0.1", port)))
-            assert status_of(await aside(send, port, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")) == 503
+        with ExitStack() as stack:
+            silent = [
+                stack.enter_context(socket.create_connection(("127.0.0.1", port), timeout=10))
+                for _ in range(2 * server.MOST_AWAITED)
+            ]
+            assert status_of(await aside(send, port, GET)) == 200
+            assert await aside(silent[0].recv, 1) == b""
 
 
-async def test_server_leaves_a_client_that_reads_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The place of that client is free for others then."""
-    monkeypatch.setattr(server, "ANSWER_SECONDS", 0.3)
-    monkeypatch.setattr(server, "MOST_CONNECTIONS", 1)
-    port, is_asked = free_port(), Event()
+@pytest.mark.parametrize(("limit", "value"), [("ANSWER_SECONDS", 0.05), ("MOST_AWAITED", 1)])
+async def test_server_leaves_a_client_that_reads_nothing(
+    limit: str, value: float, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its time is over, or another client needs its place."""
+    monkeypatch.setattr(server, limit, value)
+    port, is_asked, size = free_port(), Event(), 50_000_000  # more than the kernel keeps
 
     async def answer(request: Request) -> Answer:
         is_asked.set()
-        return Answer(body=bytes(50_000_000 if request.path == "/long" else 1))  # more than the kernel keeps
+        return Answer(body=bytes(size if request.path == "/long" else 1))
 
     async with server.serving(answer, "127.0.0.1", port, name="test"):
-        with socket.create_connection(("127.0.0.1", port)) as client:
-            client.sendall(b"GET /long HTTP/1.1\r\nHost: x\r\n\r\n")
+        with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
+            client.sendall(GET.replace(b"/", b"/long", 1))
             await is_asked.wait()
-            while status_of(await aside(send, port, b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")) == 503:
-                await sleep(0.05)
+            await sleep(0.1)  # by the clock of the server
+            await aside(send, port, GET)
+            assert await aside(lambda: sum(map(len, iter(lambda: client.recv(1 << 20), b"")))) < size

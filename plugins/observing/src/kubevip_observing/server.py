@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import errno
 import logging
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, contextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import h11
 from anyio import (
     BrokenResourceError,
+    CancelScope,
     ClosedResourceError,
     EndOfStream,
     create_task_group,
@@ -22,7 +23,7 @@ from attrs import field, frozen
 from kubevip.errors import KubevipError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Mapping
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Generator, Mapping
 
     from anyio.abc import SocketStream
 
@@ -31,7 +32,8 @@ HEAD_LIMIT = 8192  # bytes of a request's line and headers
 BODY_LIMIT = 8192  # bytes of what a form sends
 REQUEST_SECONDS = 5.0  # a client may take so long to send them,
 ANSWER_SECONDS = 10.0  # and so long until it has read the answer
-MOST_CONNECTIONS = 8  # more at a time are turned away
+MOST_REQUESTS = 8  # are worked on at a time; more are turned away
+MOST_AWAITED = 32  # clients that are waited for; one more takes the place of the slowest
 PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is still sending
 
 
@@ -97,37 +99,55 @@ class _Clients:
         self, answer: Callable[[Request], Awaitable[Answer]], methods: Collection[str], logger: logging.Logger
     ) -> None:
         self._answer, self._methods, self._logger = answer, methods, logger
-        self._count = 0
+        self._requests = 0
+        self._awaited: dict[CancelScope, None] = {}  # the one that is waited for the longest comes first
 
     async def serve(self, stream: SocketStream) -> None:
         """Answer one request, and close the connection."""
-        self._count += 1
         try:
             async with stream:
-                connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_LIMIT)
-                answer = await self._answer_to(connection, stream)
-                with move_on_after(ANSWER_SECONDS):
-                    await stream.send(self._encode(connection, answer))
-                    await stream.send_eof()
-                    if answer.status != OK:
-                        await _read_to_the_end(stream)
+                with CancelScope() as client:
+                    connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_LIMIT)
+                    with self._waiting_for(client):
+                        found = await self._wait_for_request(connection, stream)
+                    answer = found if isinstance(found, Answer) else await self._answer_to(found)
+                    with self._waiting_for(client), move_on_after(ANSWER_SECONDS):
+                        await stream.send(self._encode(connection, answer))
+                        await stream.send_eof()
+                        if answer.status != OK:
+                            await _read_to_the_end(stream)
         except (BrokenResourceError, ClosedResourceError, EndOfStream):
             self._logger.debug("a client left before it had its answer")
-        finally:
-            self._count -= 1
 
-    async def _answer_to(self, connection: h11.Connection, stream: SocketStream) -> Answer:
-        if self._count > MOST_CONNECTIONS:
-            return Answer(status=503, body=b"too many connections\n")
-        found = None
+    @contextmanager
+    def _waiting_for(self, client: CancelScope) -> Generator[None]:
+        """Make room for a client, so that slow ones keep out neither a probe nor a scrape."""
+        if len(self._awaited) >= MOST_AWAITED:
+            slowest = next(iter(self._awaited))
+            del self._awaited[slowest]
+            slowest.cancel()
+        self._awaited[client] = None
+        try:
+            yield
+        finally:
+            self._awaited.pop(client, None)
+
+    async def _wait_for_request(self, connection: h11.Connection, stream: SocketStream) -> Request | Answer:
         with move_on_after(REQUEST_SECONDS):
             try:
-                found = await self._read_request(connection, stream)
+                return await self._read_request(connection, stream)
             except h11.RemoteProtocolError as error:
                 return Answer(status=error.error_status_hint, body=f"{error}\n".encode())
-        if found is None:
-            return Answer(status=408, body=f"no request within {REQUEST_SECONDS:g} s\n".encode())
-        return found if isinstance(found, Answer) else await self._answer(found)
+        return Answer(status=408, body=f"no request within {REQUEST_SECONDS:g} s\n".encode())
+
+    async def _answer_to(self, request: Request) -> Answer:
+        if self._requests >= MOST_REQUESTS:
+            return Answer(status=503, body=b"too many requests at a time\n")
+        self._requests += 1
+        try:
+            return await self._answer(request)
+        finally:
+            self._requests -= 1
 
     async def _read_request(self, connection: h11.Connection, stream: SocketStream) -> Request | Answer:
         """Return the request, or why it is refused."""
