@@ -35,6 +35,7 @@ STATUS: dict[str, Any] = {
             "waiting": None,
             "warnings": ["n3 is not heard"],
             "refused": 4,
+            "renewal_ms": 8,
             "members": [
                 {
                     "name": "n2",
@@ -78,6 +79,7 @@ STATUS: dict[str, Any] = {
     ],
     "services": [
         {"kind": "election", "name": "raft", "provider": "raft", "state": "open"},
+        {"kind": "election", "name": "k8s", "provider": "k8s", "state": "open", "detail": {"answers": {"409": 3}}},
         {"kind": "announcer", "name": "arp", "provider": "arp", "state": "open", "detail": {"conflicts": 5}},
         {
             "kind": "source",
@@ -124,6 +126,8 @@ def test_metrics_say_what_the_status_says() -> None:
         "kubevip_listener_accepted_connections_total api 192.0.2.1:6443": 70,
         "kubevip_listener_connect_errors_total api 192.0.2.1:6443": 2,
         "kubevip_vip_conflicts_total arp": 5,
+        "kubevip_election_api_answers_total 409 k8s": 3,
+        "kubevip_election_renewal_seconds raft": 0.008,
         "kubevip_api_requests_total k8s": 9,
         "kubevip_api_answers_total none k8s": 2,
         "kubevip_backend_up 10.0.0.2:6443 api 192.0.2.1:6443": 0,

@@ -7,6 +7,7 @@ cluster IP: kube-proxy brings it up, and waits for the virtual IP.
 from __future__ import annotations
 
 import os
+from collections import Counter
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -14,7 +15,7 @@ from pathlib import Path
 from anyio import current_time, sleep_forever
 
 from kubevip_k8s._access import KUBECONFIG, Access, Credentials, SupportsCredentials
-from kubevip_k8s._api import JSON, NO_QUERY, Api, JsonObject
+from kubevip_k8s._api import JSON, NO_QUERY, Api, CountsAnswers, JsonObject
 from kubevip_k8s._errors import ApiError, Forbidden, NoAccess
 from kubevip_k8s._http.client import open_api
 from kubevip_k8s._reachability import SupportsRecovery
@@ -139,6 +140,11 @@ class _ControlPlaneApi:
                 await api.recovered()
                 return
         await sleep_forever()
+
+    @property
+    def answers(self) -> Counter[str]:
+        """Return how many requests of all logins got each HTTP status; see `CountsAnswers`."""
+        return sum((api.answers for api in self._apis if isinstance(api, CountsAnswers)), Counter[str]())
 
     @property
     def credentials(self) -> Credentials | None:

@@ -6,6 +6,7 @@ from __future__ import annotations
 _ENDINGS = {
     "first": "first",
     "moved": "moved",
+    "upgraded": "upgraded",
     "preferred": "preferred",
     "held less than others": "balanced",
     "stopped": "stopped",

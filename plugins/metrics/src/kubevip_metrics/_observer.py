@@ -49,16 +49,16 @@ class Metrics:
         )
         self._phases = Histogram(
             "kubevip_outage_phase_seconds",
-            "The same by phase: detecting, electing, adding the address, announcing it.",
+            "How long each phase of an outage took: detecting, electing, adding the address, announcing it.",
             ("phase",),
             registry=self._counted,
             buckets=_BUCKETS,
         )
         self._announcements = Counter(
-            "kubevip_vip_announcements_total", "Virtual IPs that this node raised.", registry=self._counted
+            "kubevip_vip_announcements_total", "Virtual IPs that this node added and announced.", registry=self._counted
         )
         self._withdrawals = Counter(
-            "kubevip_vip_withdrawals_total", "Virtual IPs that it withdrew.", registry=self._counted
+            "kubevip_vip_withdrawals_total", "Virtual IPs that this node withdrew.", registry=self._counted
         )
         self._health_changes = Counter(
             "kubevip_vip_health_changes_total",

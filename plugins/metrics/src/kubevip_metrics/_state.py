@@ -44,13 +44,15 @@ def state_metrics(status: Row) -> Iterator[Metric]:
     )
     yield _counter(
         "kubevip_api_answers",
-        'Answers to these requests by HTTP status; "none" where the API did not answer.',
+        'Answers of the API of Kubernetes to a source, by HTTP status; "none" counts requests without one.',
         ("source", "code"),
-        (
-            ((text(it, "name"), code), float(str(count)))
-            for it in rows(status, "services")
-            for code, count in part(part(it, "detail"), "answers").items()
-        ),
+        _answers(status, "source"),
+    )
+    yield _counter(
+        "kubevip_election_api_answers",
+        'Answers of the API of Kubernetes to an election, by HTTP status; "none" counts requests without one.',
+        ("election", "code"),
+        _answers(status, "election"),
     )
     yield _gauge(
         "kubevip_service_up",
@@ -68,6 +70,13 @@ def _details(status: Row, kind: str, key: str) -> Iterator[Sample]:
     for it in rows(status, "services"):
         if it.get("kind") == kind:
             yield (text(it, "name"),), number(part(it, "detail"), key)
+
+
+def _answers(status: Row, kind: str) -> Iterator[Sample]:
+    for it in rows(status, "services"):
+        if it.get("kind") == kind:
+            answers = part(part(it, "detail"), "answers")
+            yield from (((text(it, "name"), code), number(answers, code)) for code in answers)
 
 
 def _gauge(name: str, documentation: str, labels: Sequence[str], samples: Iterable[Sample]) -> Metric:
@@ -108,7 +117,11 @@ def _node(status: Row) -> Iterator[Metric]:
         "Whether the newest configuration was refused, and an older one goes on.",
         config.get("refused") is not None,
     )
-    yield one("kubevip_config_problems", "Objects that are left out, and why.", len(items(status, "problems")))
+    yield one(
+        "kubevip_config_problems",
+        "Problems of the configuration that `kubevip status` lists.",
+        len(items(status, "problems")),
+    )
     yield one(
         "kubevip_fence_up",
         "Whether the kernel silences addresses whose lease is over.",
@@ -130,13 +143,18 @@ def _elections(elections: Sequence[Row]) -> Iterator[Metric]:
     )
     yield each(
         "kubevip_election_term",
-        "Its term, which grows with each round in which a leader was elected.",
+        "The term of an election; it grows with each round.",
         (number(it, "term") for it in elections),
     )
     yield each(
         "kubevip_election_lease_remaining_seconds",
-        "What is left of its lease.",
+        "Time left of this node's lease in an election.",
         (number(it, "lease_seconds_left") for it in elections),
+    )
+    yield each(
+        "kubevip_election_renewal_seconds",
+        "How long the API of Kubernetes takes to renew a Lease, as a moving average.",
+        (_seconds(it, "renewal_ms") for it in elections),
     )
     yield each(
         "kubevip_election_waiting",
@@ -144,7 +162,9 @@ def _elections(elections: Sequence[Row]) -> Iterator[Metric]:
         (bool(it.get("waiting")) for it in elections),
     )
     yield each("kubevip_election_voters", "How many members vote.", (voters for _, voters in quorums))
-    yield each("kubevip_election_voters_heard", "How many of them are heard.", (heard for heard, _ in quorums))
+    yield each(
+        "kubevip_election_voters_heard", "How many voting members this node hears.", (heard for heard, _ in quorums)
+    )
     yield each(
         "kubevip_election_warnings",
         "Warnings that `kubevip status` shows.",
@@ -248,21 +268,25 @@ def _listeners(listeners: Sequence[Row]) -> Iterator[Metric]:
         return _gauge(name, documentation, ("listener", "socket"), zip(names, values, strict=True))
 
     names = [(text(it, "name"), text(it, "on")) for it in listeners]
-    yield each("kubevip_listener_up", "Whether it listens.", (bool(it.get("is_listening")) for it in listeners))
+    yield each("kubevip_listener_up", "Whether a listener listens.", (bool(it.get("is_listening")) for it in listeners))
     yield each(
         "kubevip_listener_troubled",
-        "Whether something keeps it from serving clients.",
+        "Whether something keeps a listener from serving clients.",
         (bool(it.get("problem")) for it in listeners),
     )
-    yield each("kubevip_listener_connections", "Open connections.", (number(it, "connections") for it in listeners))
+    yield each(
+        "kubevip_listener_connections",
+        "Open connections of a listener.",
+        (number(it, "connections") for it in listeners),
+    )
     yield each(
         "kubevip_listener_waiting_connections",
-        "Those of them that wait for a backend with room.",
+        "Open connections that wait for a backend with room.",
         (number(it, "waiting") for it in listeners),
     )
     yield _counter(
         "kubevip_listener_accepted_connections",
-        "Connections of clients since it listens.",
+        "Connections that a listener has accepted since it listens.",
         ("listener", "socket"),
         zip(names, (number(it, "accepted") for it in listeners), strict=True),
     )
@@ -290,19 +314,19 @@ def _listeners(listeners: Sequence[Row]) -> Iterator[Metric]:
     )
     yield _gauge(
         "kubevip_backend_connections",
-        "Open connections to a backend, where the kernel balances.",
+        "Open connections to a backend; Envoy counts none.",
         labels,
         ((name, number(backend, "connections")) for name, backend in backends),
     )
     yield _counter(
         "kubevip_backend_accepted_connections",
-        "Connections that a backend got since its listener listens, where the kernel balances.",
+        "Connections that a backend got since its listener listens; Envoy counts none.",
         labels,
         ((name, number(backend, "accepted")) for name, backend in backends),
     )
     yield _counter(
         "kubevip_backend_transferred_bytes",
-        "What went through these connections, in both directions.",
+        "Bytes to and from a backend since its listener listens; Envoy counts none.",
         labels,
         ((name, number(backend, "transferred_bytes")) for name, backend in backends),
     )

@@ -22,7 +22,7 @@ from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_election_k8s._lease.leftovers import Leftovers
 from kubevip_election_k8s._lease.record import uid_of, warning_about
 from kubevip_election_k8s._lease.timing import Timing
-from kubevip_k8s import LEASES, Api, ApiError, Conflict, Forbidden, JsonObject, NotFound
+from kubevip_k8s import LEASES, Api, ApiError, Conflict, CountsAnswers, Forbidden, JsonObject, NotFound
 from kubevip_k8s.leases import SCOPE_LABEL, LeaseName, lease_of_group, scope_label
 
 logger = logging.getLogger("kubevip.lease")
@@ -187,6 +187,9 @@ class LeaseElection:
                 *filter(None, (self._overload, self._watch.problem, *self._strangers())),
             ],
         }
+        if isinstance(self._api, CountsAnswers):
+            described["answers"] = dict(self._api.answers)
+            described["renewal_ms"] = round(1000 * self._pace.answer_seconds, 1) or None
         if self._scope is Scope.SERVICE:
             described["held"] = sum(elector.candidate.holds(now) for elector in electors)
             described["bearable"] = self._pace.most_leases
