@@ -13,6 +13,7 @@ from kubevip import Finding, Outlook, Provider
 from kubevip._cli.doctor import diagnose
 from kubevip._config.options import Options
 from kubevip._config.survey import survey
+from kubevip._daemon.control_socket import Request, serve
 from kubevip._plugins.builtin import SINGLE
 from kubevip._plugins.plugin import Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
@@ -72,6 +73,24 @@ def test_doctor_shows_consequence_and_remedy_of_what_is_wrong(tmp_path: Path) ->
     ]
     assert lines[0].startswith("!!  daemon: no daemon answers at")
     assert status == 1
+
+
+@pytest.mark.anyio
+async def test_doctor_has_a_remedy_for_all_that_a_daemon_reports(tmp_path: Path) -> None:
+    async def answer(request: Request) -> object:
+        return {
+            "config": {"refused": {"problems": ["line 3 is bad"]}},
+            "elections": [{"waiting": "waiting for etcd", "members": [{"name": "n2", "state": "unreachable"}]}],
+            "listeners": [{"name": "web", "backends": [{"name": "b1", "is_up": False}]}],
+            "problems": ["left out"],
+        }
+
+    async def examine(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
+        return []
+
+    async with serve(tmp_path / "control.sock", answer):
+        lines, _ = await anyio.to_thread.run_sync(diagnosis, tmp_path, examine)
+    assert [line.split()[0] for line in lines[:-1]] == ["!!", "so:", "do:"] * 5
 
 
 async def _hang(config: Nothing, outlook: Outlook) -> Sequence[Finding]:

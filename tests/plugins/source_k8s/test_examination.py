@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 
 from kubevip import Interface, Machine, Outlook
@@ -12,12 +14,16 @@ from kubevip_source_k8s._examination import IPVS_DEVICE, examine
 pytestmark = pytest.mark.anyio
 
 
-async def test_doctor_reads_services_and_knows_the_mode_of_kube_proxy() -> None:
+@pytest.mark.parametrize("is_strict", [False, True])
+async def test_doctor_reads_services_and_knows_the_mode_of_kube_proxy(
+    is_strict: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "arp_ignore").write_text(f"{is_strict:d}\n")
+    monkeypatch.setattr("kubevip_source_k8s._examination.ARP_IGNORE", tmp_path / "arp_ignore")
     cluster = FakeCluster()
     machine = Machine(interfaces=(Interface(name=IPVS_DEVICE),))
     mode, services = await examine(cluster.api(), Outlook(node_name="n1", instance="test", machine=machine))
-    assert (mode.is_good, services.is_good) == (True, True)
-    assert "strictARP" in mode.fact
+    assert (mode.is_good, services.is_good) == (is_strict, True)
     assert cluster.requests[-1].path == SERVICES.path()
     stranger = cluster.api(cluster.service_account_token("shop", "nobody"))
     (refused,) = await examine(stranger, Outlook(node_name="n1", instance="test", machine=Machine()))

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 import anyio
 
 from kubevip._cli.preview import WIDTH, render_problems
-from kubevip._cli.status import degraded
+from kubevip._cli.status import degraded_by_kind
 from kubevip._cli.text import date, one, printable, text
 from kubevip._config.examination import examine
 from kubevip._contract.calls import Finding
@@ -27,6 +27,15 @@ if TYPE_CHECKING:
 _TIMEOUT_SECONDS = 5.0
 DAY_SECONDS = 86400
 _GOOD, _BAD = "ok", "!!"
+
+#: Consequence and remedy of what the daemon itself reports, by the kinds of `degraded_by_kind`.
+_ADVICE = {
+    "file": ("the daemon goes on with the configuration before, and would not start again", "correct the file"),
+    "election": ("this node holds no address", "bring back what it waits for; `kubevip plan` lists the ports"),
+    "member": ("the group cannot count on this member", "run `kubevip doctor` there, and compare the files"),
+    "other": ("`kubevip status --check` fails", "mend the other findings first; then read: journalctl -u kubevip"),
+    "backend": ("its clients go to the other backends, if one is up", "start it, or take it out of the load balancer"),
+}
 
 
 def diagnose(surveyed: Survey, options: Options) -> tuple[str, int]:
@@ -91,5 +100,9 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
         return None, [Finding(fact=str(error), consequence=consequence, remedy="systemctl start kubevip")]
     except KubevipError as error:
         return None, [Finding(fact=str(error), consequence="what it does is not known")]
-    found = [Finding(fact=problem, consequence="see `kubevip status`") for problem in degraded(status)]
+    found = [
+        Finding(fact=problem, consequence=_ADVICE[kind][0], remedy=_ADVICE[kind][1])
+        for kind, problems in degraded_by_kind(status).items()
+        for problem in problems
+    ]
     return status, found or [Finding(fact=f"it runs as node {text(status, 'node', '?')}, and nothing is degraded")]

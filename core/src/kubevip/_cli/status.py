@@ -85,7 +85,18 @@ def render(status: Mapping[str, object], *, check: bool = False) -> str:
 
 def degraded(status: Mapping[str, object]) -> list[str]:
     """Return one line for each thing that is wrong; empty when all is well."""
-    return [*_refused(status), *_waiting(status), *_silent_members(status), *_remarks(status), *_down(status)]
+    return [line for lines in degraded_by_kind(status).values() for line in lines]
+
+
+def degraded_by_kind(status: Mapping[str, object]) -> dict[str, list[str]]:
+    """Return the lines of `degraded` by what they are about."""
+    return {
+        "file": [*_refused(status)],
+        "election": [*_waiting(status)],
+        "member": [*_silent_members(status)],
+        "other": _remarks(status),
+        "backend": [*_down(status)],
+    }
 
 
 def unready(status: Mapping[str, object]) -> list[str]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kubevip import Finding
@@ -16,16 +17,28 @@ if TYPE_CHECKING:
 #: The device on which kube-proxy has the address of every Service, in its mode "ipvs".
 IPVS_DEVICE = "kube-ipvs0"
 
+#: With `strictARP` kube-proxy sets this to 1.
+ARP_IGNORE = Path("/proc/sys/net/ipv4/conf/all/arp_ignore")
+
 ANSWER_SECONDS = 5.0
+
+
+def _judge_ipvs() -> Finding:
+    """Say whether kube-proxy keeps this node from answering ARP for the addresses on its device."""
+    if ARP_IGNORE.read_text().strip() in ("1", "2", "8"):  # ip-sysctl.rst: no answer for another device's address
+        return Finding(fact="kube-proxy runs in the mode ipvs, with strictARP")
+    return Finding(
+        fact="kube-proxy runs in the mode ipvs, without strictARP",
+        consequence="nodes without kubevip, or without its fence, answer ARP for the address of every Service",
+        remedy="set `strictARP: true` in kube-proxy's configuration, and restart kube-proxy",
+    )
 
 
 async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
     """Read one Service, and look for the device of kube-proxy's mode "ipvs"."""
     findings: list[Finding] = []
     if outlook.machine.interface(IPVS_DEVICE) is not None:
-        findings.append(
-            Finding(fact="kube-proxy runs in the mode ipvs: it balances, and should have `strictARP: true`")
-        )
+        findings.append(_judge_ipvs())
     try:
         await api.request("GET", SERVICES.path(), query={"limit": "1"}, timeout_seconds=ANSWER_SECONDS)
     except ApiError as error:
