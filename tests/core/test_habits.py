@@ -64,6 +64,8 @@ printf '%s\\n' "${COMPREPLY[@]}"
         (["completion", "f"], ["fish"]),
         (["lab", "failover", "--fault", "fr"], ["freeze"]),
         (["check", "--config", ""], [""]),  # a file, which bash knows better
+        (["check", ""], [""]),
+        (["help", "dr"], ["drain"]),
     ],
 )
 def test_bash_completes_commands_options_and_values(

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 
 
 def _paths(grammar: Iterable[Syntax]) -> list[str]:
-    """Return all commands as they are typed: "kubevip raft keys"."""
-    return [" ".join(syntax.path) for syntax in grammar]
+    """Return all commands as they are typed: "kubevip raft keys". Not `help`: any other command may follow that."""
+    return [" ".join(syntax.path) for syntax in grammar if syntax.path[1:] != ("help",)]
 
 
 def _values(syntax: Syntax) -> Iterator[tuple[Sequence[str], Sequence[str]]]:
@@ -29,7 +29,7 @@ def bash(grammar: Sequence[Syntax]) -> str:
     """Return the script for bash."""
     lines = [
         "_kubevip() {",
-        "    local at=kubevip i words=",
+        "    local at=kubevip i words= options=",
         "    local word=${COMP_WORDS[COMP_CWORD]} before=${COMP_WORDS[COMP_CWORD - 1]}",
         "    for ((i = 1; i < COMP_CWORD; i++)); do",
         '        case "$at ${COMP_WORDS[i]}" in',
@@ -45,11 +45,13 @@ def bash(grammar: Sequence[Syntax]) -> str:
     lines += ["    *)", '        case "$at" in']
     for syntax in grammar:
         words = [*syntax.commands, *(choice for it in syntax.arguments if not it.names for choice in it.choices)]
-        words += [name for option in syntax.options for name in option.names if name.startswith("--")]
-        lines.append(f"        {shlex.quote(' '.join(syntax.path))}) words={shlex.quote(' '.join(words))} ;;")
+        options = " ".join(name for option in syntax.options for name in option.names if name.startswith("--"))
+        command = shlex.quote(" ".join(syntax.path))
+        lines.append(f"        {command}) words={shlex.quote(' '.join(words))} options={shlex.quote(options)} ;;")
     lines += [
         "        esac ;;",
         "    esac",
+        "    [[ $word = -* ]] && words=$options",
         '    mapfile -t COMPREPLY < <(compgen -W "$words" -- "$word")',
         "}",
         "complete -o default -F _kubevip kubevip",
@@ -84,7 +86,7 @@ def zsh(grammar: Sequence[Syntax]) -> str:
         lines += [f"        commands=({_described(commands)})", f"        options=({_described(options)}) ;;"]
     lines += [
         "    esac",
-        "    _describe command commands -- options || _files",
+        "    if [[ $PREFIX = -* ]]; then _describe option options; else _describe command commands || _files; fi",
         "}",
         "if [[ $funcstack[1] = _kubevip ]]; then _kubevip; else compdef _kubevip kubevip; fi",
     ]
