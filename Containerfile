@@ -1,4 +1,6 @@
 # The image of kubevip, for `kubevip manifest`:  podman build -t kubevip:0.1.0 .
+# For all platforms, with qemu-user-static:
+#   podman build --platform linux/amd64,linux/arm64,linux/arm/v7 --manifest kubevip:0.1.0 .
 #
 # Runs as root: Kubernetes gives a container's capabilities to root alone. It needs no others than NET_ADMIN, NET_RAW and
 # NET_BIND_SERVICE, and a root file system that cannot be written; what it keeps is in /var/lib/kubevip.
@@ -16,7 +18,7 @@ ARG TARGETARCH
 RUN [ "$TARGETARCH" != arm ] || { apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev libffi-dev; }
 RUN python -m venv /opt/kubevip
 # In the versions that were tested.
-RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt '.[raft,keys,arp,tcp,http,k8s,apiserver,cloud-provider,starboard,metrics,web]'
+RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt '.[raft,keys,arp,tcp,http,nft,k8s,apiserver,cloud-provider,etcd,starboard,metrics,web]'
 RUN /opt/kubevip/bin/python -m pip uninstall --quiet --yes pip
 RUN /opt/kubevip/bin/python -m compileall -q /opt/kubevip/lib
 
