@@ -67,7 +67,7 @@ class Rig:
         )
         context = Context(board=self.board, observers=Observers(), rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context)
-        self.requests = Requests(self.reconciler, self.sources, self.board, lambda: {"node": "n1"}, self.upgrade)
+        self.requests = Requests(self.reconciler, self.sources, self.board, lambda: {"node": "n1"}, self)
         services = {(Kind.ELECTION, "raft"): election, (Kind.ANNOUNCER, "arp"): FakeAnnouncer(self.record)}
         vip = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("arp",))
         self.resolved = Resolved(

@@ -69,6 +69,8 @@ def lab_of(nodes: int, folder: Path) -> Generator[tuple[Lab, Kubevip]]:
 
     def make(network: Any, plan: Any) -> Kubevip:
         subject.append(prepare_kubevip(network, plan, folder, "native"))
+        for file in folder.glob("n?.yaml"):
+            file.write_text(file.read_text() + "  drain: 10m\n")
         return subject[0]
 
     with open_lab(lab_plan(nodes=nodes, backends=2), make) as lab:
@@ -76,7 +78,10 @@ def lab_of(nodes: int, folder: Path) -> Generator[tuple[Lab, Kubevip]]:
 
 
 def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
-    """Clients ask a hundred times a second; the keeper cleans up after the new version as after the old one."""
+    """Scenario 119. There and back, while clients ask a hundred times a second.
+
+    Then a member refuses whose vote is needed, and the keeper cleans up after the new version as after the old one.
+    """
     install(tmp_path / "old", "1.0.0")
     install(tmp_path / "new", "1.1.0")
 
@@ -89,12 +94,17 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
             with watch.held(KEPT) as held:
                 began = time.monotonic()
                 done = reload(lab, subject, holder)
+                now = status(subject, holder)
+                versions.append(now["version"])
+                use(tmp_path / "current", tmp_path / "old")
+                back = reload(lab, subject, holder)
                 watch.pump(0.5)
                 ended = time.monotonic()
                 watch.pump(0.2)
                 versions.append(status(subject, holder)["version"])
                 seen = {
-                    "exit": [done.returncode, done.stderr],
+                    "exit": [done.returncode, done.stderr, back.returncode, back.stderr],
+                    "status": [now["vips"][0]["why"], "fence" in str(now["elections"][0]["warnings"])],
                     "versions": versions,
                     "processes": (subject.control_process(holder), subject.daemons[holder].pid) == (process, keeper),
                     "refused": len(watch.probers["http"].since(began, REFUSED)),
@@ -104,17 +114,24 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
                 silences = [
                     longest_silence(watch.probers[it].since(0), began, ended).seconds for it in ("icmp", "http")
                 ]
+            needed, lost = (node for node in lab.nodes if node != holder)
+            subject.daemons[lost].kill()
+            eventually(lambda: status(subject, needed)["elections"][0]["quorum"] == "2/3", "a silent member")
+            use(tmp_path / "current", tmp_path / "new")
+            seen["is needed"] = f"no majority without {needed}" in reload(lab, subject, needed).stderr
             os.kill(process or 0, signal.SIGKILL)
             log = subject.daemons[holder].log
-            eventually(lambda: "telling others that the process is dead: done" in log.read_text(), "a will")
+            eventually(lambda: "telling others that the process is dead" in log.read_text(), "a will")
             eventually(lambda: log.read_text().count("started the control process") == 2, "another control process")
             return {**seen, "silences": silences}
 
     seen = sandbox.call(body)
     assert max(seen.pop("silences")) < LONGEST_SILENCE_SECONDS
     assert seen == {
-        "exit": [0, ""],
-        "versions": ["1.0.0", "1.1.0"],
+        "exit": [0, "", 0, ""],
+        "status": ["upgraded", False],
+        "is needed": True,
+        "versions": ["1.0.0", "1.1.0", "1.0.0"],
         "processes": True,
         "refused": 0,
         "ended": 0,
@@ -123,7 +140,10 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
 
 
 def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
-    """One that does not start, one that refuses the file; then a good one goes on, drained as it was."""
+    """One that does not start, one that refuses the file; then a good one goes on, drained as it was.
+
+    At last one fails when it has taken over already: the keeper starts anew.
+    """
     install(tmp_path / "old", "1.0.0")
     install(tmp_path / "new", "1.1.0")
     broken = tmp_path / "new" / "kubevip" / "_config" / "judgement.py"
@@ -153,6 +173,11 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
             done = reload(lab, subject, "n1")
             now = status(subject, "n1")
             seen.append([done.returncode, now["version"], now["groups"][0]["fitness"], now["vips"][0]["is_held"]])
+            announcer = tmp_path / "old" / "kubevip_announce_arp" / "_address" / "instance.py"
+            announcer.write_text("import nothing_like_it\n")
+            use(tmp_path / "current", tmp_path / "old")
+            done = reload(lab, subject, "n1")
+            seen.append([done.returncode, "failed while it took over" in done.stderr])
         return seen
 
     assert sandbox.call(body) == [
@@ -160,4 +185,5 @@ def test_old_version_goes_on_when_the_new_one_cannot(tmp_path: Path) -> None:
         [1, "No module named 'nothing_like_it'", True],
         [1, "there is no type 'tpc', did you mean \"tcp\"?", True],
         [0, "1.1.0", 0, True],
+        [1, True],
     ]

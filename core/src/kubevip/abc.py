@@ -265,6 +265,7 @@ class SupportsHandover(Protocol):
 
         Yields what returns the handover; the core calls it in the last moment before this process becomes another.
         When it does not, the body is left, and the service goes on as before. Raise a KubevipError to refuse.
+        What is yielded may raise BlockingIOError in the midst of something: it is called again, for a second at most.
         """
         ...
 

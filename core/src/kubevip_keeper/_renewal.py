@@ -11,6 +11,7 @@ import json
 import os
 import sys
 
+from kubevip_keeper._protocol import BEFORE_VARIABLE
 from kubevip_keeper._signals import blocked
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
@@ -18,8 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, MutableMapping, Sequence
     from typing import Any
 
-VARIABLE = "KUBEVIP_KEEPER_BEFORE"
-"""Environment variable of the new keeper: the descriptor of the file."""
 FORMAT = 1
 
 
@@ -37,7 +36,7 @@ def become(program: str, arguments: Sequence[str], environment: Mapping[str, str
             for fd in (file, *descriptors):
                 os.set_inheritable(fd, True)
             command = [program, "-P", "-m", "kubevip_keeper", *arguments]
-            os.execve(program, command, {**environment, VARIABLE: str(file)})
+            os.execve(program, command, {**environment, BEFORE_VARIABLE: str(file)})
     finally:
         for fd in descriptors:
             os.set_inheritable(fd, False)
@@ -57,7 +56,7 @@ def open_memory() -> int:
 
 def read_state(environment: MutableMapping[str, str]) -> dict[str, Any] | None:
     """Return what the keeper before this one knew; None where there was none."""
-    if (fd := environment.pop(VARIABLE, None)) is None:
+    if (fd := environment.pop(BEFORE_VARIABLE, None)) is None:
         return None
     with os.fdopen(int(fd), "rb") as file:
         file.seek(0)

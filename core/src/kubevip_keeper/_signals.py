@@ -28,7 +28,7 @@ class Signals:
         signal.set_wakeup_fd(written, warn_on_full_buffer=False)
         for number in (*OBEYED, signal.SIGCHLD):
             signal.signal(number, _wake)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, (*OBEYED, signal.SIGCHLD))  # as another version has left them
+        signal.pthread_sigmask(signal.SIG_SETMASK, ())  # the keeper of the version before has blocked them all
 
     def wait(self, seconds: float | None, *fds: int) -> None:
         """Wait until a signal, or data in `fds` or its end, arrives, or `seconds` (None: for ever) are over.

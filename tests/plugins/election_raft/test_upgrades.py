@@ -10,11 +10,14 @@ from random import Random
 import pytest
 from attrs import evolve
 
+from kubevip import Latest
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.continuation import Continuation
+from kubevip_election_raft._handover import handing_over
 from kubevip_election_raft._plain import parse, to_plain
 
 from .simulator import HARMS, Machine, ViolationError, World, draw_weather
+from .test_driver import VOTE, Rig
 
 pytestmark = pytest.mark.computing
 
@@ -56,6 +59,24 @@ class UpgradingWorld(World):
         self._note(machine, "is another version")
         self._freeze(machine, self.rng.choice((0.001, 0.1, 0.5, 1.0)))  # its start
         self._do(machine, self._become(machine))  # which ends the long promises
+
+
+@pytest.mark.anyio
+async def test_member_hands_nothing_over_while_it_saves() -> None:
+    rig = Rig()
+    async with handing_over(rig.driver, Latest(rig.node.state), rig.clock, b"s", 8.0, float) as describe:
+        assert describe().state["secret"] == "73"
+        rig.receive(VOTE)
+        with pytest.raises(BlockingIOError):
+            describe()
+
+
+@pytest.mark.anyio
+async def test_refused_upgrade_keeps_promises_of_the_unfenced() -> None:
+    rig = Rig()
+    async with handing_over(rig.driver, Latest(rig.node.state), rig.clock, b"s", 8.0, partial(max, 0.5)):
+        assert rig.node.promise_seconds > 8.0
+    assert rig.node.promise_seconds == 0.5
 
 
 def test_upgrades_break_no_invariant() -> None:

@@ -11,48 +11,61 @@ from kubevip.control import Client, HungUpError
 from kubevip.errors import ControlError, NoDaemonError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping
 
     from kubevip._config.options import Options
 
 #: How long the new version may take until it holds what the old one held, and the pause between two questions.
-TAKEOVER_SECONDS, LOOK_SECONDS = 60.0, 0.1
+TAKEOVER_SECONDS, LOOK_SECONDS = 85.0, 0.1
+
+_STOPPED = "the daemon was stopped during the upgrade"
 
 
 def upgrade(options: Options) -> int:
     """Have the daemon read its configuration again, and become the version that is installed now, if it is another.
 
-    :raises ControlError: when that version does not start, or refuses the configuration: the old one goes on. Also when
-        it has not taken over in time.
+    :raises ControlError: when the upgrade is refused or fails; the message says which version runs.
     """
     client = Client(options.state_dir)
     client.request("reload")
-    before = _held(client)
+    try:
+        before = _describe_process(client)
+    except ControlError as error:
+        if "unknown request" not in str(error):
+            raise
+        raise ControlError("the version that runs is too old for an upgrade without a gap: restart it") from None
     try:
         said = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
     except HungUpError:  # that is how one becomes another
-        said = _wait_until_held(client, before)
+        said = _wait_for_successor(client, before)
+    except ControlError as error:
+        raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
     print(said)
     return 0
 
 
-def _held(client: Client) -> Sequence[str]:
-    """Return the names of the addresses that the daemon holds."""
-    status = cast("dict[str, Any]", client.request("status"))
-    return [vip["name"] for vip in status["vips"] if vip["is_held"]]
+def _describe_process(client: Client) -> Mapping[str, Any]:
+    return cast("dict[str, Any]", client.request("process"))
 
 
-def _wait_until_held(client: Client, names: Sequence[str]) -> str:
-    """Wait until the daemon holds these addresses; return what to tell."""
+def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
+    """Wait until the new version has all that the old one had; return what to tell."""
     until, why = time.monotonic() + TAKEOVER_SECONDS, ""
     while time.monotonic() < until:
         time.sleep(LOOK_SECONDS)  # noqa: TID251 -- there is no event loop here
         try:
-            missing = [name for name in names if name not in _held(client)]
+            now = _describe_process(client)
         except (NoDaemonError, HungUpError) as error:  # it starts
-            why = str(error)
+            if not client.path.exists() and why == _STOPPED:  # twice: a start replaces the file, too
+                raise ControlError(_STOPPED) from None
+            why = str(error) if client.path.exists() else _STOPPED
             continue
-        if not missing:
-            return f"the installed version has taken over, and holds {len(names)} addresses"
-        why = f"it does not hold {', '.join(missing[:3])}"
+        if now["incarnation"] != before["incarnation"]:
+            raise ControlError(
+                f"the installed version failed while it took over, and kubevip {now['version']} was started anew; "
+                "the daemon's log says why"
+            )
+        if now["is_in_charge"]:
+            return f"kubevip {now['version']} has taken over from {before['version']}"
+        why = "it is still starting"
     raise ControlError(f"the installed version has not taken over within {TAKEOVER_SECONDS:g} s: {why}; see its log")

@@ -4,7 +4,8 @@
 2. Each service has what it holds go on by itself for some seconds, in the kernel and in other processes.
 3. execve(2): this process runs the new version. Its number, its children and the lock of the state directory stay, and
    so do its last wills: if the new version dies before it has taken over, the keeper cleans up as after any death. What
-   the services handed over is in a file in memory, whose descriptor KUBEVIP_HANDED_OVER names.
+   the services handed over is in a file in memory, whose descriptor `HANDOVER_VARIABLE` names.
+4. An alarm, which outlives execve(2), ends a new version that hangs; `_daemon/upgrades.py` calls it off.
 
 It is one JSON object: {"format": 1, "services": [{"kind", "name", "state", "descriptors"}]}; the core itself is one
 of them. The new version says which formats it reads before anything is handed over (`_daemon/node.py:rehearse`).
@@ -16,18 +17,21 @@ import hashlib
 import json
 import logging
 import os
+import signal
 import subprocess
 import sys
+import time
 from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
-from anyio import current_time, fail_after, run_process
+from anyio import current_time, fail_after, run_process, sleep
 
 from kubevip._contract.desired import Kind
 from kubevip._contract.handover import Handover
 from kubevip.abc import SupportsHandover
 from kubevip.errors import ControlError
+from kubevip_keeper._protocol import HANDOVER_VARIABLE
 from kubevip_keeper._renewal import open_memory
 
 if TYPE_CHECKING:
@@ -39,13 +43,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.app")
 
 FORMAT = 1
-VARIABLE = "KUBEVIP_HANDED_OVER"
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
 #: How long the new version may take to say that it can start, and how long its start is given for one second of that.
 TRIAL_SECONDS, SECONDS_PER_TRIAL = 40.0, 5.0
 #: What is held goes on by itself for at least and at most so long. A node that loses its power then is replaced later.
 LEAST_SECONDS, MOST_SECONDS = 8.0, 40.0
+
+#: How long a service may be in the midst of something in the last moment, and how often it is asked again.
+BUSY_SECONDS, LOOK_SECONDS = 1.0, 0.01
 
 #: What the core leaves to itself, as if it were a service.
 CORE = ("core", "node")
@@ -74,7 +80,7 @@ def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, s
 
     :raises ValueError: when it is of another format. The version before asked first, so nobody ever sees that.
     """
-    if (fd := environment.pop(VARIABLE, None)) is None:
+    if (fd := environment.pop(HANDOVER_VARIABLE, None)) is None:
         return {}
     with os.fdopen(int(fd), "rb") as file:
         file.seek(0)
@@ -88,6 +94,20 @@ def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, s
             os.set_inheritable(descriptor, False)
         left[service["kind"], service["name"]] = Handover(state=service["state"], descriptors=descriptors)
     return left
+
+
+def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tuple[Kind, str, SupportsHandover]]:
+    """Return the open services that hand something over, in the order in which they are asked.
+
+    :raises ControlError: when another one would lose an address or a connection.
+    """
+    found: list[tuple[Kind, str, SupportsHandover]] = []
+    for kind, name, task in services:
+        if isinstance(task.service, SupportsHandover):
+            found.append((kind, name, task.service))
+        elif task.service is not None and kind in _HOLDING:
+            raise ControlError(f"{kind.value} {name} cannot be upgraded while it runs: restart the daemon")
+    return sorted(found, key=lambda each: _rank(each[0]))
 
 
 class Successor:
@@ -133,48 +153,43 @@ class Successor:
 
     async def take_over(
         self,
-        services: Iterable[tuple[Kind, str, ServiceTask]],
-        core: Mapping[str, object],
+        services: Iterable[tuple[Kind, str, SupportsHandover]],
+        core: Callable[[], Mapping[str, object]],
         link: KeeperLink,
         pause: Callable[[], None],
     ) -> NoReturn:
         """Become it.
 
-        :param core: what the core leaves to itself.
+        :param core: returns what the core leaves to itself.
         :param pause: gives up what urgency this process has: the new version asks for it anew.
         :raises KubevipError: when a service cannot be handed over now, or the program cannot be run. Nothing changed.
         """
-        handing = [(kind, name, self._of(kind, name, task)) for kind, name, task in services]
         async with AsyncExitStack() as stack:
             left = [
                 (kind, name, await stack.enter_async_context(service.hand_over(self.seconds)))
-                for kind, name, service in sorted(handing, key=lambda each: _rank(each[0]))
-                if service is not None
+                for kind, name, service in services
             ]
             logger.info("handing over to %s", self._command[0])
             for handler in logging.getLogger().handlers:
                 handler.flush()
+            began = current_time()
+            while True:
+                try:
+                    keeper = link.pass_on()
+                    told = [(kind.value, name, tell()) for kind, name, tell in left]
+                    break
+                except BlockingIOError as error:
+                    if current_time() > began + BUSY_SECONDS:
+                        raise ControlError(f"{error}; try again") from None
+                    await sleep(LOOK_SECONDS)
+            own = Handover(state={**core(), "until": time.monotonic() + self.seconds})
             pause()
-            told = [(kind.value, name, tell()) for kind, name, tell in left]
-            self._execute([*told, (*CORE, Handover(state=core))], link)
+            self._execute([*told, (*CORE, own)], *keeper)
         raise AssertionError  # the line above does not return
 
-    @staticmethod
-    def _of(kind: Kind, name: str, task: ServiceTask) -> SupportsHandover | None:
-        """Return the open service if it hands anything over; None where nothing depends on that.
-
-        :raises ControlError: when the address, or a connection, would be lost.
-        """
-        service = task.service
-        if isinstance(service, SupportsHandover):
-            return service
-        if service is not None and kind in _HOLDING:
-            raise ControlError(
-                f"{kind.value} {name} cannot be handed over to another version while it runs: restart the daemon"
-            )
-        return None
-
-    def _execute(self, left: Sequence[tuple[str, str, Handover]], link: KeeperLink) -> NoReturn:
+    def _execute(
+        self, left: Sequence[tuple[str, str, Handover]], variables: Mapping[str, str], inherited: Sequence[int]
+    ) -> NoReturn:
         """Run the program in this process. Nothing else happens from the first handover on.
 
         :raises ControlError: when that is refused.
@@ -186,16 +201,16 @@ class Successor:
             file = open_memory()
         except OSError as error:
             raise ControlError(f"this system cannot do that: {error.strerror}") from error
-        descriptors = [file, *(fd for _, _, it in left for fd in it.descriptors)]
+        descriptors = [file, *inherited, *(fd for _, _, it in left for fd in it.descriptors)]
         try:
-            variables, inherited = link.pass_on()
-            descriptors += inherited
             with os.fdopen(file, "wb", closefd=False) as memory:
                 memory.write(json.dumps({"format": FORMAT, "services": services}).encode())
             for descriptor in descriptors:
                 os.set_inheritable(descriptor, True)
-            os.execve(self._command[0], self._command, {**os.environ, **variables, VARIABLE: str(file)})
+            signal.alarm(round(2 * self.seconds))
+            os.execve(self._command[0], self._command, {**os.environ, **variables, HANDOVER_VARIABLE: str(file)})
         except OSError as error:
+            signal.alarm(0)
             for descriptor in descriptors[1:]:
                 os.set_inheritable(descriptor, False)
             os.close(file)

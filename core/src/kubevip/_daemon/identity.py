@@ -42,7 +42,7 @@ class SharedLink:
     def __init__(self, link: KeeperLink | NoKeeper) -> None:
         self.incarnation = link.incarnation
         self.ready, self.will, self.keep_open = link.ready, link.will, link.keep_open
-        self.renew, self.whole = link.renew, link
+        self.whole = link
         self._obey: Callable[[Command], None] = lambda command: None
 
     def obey(self, command: Command) -> None:

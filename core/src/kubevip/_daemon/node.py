@@ -26,17 +26,18 @@ from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.garbage import GarbageCollection
-from kubevip._daemon.handover import CORE, Successor, installed_software, read_handed_over, rehearsal
+from kubevip._daemon.handover import read_handed_over, rehearsal
 from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.realtime import Urgency
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.status import status_of
+from kubevip._daemon.upgrades import Upgrades
 from kubevip._runtime.board import Board, Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.supervise import causes, supervise
 from kubevip._version import __version__
-from kubevip.errors import ConfigError, ControlError, KubevipError, NotPermittedError, UnknownNodeError
+from kubevip.errors import ConfigError, KubevipError, NotPermittedError, UnknownNodeError
 from kubevip_keeper._exit_status import NOT_PERMITTED, REFUSED
 
 if TYPE_CHECKING:
@@ -145,13 +146,12 @@ class _Node:
             machine=read_machine,
             status=self._status_from_thread,
         )
-        self._software, self._handed_over = installed_software(), read_handed_over(os.environ)
-        self._before = self._handed_over.pop(CORE, None)
-        context = Context(board=self._board, observers=self._observers, rng=rng, handed_over=self._handed_over)
+        handed_over = read_handed_over(os.environ)
+        context = Context(board=self._board, observers=self._observers, rng=rng, handed_over=handed_over)
         self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
-        if self._before is not None and self._before.state["isDrained"]:
-            self._reconciler.drain()
         self._stopping = Event()
+        whole = link.whole if isinstance(link, SharedLink) else link
+        self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._urgency.pause)
         self._status_code = 0
         self._garbage = GarbageCollection()
         self._status_thread = CapacityLimiter(1)
@@ -159,7 +159,7 @@ class _Node:
     async def run(self) -> int:
         """Run until asked to stop; leaves with everything withdrawn, released and closed."""
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
-        requests = Requests(self._reconciler, self._sources, self._board, self._status, self._upgrade)
+        requests = Requests(self._reconciler, self._sources, self._board, self._status, self._upgrades)
         async with (
             self._link.serve(self._obey),
             control.serve(self._options.state_dir / "control.sock", requests.answer),
@@ -171,6 +171,7 @@ class _Node:
             tg.start_soon(self._watch_start)
             tg.start_soon(self._garbage.keep_settling)
             logger.info("started node=%s instance=%s", self._name, self._options.instance)
+            await self._upgrades.go_on()  # a stop waits: only who holds an address can give it away
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await self._reconciler.relieve()
@@ -194,35 +195,8 @@ class _Node:
                 self._status_code = NOT_PERMITTED if isinstance(task.refused, NotPermittedError) else REFUSED
                 self._stopping.set()
                 return
-        self._close_unclaimed()
         self._garbage.settle()  # what exists now lives as long as the process
         self._link.ready()
-        if self._before is not None:
-            self._link.renew(sys.executable)
-
-    def _close_unclaimed(self) -> None:
-        """Close what the version before has left to services that are not wanted any more."""
-        wanted = {(kind.value, name) for kind, name, _ in self._reconciler.services()}
-        for service in self._handed_over.keys() - wanted:
-            for descriptor in self._handed_over.pop(service).descriptors:
-                os.close(descriptor)
-
-    async def _upgrade(self, software: str, program: str) -> str:
-        """Become the version that is installed now; return only when it is the one that runs.
-
-        :param software: what `installed_software` returns to `program`, the interpreter that has that version.
-        """
-        if software == self._software:
-            return f"kubevip {__version__} is what is installed"
-        link = self._link.whole if isinstance(self._link, SharedLink) else self._link
-        if not isinstance(link, KeeperLink):
-            raise ControlError("this daemon was started without a keeper, and cannot become another version")
-        successor = Successor(program, sys.argv[1:])
-        version = await successor.rehearse()
-        logger.info("kubevip %s is installed, and takes over from %s", version, __version__)
-        return await successor.take_over(
-            self._reconciler.services(), {"isDrained": self._reconciler.is_drained}, link, self._urgency.pause
-        )
 
     def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
         """Say what a service runs while it is open."""

@@ -9,19 +9,17 @@ from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Callable, Mapping
 
     from kubevip._config.sources import Sources
     from kubevip._daemon.control_socket import Request
+    from kubevip._daemon.upgrades import Upgrades
     from kubevip._runtime.board import Board
     from kubevip._runtime.reconciler import Reconciler
 
 
 class Requests:
-    """Answers requests of the control socket; `status` makes the whole status.
-
-    :param upgrade: given the installed software and its interpreter, becomes that, or says that it is that.
-    """
+    """Answers requests of the control socket; `status` makes the whole status."""
 
     def __init__(
         self,
@@ -29,10 +27,10 @@ class Requests:
         sources: Sources,
         board: Board,
         status: Callable[[], Mapping[str, object]],
-        upgrade: Callable[[str, str], Awaitable[str]],
+        upgrades: Upgrades,
     ) -> None:
         self._reconciler, self._sources, self._board, self._status = reconciler, sources, board, status
-        self._upgrade = upgrade
+        self._upgrades = upgrades
 
     async def answer(self, request: Request) -> object:
         """Carry out one request.
@@ -48,7 +46,9 @@ class Requests:
                 self._sources.read_again()
                 return "reading the configuration again"
             case "upgrade":
-                return await self._upgrade(_text(request.args, "software"), _text(request.args, "program"))
+                return await self._upgrades.upgrade(_text(request.args, "software"), _text(request.args, "program"))
+            case "process":
+                return self._upgrades.describe_process()
             case "move":
                 return await self._move(_text(request.args, "group"), _text(request.args, "to"))
             case "drain":

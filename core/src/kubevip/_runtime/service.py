@@ -9,9 +9,10 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING, Any
 
-from anyio import CancelScope, Event, create_task_group, sleep_forever
+from anyio import CancelScope, Event, create_task_group, sleep, sleep_forever
 from attrs import evolve
 
+from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.snapshot import ServiceStatus
 from kubevip._runtime.supervise import causes, describe_error, is_permanent, supervise
@@ -30,6 +31,8 @@ if TYPE_CHECKING:
     from kubevip.abc import Agent
 
 logger = logging.getLogger("kubevip.service")
+
+_LOOK_SECONDS = 0.01
 
 
 class ServiceTask:
@@ -88,6 +91,9 @@ class ServiceTask:
         key = self._instance.kind.value, self._instance.name
         with scope:
             self._show("opening")
+            # After an upgrade an election must give no address away that no announcer here could silence yet.
+            while key[0] == Kind.ELECTION.value and any(kind == Kind.ANNOUNCER.value for kind, _ in self._handed_over):
+                await sleep(_LOOK_SECONDS)
             host = evolve(self._host, handed_over=left) if (left := self._handed_over.get(key)) else self._host
             async with self._instance.provider.open(self._instance.config, host) as service:
                 scope.shield = True  # only opening may be cut short

@@ -33,7 +33,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._contact import Contact
-from kubevip_election_raft._handover import Before, Inheritance, handing_over
+from kubevip_election_raft._handover import Before, Inheritance, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
 from kubevip_election_raft._machine.driver import Clock, Driver
 from kubevip_election_raft._releases import Releases
@@ -71,6 +71,7 @@ class RaftElection:
         describe: Callable[[], Mapping[str, object]],
         explain: Callable[[], str] = lambda: "",
         secret: Callable[[], bytes] = bytes,
+        silent: Callable[[], Sequence[str]] = tuple,
         before: Before | None = None,
     ) -> None:
         """Prepare.
@@ -80,8 +81,10 @@ class RaftElection:
         :param describe: what else there is to say in `status`.
         :param explain: says why no holder is known.
         :param secret: what the keeper knows this member by.
+        :param silent: returns the voters that do not answer.
         :param before: what the version of kubevip before this one left.
         """
+        self._silent, self._handover_seconds = silent, 0.0
         self._secret, self._inheritance = secret, Inheritance(None if before is None else before.member, clock)
         self._process, self._members, self._clock, self._describe = process, tuple(members), clock, describe
         self._last_terms, self._is_witness, self._explain = last_terms, is_witness, explain
@@ -131,7 +134,13 @@ class RaftElection:
         """Have what is held here promised for so long; see `kubevip.abc.SupportsHandover`."""
         if self._driver is None:
             raise ElectionError("the election is not open yet")
-        return handing_over(self._driver, self._state, self._clock, self._secret(), seconds)
+        refuse_if_needed(self._driver.node, self._silent())
+
+        def ask_for(promise_seconds: float) -> float:
+            self._handover_seconds = promise_seconds
+            return self._promise_seconds
+
+        return handing_over(self._driver, self._state, self._clock, self._secret(), seconds, ask_for)
 
     async def campaign(self, candidacy: Candidacy) -> None:
         """Stand for a group until cancelled; then give it back, and leadership with the last one.
@@ -350,8 +359,12 @@ class RaftElection:
     @property
     def _promise_seconds(self) -> float:
         """The shortest promise that is safe for the addresses held here."""
-        soonest = [seat.candidacy.soonest_takeover() for seat in self._candidates.values()]
-        return max(self._inheritance.promise_seconds, *soonest, 0.0)
+        return max(self._inheritance.promise_seconds, self._handover_seconds, self.unfenced_seconds)
+
+    @property
+    def unfenced_seconds(self) -> float:
+        """How long addresses without a fence need until another node may take them."""
+        return max((seat.candidacy.soonest_takeover() for seat in self._candidates.values()), default=0.0)
 
     def _remove_candidate(self, seat: Candidate) -> None:
         group = seat.candidacy.group
@@ -380,10 +393,10 @@ class RaftElection:
 
     def _offer(self) -> None:
         if self._driver is not None:
-            offers, is_leaving, promise_seconds = self._offers(), self._is_leaving, self._promise_seconds
+            offers, is_leaving = self._offers(), self._is_leaving
             self._driver.do(
                 "offers",
-                lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=promise_seconds),
+                lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=self._promise_seconds),
             )
 
     async def _wait_until_withdrawn(self, group: str) -> None:

@@ -5,7 +5,7 @@ The voters promise for some seconds what this node holds, and another member lea
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -45,12 +45,36 @@ class Before:
         return cls(member=parse(Continuation, state["member"]), secret=bytes.fromhex(state["secret"]))
 
 
+def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
+    """Refuse an upgrade during which other members would lose their addresses for want of this one's promises.
+
+    :param silent: the voters that do not answer.
+    :raises ElectionError: naming a remedy.
+    """
+    own, voters = node.process.name, len(node.members)
+    if not node.is_member or voters - len(silent) != voters // 2 + 1:  # with fewer, nobody holds anything
+        return
+    for group, placement in node.state.agreed.placements.items():
+        if (holder := placement.process.name) != own and holder not in silent:
+            bring_back = f"bring back {', '.join(silent)}, or " if silent else ""
+            raise ElectionError(
+                f"{holder} would lose group {group}, as there is no majority without {own}: "
+                f"first {bring_back}run `kubevip move {group} {own}`"
+            )
+
+
 @asynccontextmanager
 async def handing_over(
-    driver: Driver, state: Latest[SoftState | None], clock: Clock, secret: bytes, seconds: float
+    driver: Driver,
+    state: Latest[SoftState | None],
+    clock: Clock,
+    secret: bytes,
+    seconds: float,
+    ask_for: Callable[[float], float],
 ) -> AsyncGenerator[Callable[[], Handover]]:
     """Have everything that is held go on for `seconds` without this process, while the body runs.
 
+    :param ask_for: notes how long promises are to be for the handover; returns how long they are to be, all in all.
     :raises ElectionError: when the voters do not promise that in time.
     """
     has_successor = Latest(False)
@@ -63,21 +87,26 @@ async def handing_over(
         """Return whether nothing is on its way to another member, and nobody else can hold what is held here."""
         return state is not None and not state.leaving and (not state.holdings or state.until >= clock.now() + seconds)
 
+    def describe() -> Handover:
+        if driver.is_busy:  # the next version would count entries on its disk as committed that are being replaced
+            raise BlockingIOError("the election waits for its disk")
+        if driver.node.state.leaving:
+            raise ElectionError("a group is on its way to another member; try again")
+        return Handover(state={"member": to_plain(driver.node.continuation(clock.now())), "secret": secret.hex()})
+
     driver.do("resign", resign)
     if has_successor.value:
         with move_on_after(LEADER_SECONDS):
             await state.wait_until(lambda it: it is not None and it.leader not in (None, driver.node.process.name))
-    driver.do("lengthen", lambda node, now: node.lengthen(CLOCK_RATIO * seconds + 1.0, now))
+    driver.do("lengthen", lambda node, now: node.lengthen(ask_for(CLOCK_RATIO * seconds + 1.0), now))
     try:
         with move_on_after(PROMISE_SECONDS) as limit:
             await state.wait_until(lasts)
         if limit.cancelled_caught:
             raise ElectionError(f"too few members promise what this node holds for {seconds:.0f} s; try again")
-        yield lambda: Handover(
-            state={"member": to_plain(driver.node.continuation(clock.now())), "secret": secret.hex()}
-        )
+        yield describe
     finally:
-        driver.do("lengthen", lambda node, now: node.lengthen(0.0, now))
+        driver.do("lengthen", lambda node, now: node.lengthen(ask_for(0.0), now))
 
 
 class Inheritance:

@@ -96,7 +96,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             node.resume(before.member, clock.now())
         here = {process.name: identity.own}  # the group hears it from this member, if it has moved
         endpoints = endpoints_of(listed) | endpoints_of((*node.records, *node.guests.values())) | here
-        election = RaftElection(
+        election: RaftElection = RaftElection(
             process,
             members,
             clock=clock,
@@ -111,9 +111,11 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 warnings=pace.warnings,
                 digest=host.config_digest(),
                 finds_itself=finds_itself,
+                is_unfenced=lambda: election.unfenced_seconds > node.holding_timing.promise_seconds,
             ),
             explain=lambda: why_nobody_leads(node, silent_members(node, transport, clock.now())),
             secret=lambda: will.secret,
+            silent=lambda: silent_members(node, transport, clock.now()),
             before=before,
         )
         departure = Departure()

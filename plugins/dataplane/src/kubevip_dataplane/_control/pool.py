@@ -211,19 +211,20 @@ class WorkerPool:
         """Forget `tenant`, which was closed."""
         self._tenants.pop(tenant.name, None)
 
-    async def wait_until_idle(self) -> None:
-        """Return when nothing waits to be sent to a worker."""
-        while any(worker.link is not None and not worker.link.is_idle for worker in self.workers):
-            await sleep(FIRST_PAUSE_SECONDS / 10)
-
     def hand_over(self) -> Handover:
-        """Return what the next version of kubevip needs to have these workers end their work."""
-        links = [(worker.pid, worker.link) for worker in self.workers]
+        """Return what the next version of kubevip needs to have these workers end their work.
+
+        :raises BlockingIOError: while a message waits to be sent.
+        """
+        older, listeners = self.predecessors.describe(first_index=len(self.workers))
+        links = [*((worker.pid, worker.link) for worker in self.workers), *older]
+        if any(link is not None and not link.is_idle for _, link in links):
+            raise BlockingIOError("a worker of the proxy takes no messages now")
         workers = [
             None if link is None else {"pid": pid, "channel": link.fileno(), "rest": link.rest.hex()}
             for pid, link in links
         ]
-        listeners = [described for tenant in self.tenants() if (described := tenant.describe()) is not None]
+        listeners += [described for tenant in self.tenants() if (described := tenant.describe()) is not None]
         sockets = [fd for listener in listeners for fd in listener["sockets"]]
         channels = [link.fileno() for _, link in links if link is not None]
         return Handover(state={"workers": workers, "listeners": listeners}, descriptors=(*channels, *sockets))

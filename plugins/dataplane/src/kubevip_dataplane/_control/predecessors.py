@@ -14,7 +14,7 @@ import socket
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from anyio import Event, create_task_group, move_on_after, sleep
+from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import define, field
 
 from kubevip_dataplane._control.link import Link, LinkError
@@ -43,6 +43,7 @@ class _Listener:
     sockets: tuple[socket.socket, ...]
     open_in: set[int]
     relieved: set[int] = field(factory=set[int])
+    drained_at: float = 0.0
     closed: Event = field(factory=Event)
 
 
@@ -74,7 +75,28 @@ class Predecessors:
             for opened in sockets:
                 opened.setblocking(False)
             listener = _Listener(it["id"], it["drain"], sockets, {*it["workers"]} & self._workers.keys())
+            listener.relieved = listener.open_in.intersection(it.get("relieved", ()))
+            if not listener.open_in:
+                listener.closed.set()
             self._listeners.append(((it["address"], it["port"]), listener))
+
+    def describe(self, first_index: int) -> tuple[list[tuple[int, Link]], list[Message]]:
+        """Return these workers and their listeners for yet another version, numbered from `first_index` on."""
+        numbers = {index: number for number, index in enumerate(self._workers, first_index)}
+        listeners: list[Message] = [
+            {
+                "id": old.name,
+                "address": address,
+                "port": port,
+                "drain": old.drain_seconds,
+                "sockets": [opened.fileno() for opened in old.sockets],
+                "workers": [numbers[index] for index in old.open_in],
+                "relieved": [numbers[index] for index in old.open_in & old.relieved],
+            }
+            for (address, port), old in self._listeners
+            if old.open_in
+        ]
+        return [(it.pid, it.link) for it in self._workers.values()], listeners
 
     def take_sockets(self, listener: Listener, count: int) -> tuple[socket.socket, ...]:
         """Return the listening sockets of `listener`, if there are `count`; then nobody notices that others accept.
@@ -104,17 +126,18 @@ class Predecessors:
             self._close(old, drain_seconds)
 
     async def wait_until_closed(self, listener: Listener, seconds: float) -> None:
-        """Return when no old worker has a connection of `listener` any more; kill those that have after `seconds`."""
+        """Return when no old worker has a connection of `listener` any more; kill those that are `seconds` late."""
         for old in self._of(listener):
-            with move_on_after(seconds):
-                await old.closed.wait()
+            while old.open_in and current_time() < old.drained_at + seconds:  # `close` may cut the drain short
+                with move_on_after(seconds):
+                    await old.closed.wait()
             for index in tuple(old.open_in):
                 _kill(self._workers[index].pid)
             await old.closed.wait()
 
     async def run(self) -> None:
         """Stay until every old worker has ended."""
-        if not self._workers:
+        if not self._workers and not self._listeners:
             return
         logger.info("%d workers of the version before end their connections", len(self._workers))
         async with create_task_group() as tg:
@@ -149,11 +172,11 @@ class Predecessors:
             del self._workers[index]
             for _, old in tuple(self._listeners):
                 self._note_closed(old.name, index)
-        with move_on_after(END_SECONDS):
-            while not _has_ended(worker.pid):
-                await sleep(END_SECONDS / 20)
-            return
-        _kill(worker.pid)
+        kill_at = current_time() + END_SECONDS
+        while not _has_ended(worker.pid):
+            if current_time() > kill_at:
+                _kill(worker.pid)
+            await sleep(END_SECONDS / 20)
 
     async def _wait_until_done(self, index: int) -> None:
         while any(index in old.open_in for _, old in self._listeners):
@@ -165,6 +188,7 @@ class Predecessors:
         return (old for there, old in tuple(self._listeners) if there == place)
 
     def _close(self, old: _Listener, drain_seconds: float, only: int | None = None) -> None:
+        old.drained_at = current_time() + drain_seconds
         for index in tuple(old.open_in) if only is None else old.open_in & {only}:
             old.relieved.add(index)
             self._workers[index].link.send({"do": "close", "id": old.name, "drain": drain_seconds})

@@ -5,8 +5,6 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from anyio import fail_after
-
 from kubevip.errors import ProxyError
 from kubevip_dataplane._control.serving import serve
 from kubevip_dataplane._control.standby import stand_by
@@ -47,11 +45,6 @@ class WorkerProxy(Generic[OptionsT]):
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
         """Leave the workers at work without this process; see `kubevip.abc.SupportsHandover`."""
-        try:
-            with fail_after(seconds):
-                await self._pool.wait_until_idle()
-        except TimeoutError:
-            raise ProxyError("a worker takes no messages now, and cannot be handed over") from None
         yield self._pool.hand_over
 
     def status(self) -> Mapping[str, object]:

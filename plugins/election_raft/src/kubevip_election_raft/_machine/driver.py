@@ -99,20 +99,20 @@ class Driver:
         :param key: what it is about; it replaces what waits with the same key. There are few: the sender and kind of a
             message, or the name of what happened here.
         """
-        if self._is_busy:
+        if self.is_busy:
             self._inbox[key] = action
         else:
             self._attend_to(key, action)
 
     def hear(self, sender: Process, messages: Sequence[Message]) -> None:
         """The same for what a member said in one breath: what the node has to send because of it leaves together."""
-        if self._is_busy:
+        if self.is_busy:
             self._inbox.update((_about(sender, message), partial(_hear, sender, (message,))) for message in messages)
         else:
             self._attend_to(sender, partial(_hear, sender, messages))
 
     @property
-    def _is_busy(self) -> bool:
+    def is_busy(self) -> bool:
         """Whether the disk is at work, or what waited for it is not done yet."""
         return self._unsaved is not None or self._catches_up
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from kubevip import __version__
 from kubevip_election_raft._consensus.node import Node
@@ -28,6 +28,7 @@ def describe_members(
     digest: str = "",
     *,
     finds_itself: bool = False,
+    is_unfenced: Callable[[], bool] = lambda: True,
 ) -> Mapping[str, object]:
     """Return leader, term, quorum ("2/3": how many answer, of how many) and a row for each member, JSON-compatible.
 
@@ -58,7 +59,7 @@ def describe_members(
         rows.append(row)
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
     own_warnings = [*warnings]
-    if node.promise_seconds > node.holding_timing.promise_seconds:
+    if node.promise_seconds > node.holding_timing.promise_seconds and is_unfenced():  # else an upgrade asks for that
         own_warnings.append(
             f"{own} has addresses without a fence: if it is lost, they move after {node.promise_seconds * 1000:.0f} "
             f"ms, not {node.holding_timing.promise_seconds * 1000:.0f}"

@@ -163,7 +163,7 @@ class Holder:
     def note_all_held(self) -> None:
         """Note that something may be up under every claim: the version before may have held it."""
         for claimed in self._claimed.values():
-            claimed.was_held = True
+            claimed.was_held, claimed.rise = True, evolve(claimed.rise, why="upgraded")
 
     def set_timing(self, timing: Timing) -> None:
         """Ask for promises of another length from now on; what was promised runs on."""

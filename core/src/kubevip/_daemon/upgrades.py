@@ -1,0 +1,128 @@
+"""A node's part in an upgrade: it goes on where the version before stopped, and makes way for the next one.
+
+A version that cannot go on ends at once, without unwinding. The keeper is still that of the version before: it silences
+the addresses, tells the peers, and starts its own version again.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import signal
+import sys
+import time
+from typing import TYPE_CHECKING, Any
+
+from anyio import sleep
+
+from kubevip._daemon.handover import CORE, Successor, find_handovers, installed_software
+from kubevip._daemon.keeper import KeeperLink
+from kubevip._version import __version__
+from kubevip.errors import ControlError
+from kubevip_keeper._exit_status import BAD_RESULT
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from anyio import Event
+
+    from kubevip._daemon.keeper import NoKeeper
+    from kubevip._runtime.board import Context
+    from kubevip._runtime.reconciler import Reconciler
+
+logger = logging.getLogger("kubevip.app")
+
+LOOK_SECONDS = 0.05
+
+
+class Upgrades:
+    """Both ends of an upgrade.
+
+    :param stopping: is set when the node is asked to stop.
+    :param pause: gives up the real-time scheduling of this process: the next version asks for it anew.
+    """
+
+    def __init__(
+        self,
+        reconciler: Reconciler,
+        context: Context,
+        link: KeeperLink | NoKeeper,
+        stopping: Event,
+        pause: Callable[[], None],
+    ) -> None:
+        self._reconciler, self._board, self._left = reconciler, context.board, context.handed_over
+        self._link, self._stopping, self._pause = link, stopping, pause
+        self._software, self._is_upgrading = installed_software(), False
+        before = self._left.pop(CORE, None)
+        self._before: Mapping[str, Any] = {} if before is None else before.state
+        self._is_in_charge = before is None
+        if self._before.get("isDrained"):
+            reconciler.drain()
+
+    def describe_process(self) -> Mapping[str, object]:
+        """Tell `kubevip reload --upgrade` how far it is; an upgrade keeps the incarnation, a crash does not."""
+        return {"version": __version__, "incarnation": self._link.incarnation, "is_in_charge": self._is_in_charge}
+
+    async def go_on(self) -> None:
+        """Return when all services and addresses of the version before are back; end the process if one fails."""
+        if self._before:
+            served = frozenset[str](self._before["served"])
+            while time.monotonic() < self._before["until"] and (self._left or not served <= self._served()):
+                await self._watch_services()
+            self._close_unwanted()
+            while self._left:  # the alarm that the version before has set ends this
+                await self._watch_services()
+                self._close_unwanted()
+            signal.alarm(0)
+            logger.info("kubevip %s has taken over", __version__)
+            self._link.renew(sys.executable)
+        self._is_in_charge = True
+
+    async def upgrade(self, software: str, program: str) -> str:
+        """Become the version that is installed now; return only when it is the one that runs.
+
+        :param software: what `installed_software` returns to `program`, the interpreter that has that version.
+        :raises KubevipError: when that is refused; this version goes on.
+        """
+        if self._is_upgrading or not self._is_in_charge:
+            raise ControlError("another upgrade is under way")
+        if software == self._software:
+            return f"reading the configuration again; the installed kubevip {__version__} runs already"
+        if not isinstance(self._link, KeeperLink):
+            raise ControlError("this daemon was started without a keeper, and cannot become another version")
+        self._is_upgrading = True
+        try:
+            find_handovers(self._reconciler.services())  # refuses before the trial costs anything
+            successor = Successor(program, sys.argv[1:])
+            version = await successor.rehearse()
+            logger.info("kubevip %s is installed, and is to take over from %s", version, __version__)
+            handovers = find_handovers(self._reconciler.services())
+            return await successor.take_over(handovers, self._describe_node, self._link, self._pause)
+        finally:
+            self._is_upgrading = False
+
+    def _describe_node(self) -> Mapping[str, object]:
+        if self._stopping.is_set():  # the next version would never hear of it
+            raise ControlError("the daemon is stopping")
+        return {"isDrained": self._reconciler.is_drained, "served": [*self._served()]}
+
+    def _served(self) -> set[str]:
+        """Return the virtual IPs that this node holds, or whose holder it knows."""
+        nobody_else = (None, self._board.node)
+        return {it.name for it in self._board.vips.now.values() if it.is_held or it.holder not in nobody_else}
+
+    async def _watch_services(self) -> None:
+        """Wait a moment; end the process if a service failed to open with what it was handed."""
+        await sleep(LOOK_SECONDS)
+        for kind, name, task in self._reconciler.services():
+            if task.refused is not None or (task.settled.is_set() and (kind.value, name) in self._left):
+                logger.error("kubevip %s cannot take over %s %s, for the reason above", __version__, kind.value, name)
+                logging.shutdown()
+                os._exit(BAD_RESULT)
+
+    def _close_unwanted(self) -> None:
+        """Close what the version before has left to services that the configuration has no more."""
+        wanted = {(kind.value, name) for kind, name, _ in self._reconciler.services()}
+        for service in self._left.keys() - wanted:
+            for descriptor in self._left.pop(service).descriptors:
+                os.close(descriptor)
