@@ -130,7 +130,16 @@ def forgets_long_promises_before_they_are_over(node: Node) -> None:
 
 def forgets_the_length_of_what_waits(node: Node) -> None:
     """As if nothing were promised that was asked for while it kept silent after its start."""
-    node._voter.promises.__class__ = _Forgetful
+    voter, promise = node._voter, node._voter.promise
+    voter.promises.__class__ = _Forgetful
+
+    def without_settling_later(*arguments):
+        settles_at = voter.settles_at
+        response = promise(*arguments)
+        voter.settles_at = settles_at
+        return response
+
+    voter.promise = without_settling_later
 
 
 class _Forgetful(Promises):
