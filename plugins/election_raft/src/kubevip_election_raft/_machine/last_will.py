@@ -36,5 +36,5 @@ class LastWill:
     def address_to(self, peers: Mapping[str, Endpoint]) -> None:
         """Have these peers told from now on, and no others."""
         listed = [(name, str(endpoint.address), int(endpoint.port)) for name, endpoint in peers.items()]
-        will = goodbye.make(str(self._own.address), self.secret, listed)
+        will = goodbye.make(str(self._own.address), self.secret, listed) if listed else None
         self._leave(goodbye.ORDER, goodbye.FUNCTION, will)
