@@ -1,7 +1,7 @@
 """The fence of one instance: which groups it lets through, until when. Synchronous; runs in a thread of its own.
 
 Guarantee: an element that counts never outlives the `valid_until` it was made for, whatever stops the process and for
-how long; `_fence_tables` says how. Not guaranteed: that it lives until then. It ends early by up to `MARGIN_SECONDS`.
+how long; `tables.py` says how. Not guaranteed: that it lives until then. It ends early by up to `MARGIN_SECONDS`.
 When somebody removes the tables nothing is fenced until `check` or the next renewal has put them back.
 """
 
@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import errno
 import time
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from attrs import asdict, define, field, frozen
+from attrs import asdict, define, field
 
 from kubevip_announce_arp._fence.tables import FAMILIES, GATES, LAYOUT, FenceTables, Key, base_rules
 from kubevip_netfilter.nftables import ARP, INET, keys_of
@@ -64,8 +64,7 @@ class _FencedGroup:
         return self.number, self.spare
 
 
-@frozen(kw_only=True)
-class Renewal:
+class Renewal(NamedTuple):
     """Which groups are open after a renewal, and which of them had run out before it reached the kernel."""
 
     opened: frozenset[str]
@@ -270,6 +269,10 @@ class Fence:
         :param longest_seconds: no group is open for longer.
         :raises OSError: when the kernel refuses for another reason than that something ran out or is gone.
         """
+        if len(until) == 1:
+            ((name, end),) = until.items()
+            if name in self._groups and self._keep_open(self._groups[name], end, longest_seconds):
+                return Renewal(frozenset(until))
         names = [name for name in until if name in self._groups]
         opened: set[str] = set()
         lapsed: set[str] = set()
@@ -288,9 +291,9 @@ class Fence:
                 break
             if not self._begin(lifetimes):
                 continue
-            now = self._clock()  # what began lives at most from now for its lifetime; a tick for the kernel's rounding
+            now = self._clock()
             slack = 2 * (now - began)  # should this have taken too long, the next try expects it
-            sound = [name for name, ms in lifetimes.items() if now + ms / 1000 + TICK_SECONDS <= until[name]]
+            sound = [name for name, ms in lifetimes.items() if _ends_in_time(now, ms, until[name])]
             switched = self._switch(sound)
             opened.update(switched)
             if len(opened) == len(names):  # nearly always
@@ -366,6 +369,32 @@ class Fence:
                 self._groups[name].gate = gate
             raise
 
+    def _keep_open(self, group: _FencedGroup, until: float, longest_seconds: float) -> bool:
+        """Take both steps of a renewal for one open group or gate: all that a heartbeat needs at rest.
+
+        Return False at the first surprise; `renew` then goes on from what is noted in `group`.
+        """
+        slot, spare = group.slot, group.spare
+        if slot is None or not group.is_settled or spare in group.dirty:
+            return False
+        if not (ms := _lifetime_ms(min(until - self._clock(), longest_seconds + MARGIN_SECONDS))):
+            return False
+        key = group.number, spare
+        group.dirty.add(spare)
+        if not self._commit_or_install(self._tables.begin({key: ms})) or not _ends_in_time(self._clock(), ms, until):
+            return False
+        group.is_settled = False
+        try:
+            self._netlink.commit(self._tables.switch([key], [(group.number, slot)]))
+        except OSError as error:
+            if error.errno != errno.ENOENT:
+                raise
+        else:
+            group.dirty.discard(slot)
+            group.slot = spare
+        group.is_settled = True
+        return group.slot == spare
+
     def _begin(self, lifetimes: Mapping[str, int]) -> bool:
         """Let the spare keys live; return False if the tables had to be put back instead."""
         groups = {self._groups[name].spare_key: self._groups[name] for name in lifetimes}
@@ -439,6 +468,11 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
 
 def _gates() -> dict[str, _FencedGroup]:
     return {name: _FencedGroup(number=number) for name, number in zip(GATE_NAMES, GATES, strict=True)}
+
+
+def _ends_in_time(now: float, lifetime_ms: int, until: float) -> bool:
+    """Return whether an element that began before `now` has ended by `until`; a tick is for the kernel's rounding."""
+    return now + lifetime_ms / 1000 + TICK_SECONDS <= until
 
 
 def _lifetime_ms(seconds: float) -> int:
