@@ -9,6 +9,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
+from ipaddress import ip_address
 from pathlib import Path
 
 import pytest
@@ -273,3 +274,11 @@ def test_goodbye_imports_only_the_standard_library() -> None:
     )
     result = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True, timeout=60)
     assert result.stdout.split() == ["kubevip_election_raft"]
+
+
+def test_member_without_peers_leaves_no_goodbye():
+    """Its keeper would report that nobody heard it."""
+    left = []
+    will = LastWill(lambda order, function, data: left.append(data), Endpoint(address=ip_address("127.0.0.1"), port=1))
+    will.address_to({})
+    assert left == [None]
