@@ -151,7 +151,7 @@ payloads = st.one_of(
     st.builds(Welcome, refusal=names, software=names, introduction=st.none() | introductions),
     st.just(Ping()),
 )
-frames = st.builds(Frame, cluster=names, sender=processes, message=payloads)
+frames = st.builds(Frame, cluster=names, sender=processes, message=payloads, epoch=st.integers(0, 2**53))
 json_values = st.recursive(
     st.none() | st.booleans() | st.integers() | st.floats() | st.text(max_size=5),
     lambda inner: st.lists(inner, max_size=4) | st.dictionaries(st.text(max_size=5), inner, max_size=4),

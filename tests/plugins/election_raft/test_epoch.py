@@ -201,7 +201,7 @@ def test_kept_member_joins_without_being_added() -> None:
 
 def test_frame_names_every_epoch_but_the_first() -> None:
     first = Frame(cluster="c", sender=N1, message=Ping())
-    later = evolve(first, epoch=EPOCH_STEP + 5)
+    later = first._replace(epoch=EPOCH_STEP + 5)
     assert b'"e":' not in encode(first)
     assert [decode(encode(frame)[4:]) for frame in (first, later)] == [first, later]
 

@@ -333,9 +333,9 @@ def holds_by_members_that_nobody_agreed_to(node: Node) -> None:
         if index != node._holder._members_index:
             node._holder.set_voters(node.members, index, now)
 
-    def finish_with_newest(now: float) -> Ready:
+    def finish_with_newest(now: float, **options: bool) -> Ready:
         count_newest(now)
-        return finish(now)
+        return finish(now, **options)
 
     node._count_on_members = count_newest
     node._finish_step = finish_with_newest

@@ -176,7 +176,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         def send(messages: Sequence[Outgoing]) -> None:
             if not is_known():
                 follow_members()
-            transport.send_all([(outgoing.to, outgoing.message) for outgoing in messages])
+            transport.send_all(messages)
 
         def changed(state: SoftState) -> None:
             nonlocal agreed

@@ -22,7 +22,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.self_organizing import SelfOrganizing
 from kubevip_election_raft._consensus.state.introductions import Met
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
+from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.values.entries import Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import (
     AppendEntries,
@@ -43,6 +43,7 @@ from kubevip_election_raft._consensus.values.messages import (
     PromiseRequest,
     PromiseResponse,
     Release,
+    Repeated,
     TimeoutNow,
     VoteRequest,
     VoteResponse,
@@ -51,6 +52,9 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role
 
 #: Nobody can have missed so many terms: at one a millisecond they take a month and a half.
 MOST_TERMS_AHEAD = 2**32
+
+#: A leader at rest repeats its heartbeat for so long; then it looks at what the passing of time alone may change.
+REST_SECONDS = 0.5
 
 
 class Node(SelfOrganizing):
@@ -106,21 +110,11 @@ class Node(SelfOrganizing):
     def tick(self, now: float) -> Ready:
         """Do what is due."""
         self._expire_leases(now)
-        self._found(now)
         if self._leader is not None:
-            if self._silence_at is not None and now >= self._silence_at:
-                self._silence_at = None  # those that were heard since it was worked out are silent later
-            if now >= self._place_at or (self._placer is not None and self._gone(now) != self._placer.gone):
-                self._place_and_tell(now)
-            if now >= self._leader.beat_at:
-                self._record_disks(now)
-                self._beat(self._leader, now)
-                if self._holder.claims:  # both in one go, so that the machine wakes up once
-                    self._holder.beat_at = min(self._holder.beat_at, now)
-                self._compact()
-                self._hand_over(now)
-                self._organize(now)
-        elif self._role is Role.FOLLOWER:
+            self._tick_as_leader(self._leader, now)
+            return self._finish_step(now, is_heartbeat=True)
+        self._found(now)
+        if self._role is Role.FOLLOWER:
             if now >= self._election_timer.due:
                 self._stand(now)
             elif now >= self._leader_lost_at:
@@ -131,6 +125,24 @@ class Node(SelfOrganizing):
             self._ask(now)
         return self._finish_step(now)
 
+    def _tick_as_leader(self, leader: Leader, now: float) -> None:
+        is_due = now >= leader.beat_at
+        if not (is_due and now < self._rests_until and now < self._place_at and self._repeat_beat(leader, now)):
+            if self._silence_at is not None and now >= self._silence_at:
+                self._silence_at = None  # those that were heard since it was worked out are silent later
+            if now >= self._place_at or (self._placer is not None and self._gone(now) != self._placer.gone):
+                self._place_and_tell(now)
+            if now < leader.beat_at:
+                return
+            self._record_disks(now)
+            self._beat(leader, now)
+            self._rests_until = now + REST_SECONDS
+            self._compact()
+            self._hand_over(now)
+            self._organize(now)
+        if self._holder.claims:  # both in one go, so that the machine wakes up once
+            self._holder.beat_at = min(self._holder.beat_at, now)
+
     def hear(self, sender: Process, messages: Iterable[Message], now: float) -> Ready:
         """Take what `sender` said in one breath, in any order, as one step: what follows from it is done once.
 
@@ -139,7 +151,9 @@ class Node(SelfOrganizing):
         self._expire_leases(now)
         for message in messages:
             self._handle(sender, message, now)
-        return self._finish_step(now)
+            if not isinstance(message, Repeated):
+                self._rests_until = -math.inf
+        return self._finish_step(now, is_heartbeat=True)
 
     def meet(self, process: Process, introduction: Introduction, now: float, source: str = "") -> Ready:
         """Take how a member introduced itself, or somebody who wants to be one.
@@ -304,11 +318,11 @@ class Node(SelfOrganizing):
             return  # of a run that is over
         if getattr(message, "term", 0) > self.term + MOST_TERMS_AHEAD:
             return  # whoever says this is broken; there would be no term left for anybody
-        if peer.hear(sender, now) and self._placer is not None and self._placer.held[sender.name] > 0:
-            self._place_and_tell(now)  # it was restarted
-        match message:
-            case Introduction():
-                self._meet(Met(process=sender, introduction=message, source="", at=now), now)
+        if peer.hear(sender, now):  # it was restarted
+            self._rests_until = -math.inf
+            if self._placer is not None and self._placer.held[sender.name] > 0:
+                self._place_and_tell(now)
+        match message:  # those of a heartbeat first
             case AppendEntries() | InstallSnapshot():
                 self._on_append(sender, message, now)
             case AppendResponse():
@@ -319,6 +333,8 @@ class Node(SelfOrganizing):
                 asked_at = self._holder.answer(sender.name, message, now)
                 if asked_at is not None and self._leader is None:
                     peer.round_trip_seconds = now - asked_at
+            case Introduction():
+                self._meet(Met(process=sender, introduction=message, source="", at=now), now)
             case Release():
                 self._on_release(sender, message, now)
             case PreVoteRequest():
@@ -395,8 +411,10 @@ class Node(SelfOrganizing):
             else:
                 self._fail(now)
 
-    def _finish_step(self, now: float) -> Ready:
-        """Do what became due meanwhile, and hand out what there is to do."""
+    def _finish_step(self, now: float, *, is_heartbeat: bool = False) -> Ready:
+        """Do what became due meanwhile, and hand out what there is to do. Any step but a heartbeat's ends the rest."""
+        if not is_heartbeat:
+            self._rests_until = -math.inf
         if self._holder.beat_at <= now and (request := self._holder.ask(now)) is not None:
             self._send_early(self.other_voters, request)
             own = self._voter.promise(self.process, request, self._agreed.placements, now)

@@ -31,12 +31,16 @@ MOST_COMMITTED_ENTRIES = 256
 #: A new leader asks so many guests at once what they stand for: each may have thousands of offers to read.
 GUESTS_ASKED_AT_ONCE = 8
 
+#: A follower has confirmed the last heartbeat if it answered one within so many intervals.
+CONFIRMED_HEARTBEATS = 1.5
+
 
 class Replicator(Elector):
     """A member that appends to its log, as leader or as follower."""
 
     _silence_at: float | None = None  # when a holder is silent, if nobody is heard until then; None: to be looked for
     _members_since = math.inf  # when the leader learned that its newest members are committed
+    _rests_until = -math.inf  # a leader may repeat its heartbeat until then; any news ends that
     _leaving_members: set[str]  # that are to be removed
 
     # Leading
@@ -67,7 +71,7 @@ class Replicator(Elector):
 
     def _beat(self, leader: Leader, now: float) -> None:
         """Send a heartbeat, with whatever each follower lacks; ask for promises in the same moment."""
-        round_ = leader.begin_round(now)
+        round_, self._rests_until = leader.begin_round(now), -math.inf
         heirs, unknown = self._successors(now), self._unknown(now)
         for name in unknown:
             leader.ask_again(name)
@@ -85,6 +89,23 @@ class Replicator(Elector):
             self._send_early((name,), message)
             follower.next_index += len(message.entries)
         leader.plan_beat(now)
+        leader.repeatable = next(iter(alike.values())) if len(alike) == 1 and not (unknown or self.guests) else None
+
+    def _repeat_beat(self, leader: Leader, now: float) -> bool:
+        """Send the last heartbeat again, if every follower has just confirmed it; return whether that was so.
+
+        The caller knows that nothing else has happened since, so the heirs are the same and nobody is gone.
+        """
+        last = leader.repeatable
+        if last is None or last.previous_index != self._log.last_index or last.seconds != self.timing.promise_seconds:
+            return False
+        since = now - CONFIRMED_HEARTBEATS * self.timing.heartbeat_seconds
+        for follower in leader.followers.values():
+            if follower.contact < since or follower.matched != last.previous_index:
+                return False
+        self._send_early(leader.followers, last.again(leader.begin_round(now)))
+        leader.plan_beat(now)
+        return True
 
     def _entries_of(
         self, part: tuple[int, int], round_: int, heirs: tuple[str, ...], unknown: tuple[str, ...]
@@ -161,6 +182,10 @@ class Replicator(Elector):
         if leader is None or response.term != self.term:
             return
         peer = self.peers[sender.name]
+        has_returned = now - peer.alive_at > CONFIRMED_HEARTBEATS * self.timing.heartbeat_seconds
+        has_moved = response.matched != leader.followers[sender.name].matched
+        if has_returned or has_moved or response.offers_version != peer.offers_version:
+            self._rests_until = -math.inf
         peer.answer(now, GUEST_SILENCE_SECONDS)
         peer.offers_version = max(peer.offers_version, response.offers_version)
         sent_at = leader.answered(sender.name, response, counts=self._has_known_disk(sender))

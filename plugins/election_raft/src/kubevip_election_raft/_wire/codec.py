@@ -17,13 +17,13 @@ import json
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from operator import attrgetter
-from typing import Any, get_args
+from typing import Any, NamedTuple, get_args
 
 import attrs
 from attrs import evolve, field, frozen
 
-from kubevip_election_raft._consensus.values.entries import COUNT
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
+from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process, Repeated
 from kubevip_election_raft._plain import ShapeError, build, parse, parse_dict, parse_fields, parse_name, to_plain
 from kubevip_election_raft._wire.changes import apply_changes, changes_between
 
@@ -89,14 +89,13 @@ class Ping:
 Payload = Message | Hello | Welcome | Ping
 
 
-@frozen(kw_only=True)
-class Frame:
+class Frame(NamedTuple):
     """A message with what every frame bears."""
 
     cluster: str
     sender: Process
     message: Payload
-    epoch: int = field(default=0, validator=COUNT)
+    epoch: int = 0
 
 
 class Envelope:
@@ -161,6 +160,7 @@ class Decoder:
         self._rest = b""
         self._heard: dict[bytes, _Draft] = {}  # by what it was read from
         self._last: dict[type[Any], _Draft] = {}  # by kind of message
+        self._beats: dict[type[Any], Frame] = {}  # the same, complete, of those that heartbeats repeat
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes.
@@ -185,6 +185,10 @@ class Decoder:
     def _decode(self, body: bytes) -> Frame:
         text, round_ = _without_round(body)
         kind = _KIND_REPEATED.get(text)
+        if kind in self._beats and round_ is not None and round_ <= HIGHEST_COUNT:  # at rest
+            cluster, sender, message, epoch = self._beats[kind]
+            assert isinstance(message, Repeated)
+            return Frame(cluster, sender, message.again(round_), epoch)
         if kind is not None or text.startswith(_CHANGED):
             draft = self._change(kind, text)
         elif (heard := self._heard.get(text)) is not None:
@@ -195,7 +199,10 @@ class Decoder:
                 self._heard.clear()
             self._heard[text] = draft
         self._last[draft.kind] = draft
-        return draft.complete(round_)
+        frame = draft.complete(round_)
+        if isinstance(frame.message, Repeated) and self._versions[-1] >= FIRST_WITH_CHANGES:
+            self._beats[draft.kind] = frame
+        return frame
 
     def _change(self, kind: type[Any] | None, text: bytes) -> _Draft:
         """Return what the last frame of a kind has become; `kind` None: `text` says it, and the changes."""
@@ -244,7 +251,7 @@ class _Draft:
             message = build(self.kind, fields)
         except ShapeError as error:
             raise FrameError(*error.args) from None
-        return Frame(cluster=self.cluster, sender=self.sender, message=message, epoch=self.epoch)
+        return Frame(self.cluster, self.sender, message, self.epoch)
 
 
 def _without_round(body: bytes) -> tuple[bytes, int | None]:
@@ -318,7 +325,7 @@ def _process(name: str, incarnation: int, birth: int) -> Process:
 
 
 def _parse_epoch(value: Any) -> int:
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= 2**53:
+    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= HIGHEST_COUNT:
         raise ShapeError("expected an epoch")
     return value
 

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from attrs import define
 
 from kubevip_election_raft._consensus.state.log import Log
-from kubevip_election_raft._consensus.values.messages import AppendResponse
+from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse
 from kubevip_election_raft._consensus.values.timing import Timing
 
 #: A guest for which there is nothing new is told so often that the leader lives, and answers that it does.
@@ -65,6 +65,7 @@ class Leader:
         self._round = 0
         self._began_at = now
         self.longest_promise_seconds = 0.0
+        self.repeatable: AppendEntries | None = None  # the last heartbeat, if all followers got the same one
         self.beat_at = now
         self.ends_at = self._when_it_ends()
 

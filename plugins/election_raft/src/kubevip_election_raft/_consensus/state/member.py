@@ -34,7 +34,7 @@ from kubevip_election_raft._consensus.values.entries import (
     groups_of,
 )
 from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Claim, Introduction, Message, Offers, Release
-from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, Rise, Role, SoftState
+from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready, Rise, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
 
 
@@ -357,11 +357,12 @@ class Member:
 
     def _send(self, to: str, message: Message) -> None:
         """Send when everything that this member decided is on its disk."""
-        self._outgoing.append(Outgoing(to=to, message=message))
+        self._outgoing.append(Outgoing(to, message))
 
     def _send_early(self, names: Iterable[str], message: Message) -> None:
         """Send what does not depend on this member's disk."""
-        self._early += [Outgoing(to=name, message=message) for name in names]
+        for name in names:
+            self._early.append(Outgoing(name, message))
 
     def _ready(self) -> Ready:
         hard_state, changed = self._voter.hard_state, None
@@ -369,9 +370,11 @@ class Member:
             changed = hard_state if hard_state != self._persisted else None
             self._persisted = hard_state
         snapshot, entries = self._log.hand_out_unsaved()
+        if not (self._early or self._outgoing or entries) and changed is None and snapshot is None:
+            return NOTHING_TO_DO
         early, self._early = tuple(self._early), []
         messages, self._outgoing = tuple(self._outgoing), []
-        return Ready(early=early, hard_state=changed, snapshot=snapshot, entries=entries, messages=messages)
+        return Ready(early, changed, snapshot, entries, messages)
 
 
 def position_of(name: str, members: Sequence[str]) -> int:

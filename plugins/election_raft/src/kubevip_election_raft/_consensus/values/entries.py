@@ -23,7 +23,8 @@ def within(lowest: float, highest: float) -> Callable[[object, Attribute[Any], f
     return check
 
 
-COUNT = within(0, 2**53)
+HIGHEST_COUNT = 2**53
+COUNT = within(0, HIGHEST_COUNT)
 SECONDS = within(0.0, LONGEST_PROMISE_SECONDS)
 
 #: Metadata of fields that earlier releases do not know: they are neither sent nor saved while they say nothing.

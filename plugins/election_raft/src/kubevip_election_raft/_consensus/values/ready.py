@@ -1,10 +1,14 @@
-"""The values that a node returns: data to persist, messages to send, and its state."""
+"""The values that a node returns: data to persist, messages to send, and its state.
+
+Those that each heartbeat makes anew are named tuples, which cost a third of a frozen class.
+"""
 
 from __future__ import annotations
 
 import enum
 import math
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from attrs import define, field, frozen
 
@@ -82,16 +86,14 @@ class SoftState:
     met: int = 0
 
 
-@frozen(kw_only=True)
-class Outgoing:
+class Outgoing(NamedTuple):
     """A message and the name of the member that it is for."""
 
     to: str
     message: Message
 
 
-@frozen(kw_only=True)
-class Ready:
+class Ready(NamedTuple):
     """Tells the caller what to do: send `early`, persist, report it to the node, then send `messages`.
 
     `early` is what need not wait for this member's disk, because only others count on it (Raft thesis 10.2.1).
@@ -108,3 +110,6 @@ class Ready:
     def needs_disk(self) -> bool:
         """Whether there is anything to persist."""
         return self.hard_state is not None or self.snapshot is not None or bool(self.entries)
+
+
+NOTHING_TO_DO = Ready()
