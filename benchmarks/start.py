@@ -1,8 +1,9 @@
 """How long commands take, and how soon a node takes part again whose control process was killed.
 
 `make bench-start`, or python benchmarks/start.py [--json FILE] [--rounds N]. Beside each command stands a Python that
-does nothing. The node is a group of one, in a network namespace of its own; "holds again" is when `kubevip status` says
-that it has its address back. Needs root.
+does nothing. The node is a group of one, in a network namespace of its own. It is a "member again" when its election
+runs, and "holds again" when it has its address back, both by `kubevip status`. It runs for ten seconds before each
+kill: a process that dies sooner is started again after growing pauses, on purpose. Needs root.
 """
 
 from __future__ import annotations
@@ -13,8 +14,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Any, cast
 
@@ -23,6 +24,7 @@ from report import Row, arguments, enter_network_namespace, publish, row
 
 from kubevip.control import Client
 from kubevip.errors import KubevipError
+from kubevip_keeper._keeper import LONG_RUN_SECONDS
 
 PYTHON = (sys.executable, "-P")
 MODULE = (*PYTHON, "-m", "kubevip_keeper")
@@ -42,7 +44,8 @@ loadBalancers:
 def seconds(command: Sequence[str]) -> float:
     """Return how long a command takes, whatever it says."""
     started = time.perf_counter()
-    subprocess.run(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, timeout=LONGEST_SECONDS, check=False)
+    # Without pipes, whose end tells at once, Python looks for the end of the command every 50 ms only.
+    subprocess.run(command, capture_output=True, timeout=LONGEST_SECONDS, check=False)
     return time.perf_counter() - started
 
 
@@ -72,17 +75,22 @@ def running(file: Path, state_dir: Path) -> Generator[int]:
             keeper.terminate()
 
 
-def wait_until_held(client: Client) -> None:
-    """Return when the node has its address."""
+def is_member(status: Mapping[str, Any]) -> bool:
+    return any(election["members"] for election in status["elections"])
+
+
+def is_holder(status: Mapping[str, Any]) -> bool:
+    return any(vip["is_held"] for vip in status["vips"])
+
+
+def wait_until(client: Client, is_so: Callable[[Mapping[str, Any]], bool]) -> None:
+    """Return when the status of the node says so."""
     end = time.monotonic() + LONGEST_SECONDS
     while time.monotonic() < end:
-        try:
-            status = cast("Mapping[str, Any]", client.request("status"))
-        except KubevipError:
-            status = {"vips": ()}
-        if any(vip["is_held"] for vip in status["vips"]):
-            return
-        time.sleep(0.01)  # noqa: TID251 -- no event loop here
+        with suppress(KubevipError):
+            if is_so(cast("Mapping[str, Any]", client.request("status"))):
+                return
+        time.sleep(0.02)  # noqa: TID251 -- no event loop here
     sys.exit(f"the node did not get its address within {LONGEST_SECONDS:g} s")
 
 
@@ -91,19 +99,21 @@ def control_process(keeper: int) -> int:
     return int(Path(f"/proc/{keeper}/task/{keeper}/children").read_text().split()[0])
 
 
-def restarts(file: Path, state_dir: Path, rounds: int) -> Row:
+def restarts(file: Path, state_dir: Path, rounds: int) -> Iterator[Row]:
     """Kill the control process again and again, and measure until the node holds its address."""
     client = Client(state_dir, timeout_seconds=1.0)
-    took: list[float] = []
+    member, holder = list[float](), list[float]()
     with running(file, state_dir) as keeper:
-        wait_until_held(client)
+        wait_until(client, is_holder)
         for _ in range(rounds):
-            time.sleep(1.0)  # noqa: TID251 -- what ends soon after its start is started again later
+            time.sleep(LONG_RUN_SECONDS)  # noqa: TID251 -- no event loop here
             started = time.perf_counter()
             os.kill(control_process(keeper), signal.SIGKILL)
-            wait_until_held(client)
-            took.append(time.perf_counter() - started)
-    return row("control process killed: holds again", took, "s")
+            for took, is_so in ((member, is_member), (holder, is_holder)):
+                wait_until(client, is_so)
+                took.append(time.perf_counter() - started)
+    yield row("control process killed: member again", member, "s")
+    yield row("control process killed: holds again", holder, "s")
 
 
 def main() -> int:
@@ -121,7 +131,7 @@ def main() -> int:
         file, state_dir = Path(folder, "config.yaml"), Path(folder, "state")
         file.write_text(CONFIG)
         rows = list(commands(file, state_dir, options.rounds))
-        rows.append(restarts(file, state_dir, max(3, options.rounds // 3)))
+        rows.extend(restarts(file, state_dir, max(3, options.rounds // 3)))
     publish(rows, options.json)
     return 0
 
