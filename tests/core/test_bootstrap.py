@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 import anyio
 import pytest
-from attrs import evolve, frozen
+from attrs import frozen
 
 from kubevip import Instance, Kind, Provider, Section
 from kubevip._config.loading import load, stand_ins
@@ -76,4 +76,4 @@ def test_file_outranks_the_environment_when_it_is_there(registry: PluginRegistry
 def test_source_stands_in_only_when_its_plugin_was_named(
     registry: PluginRegistry, options: Options, change: dict[str, Any]
 ) -> None:
-    assert stand_ins(evolve(options, **change), registry, {"GREETING": "hello"}) == ()
+    assert stand_ins(options._replace(**change), registry, {"GREETING": "hello"}) == ()

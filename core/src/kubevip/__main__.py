@@ -17,9 +17,9 @@ def main() -> int:
     if arguments[:1] == ["run"] and KEEPER_VARIABLE not in os.environ and "--rehearse" not in arguments:
         # Executed, not called: the keeper outlives everything and is to be as small as it is without this module.
         os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments])
-    from kubevip._cli.main import main as run_command
+    from kubevip._cli.main import run_as_process
 
-    return run_command(arguments)
+    return run_as_process(arguments)
 
 
 if __name__ == "__main__":

@@ -17,9 +17,9 @@ def main() -> int:
     if arguments[:1] == ["run"] and not {"-h", "--help", "--rehearse"}.intersection(arguments):
         # -P: the directory in which a daemon happens to be started does not decide which code it runs.
         return keep([sys.executable, "-P", "-m", "kubevip", *arguments], arguments)
-    from kubevip._cli.main import main as run_client
+    from kubevip._cli.main import run_as_process
 
-    return run_client(arguments)
+    return run_as_process(arguments)
 
 
 def keep(command: Sequence[str], arguments: Sequence[str]) -> int:

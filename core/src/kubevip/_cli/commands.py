@@ -61,13 +61,11 @@ def _survey_each(
     """Print what comes of each file, and return the worst exit status."""
     from pathlib import Path
 
-    from attrs import evolve
-
     from kubevip._cli.preview import render_refusal
     from kubevip._config.survey import survey
     from kubevip.errors import ConfigError
 
-    named = [evolve(options, config=Path(file), is_config_named=True) for file in parsed.files]
+    named = [options._replace(config=Path(file), is_config_named=True) for file in parsed.files]
     if parsed.config is not None or not named:
         named.append(options)
     status = 0

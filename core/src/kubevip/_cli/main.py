@@ -9,6 +9,7 @@ and for help.
 from __future__ import annotations
 
 import argparse
+import gc
 import os
 import sys
 from typing import TYPE_CHECKING, NoReturn
@@ -29,6 +30,19 @@ ABOUT_ALL = ("help", "completion")
 
 #: As shells report a process that SIGINT ended.
 INTERRUPTED = 130
+
+_OBJECTS_OF_A_START = 100_000
+
+
+def run_as_process(arguments: Sequence[str]) -> int:
+    """Carry out the command line of a process that ends afterwards; return the exit status.
+
+    Nearly all that imports make lives to the end. Looking for garbage in it would take a fifth of a command's time.
+    """
+    gc.set_threshold(_OBJECTS_OF_A_START)
+    status = main(arguments)
+    gc.freeze()
+    return status
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

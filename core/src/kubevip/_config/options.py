@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-from attrs import frozen
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_keeper._place import DEFAULT_INSTANCE, instance_name, state_dir_path
 
@@ -17,8 +15,7 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("text", "json")
 
 
-@frozen(kw_only=True)
-class Options:
+class Options(NamedTuple):  # not of attrs: importing that would be half of what `kubevip status` takes
     """Settings of one `kubevip` process: from the command line, which outranks the `KUBEVIP_...` environment."""
 
     config: Path | None = None
@@ -29,7 +26,6 @@ class Options:
     """Names of entry points to load; None: all that are installed."""
     node: str | None = None
     """This machine's name as it was asked for; None: the configuration and the machine tell."""
-    """The option or variable that named `node`: "--node", "KUBEVIP_NODE" or "NODE_NAME"; for messages."""
     instance: str = DEFAULT_INSTANCE
     """Which of the daemons of this machine it is; each touches only what bears its own name."""
     state_dir: Path = Path("/var/lib/kubevip")

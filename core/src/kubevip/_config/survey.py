@@ -133,7 +133,7 @@ def _survey(
     described = surveyor.problems
     if not is_here:  # what a stranger lacks says nothing of the nodes
         described = [problem for problem in described if problem.severity is Severity.ERROR]
-        lenient = _Surveyor(evolve(options, insecure=True), resolved, node, machine).problems
+        lenient = _Surveyor(options._replace(insecure=True), resolved, node, machine).problems
         described = [it if it in lenient else evolve(it, severity=Severity.WARNING) for it in described]
     else:
         described = [*described, *_never_held(resolved.vips, node, machine)]

@@ -11,7 +11,6 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from anyio import Event, move_on_after
-from attrs import evolve
 
 from kubevip._config.judgement import judge
 from kubevip._config.loading import load, node_name
@@ -80,7 +79,7 @@ class Identification:
                     self._tell(error.problems[0].message)
                 else:
                     logger.info("this machine is member %s now", name)
-                    return evolve(self._options, node=name), self._loaded
+                    return self._options._replace(node=name), self._loaded
                 with move_on_after(LOOK_SECONDS):
                     await self._asked.wait()
                 await self._follow_file()
