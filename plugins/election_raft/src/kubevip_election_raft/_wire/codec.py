@@ -79,7 +79,7 @@ class Welcome:
 class Ping:
     """Says that the sender is there when it has nothing to say, and first of all that it says.
 
-    `config` names its configuration, for people. `seal`: see `seals`.
+    `config` names its configuration, for people. `seal`: see `commitments`.
     """
 
     config: str = ""
