@@ -7,8 +7,8 @@ ratio is the median of the rounds' ratios. In the kernel no process relays, so t
 
 Bulk comes from `sendfile` and is thrown away uncopied (MSG_TRUNC), so that client and server take little. At the end
 each balancer is started anew with 1,000 ports of 10 backends each, and then one port gets other backends: HAProxy and
-nginx read a new file, kubevip is told by its core. It is timed until the last port answers, and until the new backends
-do.
+nginx read a new file, kubevip is told by its core. It is timed until every fiftieth port answers, and until the new
+backends do.
 
 Needs root, HAProxy, nginx with its module stream, and wrk (Debian: haproxy libnginx-mod-stream wrk). `make bench-tcp`,
 or python benchmarks/tcp.py [--json FILE] [--rounds N] [--seconds N] [--only CASE ...].
@@ -141,8 +141,9 @@ def idle(client: Host, subject: Subject) -> float:
 
 
 def many(rig: Rig, name: str) -> dict[str, float]:
-    """Return what 1,000 listeners cost: seconds until the last one answers, and changes; megabytes of all processes."""
+    """Return what 1,000 listeners cost: seconds until they answer, and one changes; megabytes of all processes."""
     with rig.balancer(name, MANY) as (subject, took):
+        time.sleep(1)  # noqa: TID251 -- no loop runs here; the start is over then
         taken = megabytes(subject.pid) + sum(megabytes(pid) for pid in workers(subject) if pid != subject.pid)
         if name in ("haproxy", "nginx"):
             configure(name, CHANGED, rig.folder)

@@ -132,7 +132,7 @@ class Rig:
 
     @contextlib.contextmanager
     def balancer(self, name: str, ports: Ports) -> Generator[tuple[Subject, float]]:
-        """Run a balancer; yield it, and how many seconds passed until its last port answered."""
+        """Run a balancer; yield it, and how many seconds passed until its ports answered."""
         self._count += 1
         host = self.network.add_host(f"h{self._count}", SUBNET[self._count])
         with host.entered():
@@ -144,7 +144,8 @@ class Rig:
             command = configure(name, ports, self.folder)
         with host.start(command, environment=environment(), errors=subprocess.DEVNULL) as started:
             try:
-                took = wait_until(lambda: self.answers(str(host.address), max(ports)), f"{name} answers")
+                some = [*list(ports)[::50], max(ports)]
+                took = wait_until(lambda: all(self.answers(str(host.address), it) for it in some), f"{name} answers")
                 yield Subject(name=name, address=str(host.address), port=min(ports), pid=started.pid), took
             finally:
                 started.terminate()

@@ -69,11 +69,13 @@ def test_relay_passes_bytes_unchanged_in_both_directions(make_bench: Make, sizes
 def test_relay_acks_promptly_after_a_client_spoke_first(make_bench: Make) -> None:
     server = Server()
     bench = make_bench([server])
-    bench.client().send(b"hi")
+    (client := bench.client()).send(b"hi")
     taken = bench.taken(server)
     assert bench.read(taken, 2) == b"hi"
+    taken.send(b"head")
+    assert bench.read(client, 4) == b"head"
     (relayed,) = bench.listener._connections
-    assert relayed._server.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK), "later ACKs are prompt"
+    assert relayed._server.sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK), "or the body would wait 40 ms"
 
 
 def test_relay_splices_bulk_and_copies_small_messages(make_bench: Make, monkeypatch: pytest.MonkeyPatch) -> None:

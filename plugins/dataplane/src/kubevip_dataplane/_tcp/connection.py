@@ -49,7 +49,7 @@ class Connection:
         self._is_kept_alive = False
         self.target: Target | None = None
         """The backend that is tried, or that accepted."""
-        self.started_at = self.active_at = listener.now
+        self.started_at = self.active_at = listener.shop.loop.now
         """`active_at`: when something was last heard of either end."""
         self.deadline = 0.0
         """When the backend that is tried must have accepted."""
@@ -80,7 +80,7 @@ class Connection:
         listener = self._listener
         client = self._host if listener.options.has_affinity else ""
         while len(self._tried) < listener.options.tries:
-            target = listener.backends.choose(listener.now, self._tried, client)
+            target = listener.backends.choose(listener.shop.loop.now, self._tried, client)
             if target is BUSY:
                 self.watch_client()
                 return False
@@ -102,7 +102,7 @@ class Connection:
         sock = listener.connect(target, has_data=self._first != b"")
         if sock is None:
             return False
-        self.target, self.deadline = target, listener.now + listener.options.connect_seconds
+        self.target, self.deadline = target, listener.shop.loop.now + listener.options.connect_seconds
         target.connections += 1
         self._server = End(self, sock, listener.shop)
         self._server.watch(WATCH_ALL)
@@ -154,18 +154,18 @@ class Connection:
         listener.connecting.pop(self, None)
         listener.answered(self.target)
         self._tried = ()
-        self.is_up, self.active_at = True, listener.now
+        self.is_up, self.active_at = True, listener.shop.loop.now
         client.other, server.other = server, client
         client.target = server.target = self.target
         first, self._first = self._first, b""
+        server.delays_acks = first != b""
         if listener.options.proxy_protocol is not None:
             first = self._header(listener.options.proxy_protocol) + first
         client.watch(WATCH)  # reports what has come since, also if that was reported before
         if events != select.EPOLLOUT:
             server.on_events(events & ~select.EPOLLOUT)  # a server that speaks first, or has left already
-        if first and not self.is_over and client.send_first(first):
-            # A backend that writes twice may wait for the ACK of the first piece (RFC 896).
-            cast("Socket", server.sock).setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
+        if first and not self.is_over:
+            client.send_first(first)
 
     def _header(self, version: Literal["v1", "v2"]) -> bytes:
         """Return what tells the backend of the client."""

@@ -10,7 +10,7 @@ Rules of this module
   byte, nor with an error pending: then reading goes on until the kernel says there is no more.
 * At most one buffer, or one pipe, of bytes waits between the two ends; while it does, nothing is read.
 * Small messages are copied through one buffer that all connections share. After `SPLICE_AFTER` full buffers in a row a
-  direction is spliced through a pipe, until a turn moves less than a buffer.
+  direction is spliced through a pipe, until a turn moves less than `SMALL_BYTES`.
 * An end of data is passed on as a FIN once everything before it was sent; any error resets both ends, so that nobody
   takes a part for the whole. A FIN that came with the last bytes leaves in one packet with them.
 """
@@ -32,8 +32,8 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.sockets import Socket, Stream
     from kubevip_dataplane._worker.workshop import Workshop
 
-#: Full buffers in a row after which a direction is spliced.
-SPLICE_AFTER = 3
+#: Full buffers in a row after which a direction is spliced; and bytes in a turn below which it is copied again.
+SPLICE_AFTER, SMALL_BYTES = 3, 16 << 10
 
 #: Reads per direction and turn; then the others have theirs.
 BUDGET = 8
@@ -115,6 +115,7 @@ class End:
         "_pipe",
         "_shop",
         "connection",
+        "delays_acks",
         "fd",
         "mask",
         "other",
@@ -128,6 +129,8 @@ class End:
         self.other: End | None = None
         self.target = NOBODY
         """The backend for which the bytes count that are sent on from here."""
+        self.delays_acks = False
+        """Whether TCP_QUICKACK is off, until the first bytes come. If they are the last, too, that saves an ACK."""
         self.mask = 0
         """What the loop watches it for; 0: not yet."""
         self._is_holding = False  # bytes wait here that the other end did not take
@@ -157,16 +160,14 @@ class End:
         if received:
             self._hold(received)
 
-    def send_first(self, data: bytes) -> bool:
-        """Send `data` to the other end before anything that is received here; False: that reset the connection."""
+    def send_first(self, data: bytes) -> None:
+        """Send `data` to the other end before anything that is received here."""
         assert self.other is not None
         self._hold(data)
         try:
             self._flush(self.other)
         except OSError:
             self.connection.reset()
-            return False
-        return True
 
     def _hold(self, data: bytes) -> None:
         self._pending, self._is_holding = memoryview(data), True
@@ -241,6 +242,9 @@ class End:
             except BlockingIOError:
                 sent = 0
             self.target.transferred_bytes += sent
+            if self.delays_acks and not self._has_hung_up:  # the peer may wait for it with its next piece (RFC 896)
+                self.delays_acks = False
+                cast("Socket", self.sock).setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 1)
             if size == BUFFER_BYTES:
                 self._full_reads += 1
             else:
@@ -269,7 +273,7 @@ class End:
                 size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=_SPLICE_FLAGS)
             except BlockingIOError:
                 self._drop_pipe()
-                if moved < BUFFER_BYTES:
+                if 0 < moved < SMALL_BYTES:  # with 0 the event was for bytes that the turn before has moved
                     self._full_reads = 0
                 return
             if size == 0:
