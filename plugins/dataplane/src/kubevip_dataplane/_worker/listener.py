@@ -50,6 +50,9 @@ _OWN_ERRORS = _EXHAUSTED | {errno.EADDRNOTAVAIL, errno.EAGAIN}
 
 SettingsT = TypeVar("SettingsT", bound=Settings)
 
+#: A listener that drains waits so long for requests that are on their way, before it ends idle connections.
+GRACE_SECONDS = 0.5
+
 
 class BalancedListener(Generic[SettingsT]):
     """Accepts the clients of one listening socket. A `kubevip_dataplane.worker.RelayListener`."""
@@ -173,7 +176,7 @@ class BalancedListener(Generic[SettingsT]):
     def _greeted(self, greeting: Greeting, host: str | None) -> None:
         """Begin with a client that a proxy has told of, or leave the proxy that has told nothing."""
         self._greetings.discard(greeting)
-        if host is None or self.is_closing:
+        if host is None:
             greeting.sock.close()
         else:
             self._admit(greeting.sock, host)
@@ -296,7 +299,7 @@ class BalancedListener(Generic[SettingsT]):
         if self._is_paused and not self._is_resuming:
             self._resume()
         self._notices.changed()
-        if self.is_closing and not self._connections:
+        if self.is_closing and not self._connections and not self._greetings:
             self._finish()
 
     # Time
@@ -360,22 +363,31 @@ class BalancedListener(Generic[SettingsT]):
             return
         self._stop_listening()
         self.is_closing = True
-        for greeting in tuple(self._greetings):
-            greeting.close()
         self._close_at = self.now + drain_seconds
-        if drain_seconds > 0:
-            for connection in tuple(self._connections):
-                connection.wind_up()
-        if not self._connections:
+        if not self._connections and not self._greetings:
             self._finish()
         elif drain_seconds <= 0:
             self._expire()
         else:
+            self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._wind_up)
             self._loop.call_at(self._close_at, self._expire)
+
+    def _wind_up(self) -> None:
+        """End the connections on which nothing is under way."""
+        self._close_greetings()
+        for connection in tuple(self._connections):
+            connection.wind_up()
+        if not self._connections:
+            self._finish()
+
+    def _close_greetings(self) -> None:
+        for greeting in tuple(self._greetings):
+            greeting.close()
 
     def _expire(self) -> None:
         if self._is_closed or self.now < self._close_at:  # another end was set meanwhile
             return
+        self._close_greetings()
         over = tuple(self._connections)
         for connection in over:
             connection.hang_up()

@@ -223,7 +223,7 @@ class Client(Wire):
         self.server = self.request = None
         if self.is_closed:
             return
-        if self._is_last or self.left != 0 or self._listener.is_closing:
+        if self._is_last or self.left != 0:
             self._leave()
         elif self.rest:
             self._shop.loop.call_soon(self._next)
