@@ -52,10 +52,10 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
     :raises ElectionError: naming a remedy.
     """
     own, voters = node.process.name, len(node.members)
-    if not node.is_member or voters - len(silent) != voters // 2 + 1:  # with fewer, nobody holds anything
+    if not node.is_member or voters - len(silent) > voters // 2 + 1:
         return
     for group, placement in node.state.agreed.placements.items():
-        if (holder := placement.process.name) != own and holder not in silent:
+        if (holder := placement.process.name) != own:  # also a silent one: it may only be late
             bring_back = f"bring back {', '.join(silent)}, or " if silent else ""
             raise ElectionError(
                 f"{holder} would lose group {group}, as there is no majority without {own}: "
@@ -118,7 +118,7 @@ class Inheritance:
 
     def __init__(self, before: Continuation | None, clock: Clock) -> None:
         self._clock, self._until = clock, 0.0 if before is None else before.held_until
-        self._offers = {} if before is None else before.offers.by_group
+        self._offers: Mapping[str, Offer] = {} if before is None else before.offers.by_group
         self._unclaimed = {*self._offers}
         self._promise_seconds = 0.0 if before is None else before.promise_seconds
 
