@@ -59,6 +59,12 @@ def test_page_shows_a_problem_whenever_status_is_degraded(trouble: str) -> None:
     assert len(seen(said).problems) == len(degraded(said)) == 1
 
 
+def test_page_understands_how_raft_says_no_majority() -> None:
+    (problem,) = problems_of(status(elections=[election(waiting="waiting for 1 of n2 at 192.0.2.72:1 (refused)")]))
+    assert problem.what.startswith("No majority")
+    assert "`kubevip doctor`" in problem.remedy
+
+
 def test_good_order_is_no_problem() -> None:
     assert seen(status()).problems == ()
     assert seen({}).problems == ()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 NAMED = 3  # objects that one problem names; of more it says the number
 MOST_SAID = 30  # problems that one service tells of its objects
+
+_TOO_FEW = re.compile(r"waiting for (\d+) of (.+)")  # as raft says it
 
 
 @frozen(kw_only=True)
@@ -59,7 +62,7 @@ def _of_elections(status: Row, node: str) -> Iterator[Problem]:
             if text(member, "state") in ("", "unreachable", "unknown"):
                 yield Problem(
                     what=f"{who} is not heard{problem}",
-                    remedy=f"See whether that machine runs, then kubevip doctor there.{risk}",
+                    remedy=f"See whether that machine runs, then run `kubevip doctor` there.{risk}",
                 )
             elif problem:
                 yield Problem(what=f"{who} is heard, but cannot be spoken to{problem}")
@@ -81,13 +84,17 @@ def _risk(quorum: str) -> str:
 def _waiting(election: Row, node: str) -> Iterator[Problem]:
     """Say why the node holds nothing, if its election is not settled."""
     waiting = part(election, "waiting")
-    if members := rows(waiting, "members"):
-        missing = text(waiting, "for") or "1"
-        named = ", ".join(f"{text(it, 'name')} at {text(it, 'address')} ({text(it, 'why')})" for it in members)
+    missing = text(waiting, "for") or "1"
+    named = ", ".join(
+        f"{text(it, 'name')} at {text(it, 'address')} ({text(it, 'why')})" for it in rows(waiting, "members")
+    )
+    if found := _TOO_FEW.fullmatch(text(election, "waiting")):
+        missing, named = found[1], found[2]
+    if named:
         more = "1 more member is" if missing == "1" else f"{missing} more members are"
         yield Problem(
             what=f"No majority, so {node} holds no address: {more} needed of {named}",
-            remedy="Start these machines, and let them reach each other: kubevip doctor says what is wrong.",
+            remedy="Start these machines, and let them reach each other: `kubevip doctor` says what is wrong.",
             is_urgent=True,
         )
     elif election.get("waiting"):
@@ -102,7 +109,7 @@ def vacancies(vips: Sequence[Row]) -> tuple[Problem, ...]:
     return (
         Problem(
             what=f"Nobody holds {_listed(vacant, 'addresses')}, as far as this node knows",
-            remedy="Clients get no answer there. kubevip doctor on the members says what keeps them from holding it.",
+            remedy="Clients get no answer there. Run `kubevip doctor` on the members to learn why.",
             is_urgent=True,
         ),
     )
@@ -163,7 +170,7 @@ def _of_configuration(status: Row) -> Iterator[Problem]:
     for problem in items(refused, "problems"):
         yield Problem(
             what=f"The newest configuration is refused: {problem}",
-            remedy="The one before goes on. Correct the file; kubevip check FILE says whether it is good.",
+            remedy="The one before goes on. Correct the file; `kubevip check FILE` says whether it is good.",
         )
     yield from (Problem(what=str(problem)) for problem in items(status, "problems"))
     if (fence := text(status, "fence")).startswith("unfenced"):

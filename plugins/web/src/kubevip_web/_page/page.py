@@ -57,7 +57,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
         seen,
         seen.balancers,
         note=_missing(seen.silent),
-        nothing="none on this node; those that are bound to an address listen where it is held",
+        nothing="None listens here. A load balancer that is bound to an address listens on its holder.",
     )
     most = MOST_TAKEOVERS if seen.wish.most == FEW_ROWS else MOST_ROWS
     yield _section("takeovers", "Takeovers", _takeovers(seen, pages, most), seen, note=legend())
@@ -117,7 +117,9 @@ def _verdict(seen: Overview, verdict: str, state: str) -> Markup:
         ("addresses held", "#addresses", f"{seen.held:,} of {seen.addresses.all:,}"),
         ("members heard", "#members", f"{heard} of {len(seen.members)}") if seen.members else None,
         ("backends up", "#balancers", f"{seen.backends_up:,} of {seen.backends:,}") if seen.backends else None,
-        ("connections", "#graphs", f"{seen.connections[-1]:,}") if seen.balancers.all else None,
+        ("connection" + "s" * (seen.connections[-1] != 1), "#graphs", f"{seen.connections[-1]:,}")
+        if seen.balancers.all
+        else None,
     ]
     shown = (
         element("div", element("dt", element("a", name, href=place)), element("dd", value))
@@ -139,7 +141,7 @@ def _problems(problems: Sequence[Problem], node: str) -> Markup:
             "li",
             element("span", "urgent: ", class_="hidden") if it.is_urgent else None,
             element("p", it.what),
-            element("p", it.remedy, class_="remedy") if it.remedy else None,
+            element("p", _with_commands(it.remedy), class_="remedy") if it.remedy else None,
             element("p", element("small", f"reported by {', '.join(it.nodes)}")) if set(it.nodes) - {node} else None,
             class_="bad" if it.is_urgent else "warn",
         )
@@ -303,3 +305,8 @@ def _small_page(title: str, assets: Mapping[str, str], content: Markup, *, to: s
         Markup("<!DOCTYPE html>\n"),
         element("html", head(title, assets, "good", leave), element("body", element("main", content)), lang="en"),
     )
+
+
+def _with_commands(said: str) -> Markup:
+    """Set what stands between backticks as code."""
+    return join(*(element("code", it, class_="code") if at % 2 else it for at, it in enumerate(said.split("`"))))

@@ -52,7 +52,7 @@ def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -
         (
             _row(
                 [
-                    ago(it.at, now),
+                    ago(it.at, now, suffix=" ago"),
                     join(element("b", ", ".join(it.groups)), _and_more(it.count - len(it.groups))),
                     node(it.holder, pages),
                     it.why or None,
@@ -115,7 +115,7 @@ def _connections(balancer: Balancer) -> Markup:
         element("span", line(balancer.samples, "open connections over time"), class_="spark") if is_used else None,
         _aside(f"{balancer.accepted:,} since it listens"),
         _aside(balancer.waiting and f"{balancer.waiting:,} wait for a backend"),
-        _aside(balancer.connect_errors and f"{balancer.connect_errors:,} failed tries of backends"),
+        _aside(balancer.connect_errors and f"connect errors: {balancer.connect_errors:,}"),
         element("span", balancer.trouble, class_="trouble") if balancer.trouble else None,
     )
 
@@ -204,12 +204,14 @@ def badge(text: str, kind: str) -> Markup:
     return element("span", text, class_=f"badge {kind}")
 
 
-def ago(at: float | None, now: float, *, is_older: bool = False) -> Markup | None:
+def ago(at: float | None, now: float, *, is_older: bool = False, suffix: str = "") -> Markup | None:
     """Return how long ago a moment was, and the moment itself."""
     if at is None:
         return None
     prefix = "more than " if is_older else ""
-    return element("time", f"{prefix}{span(now - at)}", _aside(moment(at)), datetime=moment(at).replace(" UTC", "Z"))
+    return element(
+        "time", f"{prefix}{span(now - at)}{suffix}", _aside(moment(at)), datetime=moment(at).replace(" UTC", "Z")
+    )
 
 
 def outage(parts: Sequence[float], total: float | None, longest: float) -> Markup | None:
