@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -35,6 +36,15 @@ def test_plan_says_where_metrics_are(tmp_path: Path, capsys: pytest.CaptureFixtu
         "observers   metrics  serves metrics at http://0.0.0.0:2112/metrics",
         "firewall    in 2112/tcp from Prometheus",
     ]
+
+
+def test_doctor_finds_the_port_of_metrics_taken(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    file = tmp_path / "config.yaml"
+    with socket.create_server(("127.0.0.1", 0)) as other:
+        listen = f"127.0.0.1:{other.getsockname()[1]}"
+        file.write_text(f'apiVersion: kubevip/v1\nobservers: {{metrics: {{listen: "{listen}"}}}}\n')
+        assert main(["doctor", str(file), "--state-dir", str(tmp_path)]) == 1
+    assert "!!  observer metrics: cannot listen" in capsys.readouterr().out
 
 
 def test_plan_names_the_port_that_others_need() -> None:

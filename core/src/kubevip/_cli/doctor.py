@@ -31,7 +31,10 @@ _GOOD, _BAD = "ok", "!!"
 #: Consequence and remedy of what the daemon itself reports, by the kinds of `degraded_by_kind`.
 _ADVICE = {
     "file": ("the daemon goes on with the configuration before, and would not start again", "correct the file"),
-    "election": ("this node holds no address", "bring back what it waits for; `kubevip plan` lists the ports"),
+    "election": (
+        "clients depend on the other nodes, which may wait as well",
+        "bring back what it waits for; `kubevip plan` lists the ports",
+    ),
     "member": ("the group cannot count on this member", "run `kubevip doctor` there, and compare the files"),
     "other": ("`kubevip status --check` fails", "mend the other findings first; then read: journalctl -u kubevip"),
     "backend": ("its clients go to the other backends, if one is up", "start it, or take it out of the load balancer"),

@@ -11,9 +11,9 @@ from kubevip_metrics._config import MetricsConfig
 from kubevip_observing.options import socket_of
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable
+    from collections.abc import AsyncGenerator, Iterable, Sequence
 
-    from kubevip import Host, ObserverProvider, Outlook, Socket
+    from kubevip import Finding, Host, ObserverProvider, Outlook, Socket
     from kubevip.abc import Observer
 
 
@@ -41,6 +41,13 @@ def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
     )
 
 
+async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Look whether the port is free, unless a daemon runs that says so itself."""
+    from kubevip_observing.server import examine_port
+
+    return [await examine_port(str(config.address), config.port)] if outlook.status is None else []
+
+
 def sockets_of(config: MetricsConfig) -> Iterable[Socket]:
     """Say where it listens."""
     return (socket_of(config.listen),)
@@ -52,6 +59,7 @@ METRICS = Provider(
     config=MetricsConfig,
     open=open_metrics,
     describe=describe_metrics,
+    examine=examine_metrics,
     sockets=sockets_of,
 )
 

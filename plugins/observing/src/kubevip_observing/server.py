@@ -20,6 +20,7 @@ from anyio import (
 )
 from attrs import field, frozen
 
+from kubevip import Finding
 from kubevip.errors import KubevipError
 
 if TYPE_CHECKING:
@@ -84,14 +85,31 @@ async def serving(
     try:
         listener = await create_tcp_listener(local_host=host, local_port=port)
     except OSError as error:
-        reason = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
-        raise ServingError(f"{name}: cannot listen on {host} port {port}: {reason}; change listen") from error
+        raise ServingError(f"{name}: {_explain(host, port, error)}; change listen") from error
     logger = logging.getLogger(f"kubevip.{name}")
     async with listener, create_task_group() as tasks:
         tasks.start_soon(listener.serve, _Clients(answer, methods, logger).serve)
         logger.info("listening on=%s port=%d", host, port)
         yield
         tasks.cancel_scope.cancel()
+
+
+async def examine_port(host: str, port: int) -> Finding:
+    """Try, for `kubevip doctor`, whether an observer could listen there."""
+    try:
+        async with await create_tcp_listener(local_host=host, local_port=port):
+            return Finding(fact=f"{host} port {port} is free")
+    except OSError as error:
+        return Finding(
+            fact=_explain(host, port, error),
+            consequence="this observer answers nobody, and the node counts as not ready",
+            remedy="free the port, or change `listen`",
+        )
+
+
+def _explain(host: str, port: int, error: OSError) -> str:
+    reason = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
+    return f"cannot listen on {host} port {port}: {reason}"
 
 
 class _Clients:

@@ -11,9 +11,9 @@ from kubevip_observing.options import socket_of
 from kubevip_web._config import WebConfig
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable
+    from collections.abc import AsyncGenerator, Iterable, Sequence
 
-    from kubevip import Host, ObserverProvider, Outlook, Socket
+    from kubevip import Finding, Host, ObserverProvider, Outlook, Socket
     from kubevip.abc import Observer
 
 
@@ -40,6 +40,13 @@ def describe_web(config: WebConfig, outlook: Outlook) -> Description:
     )
 
 
+async def examine_web(config: WebConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Look whether the port is free, unless a daemon runs that says so itself."""
+    from kubevip_observing.server import examine_port
+
+    return [await examine_port(str(config.address), config.port)] if outlook.status is None else []
+
+
 def sockets_of(config: WebConfig) -> Iterable[Socket]:
     """Say where it listens."""
     return (socket_of(config.listen),)
@@ -51,6 +58,7 @@ WEB = Provider(
     config=WebConfig,
     open=open_web,
     describe=describe_web,
+    examine=examine_web,
     sockets=sockets_of,
 )
 
