@@ -131,7 +131,7 @@ async def test_node_leaves_the_lease_to_others_until_it_takes_part(cluster: Fake
     """Pods of before that could hold the addresses may still be there."""
     async with following(cluster, **CHANGED) as node:
         await sleep(60)
-        assert held(node) == [LOCAL]
+        assert held(node) == []
         assert cluster.list(LEASES) == ()
         node.status.set(TAKES_PART)
         await until(lambda: SHARED in held(node), 5)
@@ -168,15 +168,15 @@ async def test_node_gives_kube_vip_time_to_remove_addresses(cluster: FakeCluster
         await sleep(5)
         cluster.put(LEASES, {"metadata": metadata, "spec": {"holderIdentity": "", "leaseDurationSeconds": 1}})
         await sleep(1.5)
-        assert (SHARED not in held(node)) is waits
-        await until(lambda: SHARED in held(node), 1)
+        assert held(node) == ([] if waits else [SHARED, LOCAL])
+        await until(lambda: held(node) == [SHARED, LOCAL], 1)
 
 
 async def test_node_says_so_when_it_may_not_read_the_lease(cluster: FakeCluster) -> None:
     cluster.fail(Fail(status=403), when=lambda request: "leases" in request.path, times=1000)
     async with new_pod(cluster) as node:
         await sleep(20)
-        assert held(node) == [LOCAL]
+        assert held(node) == []
         assert "plndr-svcs-lock cannot be taken over: " in node.source.status()["problems"][0]
 
 

@@ -36,7 +36,7 @@ class FormerLeases:
     """The Lease `base`, and those of single addresses, if the nodes elected by such.
 
     :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
-    :param on_taken: told the address whose Lease was taken; None: that of all others.
+    :param on_taken: told the address whose Lease has changed hands; None: the common one.
     """
 
     def __init__(
@@ -87,6 +87,8 @@ class FormerLeases:
         """Return whether nobody holds an address by its former Lease, nor will; None: those that share one."""
         if address is None:
             return self._leases[self._base.name].is_taken
+        if not self._leases[self._base.name].is_of_kubevip:
+            return False  # kube-vip holds those of the policy Local by the common Lease, too
         if self._local is None:
             return True  # without the right to such Leases nobody ever held by one
         name = lease_of_group(self._base, str(address)).name
@@ -131,13 +133,14 @@ class FormerLeases:
 
     def _note(self, name: str, found: JsonObject | None) -> None:
         lease = self._leases[name]
-        was_taken = lease.is_taken
+        was_taken, was_of_kubevip = lease.is_taken, lease.is_of_kubevip
         lease.see(found, current_time())
         if lease.is_taken != was_taken:
             what = (
                 "the nodes hold its addresses, which they share out by raft" if lease.is_taken else "somebody took it"
             )
             log.info("Lease %s/%s: %s", self._base.namespace, name, what)
+        if (lease.is_taken, lease.is_of_kubevip) != (was_taken, was_of_kubevip):
             self._on_taken(self._addresses[name])
         self._news.set()
         self._news = Event()

@@ -52,10 +52,12 @@ class FormerLease:
 
     `is_taken`: it belongs to the nodes that elect among themselves, which may hold its addresses. `holder`: who has it
     otherwise, "" for nobody. `free_at`: from when on it may be taken; infinity: not before there is news.
+    `is_of_kubevip`: its last known holder is a kubevip, of whatever release.
     """
 
     def __init__(self) -> None:
         self.is_taken, self.holder, self.free_at = False, "", math.inf
+        self.is_of_kubevip = False
         self._record: object = None
         self._version = ""
 
@@ -66,7 +68,9 @@ class FormerLease:
         self._version = text(lease, "metadata", "resourceVersion") if lease is not None else ""
         if record == self._record:
             return  # nothing is renewed by another version of the same record
-        before, self._record, self.holder = self.holder, record, text(spec, "holderIdentity")
+        self._record, self.holder = record, text(spec, "holderIdentity")
+        if self.holder:
+            self.is_of_kubevip = self.holder == RAFT_HOLDER or _KUBEVIP.fullmatch(self.holder) is not None
         seconds = spec.get("leaseDurationSeconds")
         if self.holder == RAFT_HOLDER:
             self.is_taken, self.free_at = True, math.inf
@@ -76,7 +80,7 @@ class FormerLease:
         elif self.is_taken:  # its holders write it again at once
             self.free_at = now
         elif seconds == _RELEASED_SECONDS:
-            self.free_at = now + (0.0 if _KUBEVIP.fullmatch(before) else WITHDRAW_SECONDS)
+            self.free_at = now + (0.0 if self.is_of_kubevip else WITHDRAW_SECONDS)
         else:
             self.free_at = now + VACANT_SECONDS
 

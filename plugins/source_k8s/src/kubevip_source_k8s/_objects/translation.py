@@ -169,7 +169,7 @@ class Translator:
         return bool(touched)
 
     def look_again(self, address: IPAddress | None) -> None:
-        """Work out again who may hold `address`; None: each of those that may be held everywhere."""
+        """Work out again who may hold `address`; None: every address."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
 
     def set_drained(self, is_drained: bool) -> None:
