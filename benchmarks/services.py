@@ -38,7 +38,7 @@ from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.many import Move, move_addresses
 from kubevip_lab._rounds.show import Lines
 from kubevip_lab._subjects.api_server import HOST
-from kubevip_lab._watch.crowd import Crowd, open_crowd
+from kubevip_lab._watch.crowd import SURVEYED, TICK_SECONDS, Crowd, open_crowd
 
 REST_SECONDS = 10.0
 SHOW = Lines()
@@ -111,7 +111,9 @@ def wait_until_spread(cluster: Cluster, crowd: Crowd) -> None:
 def find_silent(crowd: Crowd) -> set[str]:
     """Ask all addresses, a thousand a second; return those without an answer after two turns."""
     began = time.monotonic()
-    crowd.pump(2 * len(crowd.last) / 1000 + 0.05, lambda: min(crowd.last) >= began)
+    for _ in range(2 * len(crowd.last) // SURVEYED + 1):  # by questions, not by time: this client may be late itself
+        if crowd.pump(TICK_SECONDS, lambda: min(crowd.last) >= began):
+            break
     return {str(FIRST_ADDRESS + place) for place, last in enumerate(crowd.last) if last < began}
 
 
