@@ -28,6 +28,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import yaml
 from attrs import asdict
 from cluster import FIRST_ADDRESS, START_SECONDS, Cluster, manifest, open_cluster, path_of, wait_for
 from report import Row, argument_parser, publish, row
@@ -155,11 +156,20 @@ def seconds_until_served(cluster: Cluster, number: int) -> float:
         return crowd.came[0] - began
 
 
+def with_timing(objects: list[Any], timing: str) -> list[Any]:
+    """Write raft's timing into the ConfigMap of a manifest."""
+    (data,) = (it["data"] for it in objects if it["kind"] == "ConfigMap")
+    config = yaml.safe_load(data["config.yaml"])
+    config["elections"]["raft"]["timing"] = timing
+    data["config.yaml"] = yaml.safe_dump(config)
+    return objects
+
+
 def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
     with open_cluster(directory, options.nodes) as cluster:
         api, count = cluster.api, options.services
         api.add_services(range(count), cluster.lab.nodes)
-        cluster.apply(manifest())
+        cluster.apply(with_timing(manifest(), options.timing))
         cluster.pods.services = count
         for node in cluster.lab.nodes:
             cluster.start_pod(node)
@@ -184,6 +194,7 @@ if __name__ == "__main__":
     parser.add_argument("--nodes", type=int, default=3)
     parser.add_argument("--away", choices=list(AWAY), nargs="*", default=list(AWAY), help="how the API is away")
     parser.add_argument("--seconds", type=float, default=10.0, help="for how long, before a node crashes")
+    parser.add_argument("--timing", choices=("default", "relaxed"), default="default", help="relaxed: on a busy machine")
     parser.add_argument("--keep", type=Path, metavar="FOLDER", help="an empty folder for logs and state")
     given = parser.parse_args()
     with tempfile.TemporaryDirectory() as created:
