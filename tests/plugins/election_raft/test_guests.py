@@ -12,6 +12,8 @@ from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.epoch import recovered
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Ready, Role
+from kubevip_election_raft._election import RaftElection
+from kubevip_election_raft._machine.clock import Clock
 
 from .group import Group
 
@@ -55,6 +57,22 @@ def test_guest_holds_on_when_the_leader_dies() -> None:
     assert group.leaders == ["n2"]
     assert group["n4"].state.leader == "n2"
     assert group["n4"].state.holdings["g"].tenure == until
+
+
+@pytest.mark.anyio
+async def test_member_knows_the_marks_of_guests() -> None:
+    """Or it would take their announcements for a stranger's, and ask the network for 0.8 s before it takes over."""
+    group = lead()
+    node = group["n1"]
+    election = RaftElection(node.process, node.members, clock=Clock(), rng=Random(1), last_terms={}, describe=dict)
+    election.changed(node.state)
+    assert election.marks("g") == ("0",)
+    group.join("n4")
+    group.cut_off("n4")
+    node.add_guests([MemberRecord(name="n4", birth=0xABC)], group.now)
+    group.advance(0.2)
+    election.changed(node.state)
+    assert election.marks("g") == ("0", "abc")
 
 
 def test_guests_are_no_majority() -> None:

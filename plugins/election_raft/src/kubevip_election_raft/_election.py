@@ -53,7 +53,7 @@ TELL_SECONDS_PER_GROUP = 1e-4
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
 #: And for another member to vote in its place: two changes of the members, a promise apart.
-VOTE_SECONDS = 1.2
+VOTE_SECONDS = 1.4
 
 
 class RaftElection:
@@ -92,6 +92,8 @@ class RaftElection:
         self._tasks: TaskGroup | None = None
         self._candidates: dict[str, Candidate] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
+        self._marked: object = None
+        self._marks: Sequence[str] = ()
         self._is_leaving = False
         self._offers_changed = Event()
         self._state: Latest[SoftState | None] = Latest(None)
@@ -106,10 +108,15 @@ class RaftElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the births of all members that the log names, which are drawn by chance; this one's first."""
-        members = state.members if (state := self._state.value) is not None else ()
-        others = (record.birth for record in members if record.name != self._process.name and record.birth)
-        return tuple(f"{birth:x}" for birth in (self._process.birth, *others))
+        """Return the births of all voters and guests, which are drawn by chance; this one's first."""
+        if (state := self._state.value) is None:
+            return (f"{self._process.birth:x}",)
+        if (state.members, state.guests) != self._marked:  # asked for each announcement that is sent or heard
+            self._marked = state.members, state.guests
+            records = (*state.members, *state.guests.values())
+            others = (record.birth for record in records if record.name != self._process.name and record.birth)
+            self._marks = tuple(f"{birth:x}" for birth in (self._process.birth, *others))
+        return self._marks
 
     def why_nobody_leads(self, group: str) -> str:
         """Say how many members are heard, if those are too few."""
