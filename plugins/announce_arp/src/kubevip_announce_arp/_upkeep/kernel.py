@@ -214,7 +214,7 @@ class Kernel:
         """
         fence = self._fence
         if fence is None:
-            return "nothing would silence the addresses if that did not start, since there is no fence"
+            return "there is no fence to silence them if it fails; restart the daemon"
         try:
             if len(fence.renew(until, seconds).opened) < len(until):
                 return "the fence could not be renewed in time"

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from anyio import CancelScope, Event, create_task_group, current_time, move_on_after, sleep
 
-from kubevip import Backoff, Handover
+from kubevip import Backoff, Handover, Latest
+from kubevip.errors import ProxyError
 from kubevip_dataplane._control.link import Link, LinkError
 from kubevip_dataplane._control.liveness import ASK_SECONDS, REST_SECONDS, Liveness
 from kubevip_dataplane._control.names import Names
@@ -71,6 +72,7 @@ class Worker:
         self._liveness = Liveness()
         self._is_told = Event()  # something, since it was asked last
         self._why_killed = ""
+        self._first_end: Latest[str | None] = Latest(None)  # "" when the first process answered before it ended
 
     @property
     def pid(self) -> int | None:
@@ -98,6 +100,14 @@ class Worker:
         """End the process, and let no other take its place."""
         self._scope.cancel()
 
+    async def wait_until_working(self) -> None:
+        """Return when the first process has answered.
+
+        :raises ProxyError: when it ended before that.
+        """
+        if reason := await self._first_end.wait_until(lambda reason: reason is not None):
+            raise ProxyError(f"a worker of this version does not start: {reason}")
+
     async def run(self, *, task_status: TaskStatus[None]) -> None:
         """Keep a process running until told to stop; started = there is one, or there cannot be one now."""
         backoff, pause = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), 0.0
@@ -111,6 +121,8 @@ class Worker:
                 if current_time() - began >= GOOD_LIFE_SECONDS:
                     backoff.reset()
                     pause = 0.0
+                if self._first_end.value is None:
+                    self._first_end.set(reason)
                 logger.warning("worker ended index=%d reason=%r next_in=%.1fs", self._index, reason, pause)
                 await sleep(pause)
                 pause = backoff.next(self._pool.rng.random())
@@ -168,6 +180,8 @@ class Worker:
 
     def _handle_message(self, message: Message) -> None:
         self._liveness.hear()
+        if self._first_end.value is None:
+            self._first_end.set("")
         if (tenant := self._pool.tenant(str(message.get("id")))) is not None:
             tenant.handle_message(self._index, message)
 
@@ -248,6 +262,7 @@ async def open_pool(module: str, count: int, rng: Random, before: Handover | Non
 
     :param module: what a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
+    :raises ProxyError: after an upgrade, when the new workers do not start.
     """
     pool = WorkerPool(("-P", "-m", module), count, rng, before)
     async with create_task_group() as tg:
@@ -257,6 +272,9 @@ async def open_pool(module: str, count: int, rng: Random, before: Handover | Non
         tg.start_soon(pool.troubles.run)
         tg.start_soon(pool.predecessors.run)
         try:
+            if before is not None:  # the old workers serve meanwhile
+                for worker in pool.workers:
+                    await worker.wait_until_working()
             yield pool
         finally:
             for worker in pool.workers:
