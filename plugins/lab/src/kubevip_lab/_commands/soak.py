@@ -159,7 +159,11 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
         took = monotonic() - began
         pages = [_last_word(folder / f"{node}.pages") for node in lab.nodes]
     count = max((len(it.memory) for it in samples.values()), default=0)
-    ended = [f"{node} {kind} {pid} ended" for (node, kind, pid), it in samples.items() if len(it.memory) < count]
+    ended = [
+        f"{node} {kind} {pid} ran for a part of the time only"
+        for (node, kind, pid), it in samples.items()
+        if len(it.memory) < count
+    ]
     processes = tuple(_compare(node, kind, it) for (node, kind, _), it in samples.items() if len(it.memory) == count)
     return Soaked(
         subject=lab.subject.name,
