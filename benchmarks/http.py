@@ -334,7 +334,7 @@ def main(options: argparse.Namespace) -> None:
 
 if __name__ == "__main__":
     parser = argument_parser(__doc__, rounds=5)
-    parser.add_argument("--seconds", type=int, default=1, help="how long each measurement takes")
+    parser.add_argument("--seconds", type=int, default=2, help="how long each measurement takes")
     parser.add_argument("--python", default=sys.executable, help="the interpreter of kubevip, if not this one")
     parser.add_argument("--only", nargs="+", choices=CASES, help="what to measure; default: everything")
     parser.add_argument("--congestion", default="reno", help="TCP's congestion control; default: reno, as in the lab")
