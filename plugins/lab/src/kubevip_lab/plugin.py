@@ -84,6 +84,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="measure the nodes at rest for N seconds; default: 5",
     )
     many.add_argument(
+        "--stress",
+        type=_count(0, 86_400),
+        default=0,
+        metavar="N",
+        help="instead of the default faults: for N seconds change the files, read the status, keep all processors busy",
+    )
+    many.add_argument(
+        "--election",
+        choices=("raft", "k8s"),
+        default="raft",
+        help="k8s: the addresses are Services, each with a listener, held by one Lease; default: raft",
+    )
+    many.add_argument(
         "--against", choices=("keepalived",), help="measure this product as well, with an advert every 0.1 s"
     )
 
@@ -205,6 +218,8 @@ def run(args: argparse.Namespace, client: Client) -> int:
         raise KubevipError("--timing needs --format native: the original format has no key for it")
     if getattr(args, "ipv6", False) and args.against:
         raise KubevipError("--ipv6: the lab measures keepalived with IPv4 only; leave out --against")
+    if args.lab_command == "many" and election == "k8s" and (args.ipv6 or args.against or args.groups == "own"):
+        raise KubevipError("--election k8s measures IPv4 Services of one Lease; leave out --ipv6, --against and --groups")
     if not getattr(args, "json", False):  # before the imports, which take a moment
         print(INTRODUCTIONS[args.lab_command], flush=True)
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -20,7 +21,7 @@ from kubevip_lab._network.lab import IPV6_VIP, VIP, VIP_PORT, open_lab, plan
 from kubevip_lab._rounds.comparison import Comparison
 from kubevip_lab._rounds.failover import measure
 from kubevip_lab._rounds.many import DONE, Many, measure_many
-from kubevip_lab._subjects.api_server import open_api_server
+from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.etcd_server import open_etcd_server
 from kubevip_lab._subjects.keepalived import prepare_keepalived
 from kubevip_lab._subjects.kubevip import prepare_kubevip
@@ -106,13 +107,18 @@ def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     what = evolve(what, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
     if args.ipv6:
         what = evolve(what, vip=IPV6_VIP, more_vips=tuple(IPV6_VIP + index for index in range(1, args.addresses)))
-    vips, faults = (what.vip, *what.more_vips), (args.fault or [*DONE]) * args.rounds
+    vips = (what.vip, *what.more_vips)
+    if args.election == "k8s":
+        what = evolve(what, more_vips=(), services=args.addresses, balances_services=True)
+        vips = tuple(FIRST_SERVICE + index for index in range(args.addresses))
+    faults = (args.fault or ([] if args.stress else [*DONE])) * args.rounds
+    measure_case = partial(measure_many, rest_seconds=args.rest, timeout=args.timeout, stress_seconds=args.stress)
     with _lab(args, what, directory, show.say) as lab:
-        cases = [measure_many(lab, show, vips, faults=faults, rest_seconds=args.rest, timeout=args.timeout)]
+        cases = [measure_case(lab, show, vips, faults=faults)]
     if args.against:
         faults = [fault for fault in faults if fault != "kill"]  # its parent process starts it again
         with open_lab(what, lambda network, what: prepare_keepalived(network, what, directory, _ADVERT_SECONDS)) as lab:
-            cases.append(measure_many(lab, show, vips, faults=faults, rest_seconds=args.rest, timeout=args.timeout))
+            cases.append(measure_case(lab, show, vips, faults=faults))
     return Many(addresses=args.addresses, groups=args.groups, cases=tuple(cases))
 
 

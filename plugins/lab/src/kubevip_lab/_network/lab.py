@@ -35,8 +35,8 @@ class Plan:
     `more_vips` are for the native format: a group of its own each, or with `is_one_group` all in one; nothing balanced.
     `is_filtered`: the switch has br_netfilter. `serves_on_nodes`: a web server runs on every node, for a subject that
     balances nothing. `is_load`: the backends are a part of the load and run at ordinary priority. `services`: so many
-    Services of a Kubernetes API are served, too, each with an address of its own. `observers`: what
-    the nodes run beside, with its defaults.
+    Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
+    listener. `observers`: what the nodes run beside, with its defaults.
     """
 
     nodes: dict[str, IPv4Address]
@@ -48,6 +48,7 @@ class Plan:
     serves_on_nodes: bool = False
     is_load: bool = False
     services: int = 0
+    balances_services: bool = False
     observers: tuple[str, ...] = ()
 
 

@@ -17,6 +17,7 @@ from kubevip_lab._network.daemon import send
 from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._rounds.stress import Stress, run_stress
 from kubevip_lab._subjects.kubevip import Kubevip
 from kubevip_lab._watch.crowd import Crowd, open_crowd
 from kubevip_lab._watch.usage import usage
@@ -75,6 +76,7 @@ class Case:
     terms: int = 0
     log_lines: int = 0
     cpu_percent: float | None = None
+    stress: Stress | None = None
     moves: tuple[Move, ...] = ()
     problem: str = ""
 
@@ -89,8 +91,10 @@ class Many:
 
     @property
     def is_good(self) -> bool:
-        """Whether kubevip held all addresses, and all moved, each to one node."""
+        """Whether kubevip held all addresses, kept them under stress, and all moved, each to one node."""
         ours = self.cases[0]
+        if ours.stress is not None and not ours.stress.is_good:
+            return False
         return not ours.problem and not any(move.missing or move.two_holders_ms for move in ours.moves)
 
     def report(self) -> dict[str, object]:
@@ -106,9 +110,11 @@ def measure_many(
     faults: Sequence[str],
     rest_seconds: float,
     timeout: float,
+    stress_seconds: float = 0.0,
 ) -> Case:
     """Wait until the nodes, which were just started, hold all addresses; measure them at rest; let `faults` happen.
 
+    Before the faults kubevip is under stress for `stress_seconds`.
     When they do not hold all within `timeout` seconds, or are not ready within as many, that is the result.
     """
     started, name = monotonic(), lab.subject.name
@@ -127,6 +133,9 @@ def measure_many(
             if rest_seconds:
                 case = evolve(case, cpu_percent=_at_rest(lab, crowd, rest_seconds))
                 show.say(f"{name}: at rest all nodes together use {case.cpu_percent} % of a processor")
+            if stress_seconds and isinstance(lab.subject, Kubevip):
+                case = evolve(case, stress=run_stress(lab.subject, lab.client, show, crowd, stress_seconds))
+                show.say(f"{name}: {case.stress}")
             for fault in faults:
                 case = evolve(case, moves=(*case.moves, move_addresses(lab, show, crowd, fault, timeout)))
                 show.say(f"{name}: {_sentence(case.moves[-1])}")

@@ -10,6 +10,7 @@ import select
 import subprocess
 import sys
 from contextlib import contextmanager
+from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
 
 HOST = "api"
 ADDRESS, PORT = SUBNET[5], 6443
+#: The server gives its Services this address and the following ones.
+FIRST_SERVICE = IPv4Address("10.78.0.1")
 
 #: Ten seconds for kube-apiserver, on a busy machine several times as long.
 _START_SECONDS = 120.0

@@ -34,7 +34,9 @@ class Kubevip:
 
     daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
     state: dict[str, Path] = field(factory=dict[str, "Path"])
+    files: list[Path] = field(factory=list["Path"])
     services: int = 0
+    listeners: int = 0
     name: str = "kubevip"
 
     def control_process(self, node: str) -> int | None:
@@ -94,6 +96,8 @@ class Kubevip:
             for vip in answer["vips"]:
                 if vip["group"] in led and not vip["is_held"]:
                     return f"{node} leads {vip['group']} and does not hold {vip['name']}: {vip['health']['reason']}"
+            if led and (listening := sum(it["is_listening"] for it in answer["listeners"])) < self.listeners:
+                return f"{node} listens for {listening} of {self.listeners} Services"
         split = [f"{', '.join(sorted(names))} in {group}" for group, names in leaders.items() if len(names) > 1]
         return f"the nodes follow different leaders: {split[0]}" if split else ""
 
@@ -121,7 +125,7 @@ def prepare_kubevip(
 
     :raises KubevipError: when no keys can be made.
     """
-    subject = Kubevip(services=plan.services)
+    subject = Kubevip(services=plan.services, listeners=plan.services if plan.balances_services else 0)
     has_judge = kubeconfig is not None or etcd is not None
     speaks_raft = config is None and not has_judge and len(plan.nodes) > 1
     keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
@@ -136,6 +140,7 @@ def prepare_kubevip(
             is_original = form == "original" and not has_judge  # it has no word for one
             text = original_file(plan, node, pki) if is_original else native_file(plan, timing, pki, kubeconfig, etcd)
             file.write_text(text)
+            subject.files.append(file)
         place = subject.state[node] = directory / node
         place.mkdir(mode=0o700, exist_ok=True)
         arguments = [sys.executable, "-m", "kubevip_keeper", "run", "--config", str(file)]
@@ -226,7 +231,8 @@ def native_file(
     if kubeconfig is not None:
         lines += ["elections:", f"  k8s: {{lease: {LEASE}, kubeconfig: {kubeconfig}}}"]
         if plan.services:
-            source = f"{{mode: services, group: web, interface: {DEVICE}, kubeconfig: {kubeconfig}}}"
+            balance = "balance: kubevip, " if plan.balances_services else ""
+            source = f"{{mode: services, {balance}group: web, interface: {DEVICE}, kubeconfig: {kubeconfig}}}"
             lines += ["sources:", f"  k8s: {source}"]
     if plan.observers:
         lines.append(f"observers: {{{', '.join(f'{name}: {{}}' for name in plan.observers)}}}")

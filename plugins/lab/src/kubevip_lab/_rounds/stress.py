@@ -1,0 +1,120 @@
+"""`kubevip lab many --stress`: files change, the status is read and all processors are busy. No address should move."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+from contextlib import ExitStack
+from itertools import cycle
+from time import monotonic
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_lab._network.host import DEVICE
+from kubevip_lab._network.lab import VIP
+from kubevip_lab._subjects.kubevip import group_name
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from kubevip_lab._network.host import Host
+    from kubevip_lab._rounds.show import Show
+    from kubevip_lab._subjects.kubevip import Kubevip
+    from kubevip_lab._watch.crowd import Crowd
+
+CHANGE_SECONDS, STATUS_SECONDS = 15.0, 2.0
+"""So often the files of all nodes change, and one node after the other is asked for `status --json`."""
+
+_SAY_SECONDS = 60.0
+_ANSWER_SECONDS = 30.0
+_SPARE = f"- {{name: spare, address: {VIP - 1}, interface: {DEVICE}, group: {group_name(0)}}}\n"
+_CHANGE = re.compile(r" configuration in force ")
+_LAPSE = re.compile(r": gave up | silenced \d+ addresses| fence: .* silent")
+
+
+@frozen(kw_only=True)
+class Stress:
+    """The outcome of `seconds` of stress.
+
+    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the questions without
+    one. `terms` counts elections, `lapses` the lines of log about addresses that fell silent, `moved` the addresses that
+    have another holder at the end, and `doubles` the questions that two nodes answered.
+    """
+
+    seconds: float
+    changes: int
+    statuses: int
+    failed_statuses: int
+    terms: int
+    lapses: int
+    moved: int
+    doubles: int
+
+    @property
+    def is_good(self) -> bool:
+        """Whether the nodes kept their addresses and answered all the while."""
+        return not (self.failed_statuses or self.terms or self.lapses or self.moved or self.doubles)
+
+    def __str__(self) -> str:
+        return (
+            f"{self.seconds:.0f} s of stress, {self.changes} changed files, {self.statuses} statuses"
+            f" ({self.failed_statuses} failed): {self.terms} elections, {self.lapses} lapsed leases,"
+            f" {self.moved} addresses moved, two holders {self.doubles} times"
+        )
+
+
+def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: float) -> Stress:
+    """Put nodes that hold all their addresses under stress for `seconds`.
+
+    :raises KubevipError: a daemon does not answer before or afterwards.
+    """
+    term, holders = nodes.term(), list(crowd.holders)
+    changes, lapses = _count_lines(nodes, _CHANGE), _count_lines(nodes, _LAPSE)
+    asked, answers = cycle(nodes.state.values()), list[bool]()
+    change_at = said_at = began = monotonic()
+    crowd.begin(began)
+    with ExitStack() as stack:
+        for _ in os.sched_getaffinity(0):
+            busy = stack.enter_context(client.start([sys.executable, "-I", "-c", "while True: pass"]))
+            stack.callback(busy.kill)
+        while (now := monotonic()) < began + seconds:
+            if now >= change_at:
+                change_at += CHANGE_SECONDS
+                for file in nodes.files:
+                    _toggle_spare_address(file)
+            answers.append(_read_status(client, crowd, next(asked)))
+            crowd.pump(now + STATUS_SECONDS - monotonic())
+            if now >= said_at + _SAY_SECONDS:
+                said_at = now
+                show.say(f"{nodes.name}: {now - began:.0f} s, {_count_lines(nodes, _LAPSE) - lapses} lapsed leases")
+    return Stress(
+        seconds=round(monotonic() - began, 1),
+        changes=_count_lines(nodes, _CHANGE) - changes,
+        statuses=answers.count(True),
+        failed_statuses=answers.count(False),
+        terms=nodes.term() - term,
+        lapses=_count_lines(nodes, _LAPSE) - lapses,
+        moved=sum(before != after for before, after in zip(holders, crowd.holders, strict=True)),
+        doubles=len(crowd.doubles),
+    )
+
+
+def _toggle_spare_address(file: Path) -> None:
+    """Add an address to a file that ends with its virtual IPs, or take it out again."""
+    text, new = file.read_text(), file.with_suffix(".new")
+    new.write_text(text.removesuffix(_SPARE) if text.endswith(_SPARE) else text + _SPARE)
+    new.replace(file)
+
+
+def _read_status(client: Host, crowd: Crowd, state: Path) -> bool:
+    """Run `kubevip status --json` while the client goes on asking; return whether it succeeded."""
+    with client.start([sys.executable, "-P", "-m", "kubevip", "status", "--json", "--state-dir", str(state)]) as reader:
+        crowd.pump(_ANSWER_SECONDS, lambda: reader.poll() is not None)
+        reader.kill()
+    return reader.returncode == 0
+
+
+def _count_lines(nodes: Kubevip, sign: re.Pattern[str]) -> int:
+    return sum(len(sign.findall(daemon.log.read_text(errors="replace"))) for daemon in nodes.daemons.values())
