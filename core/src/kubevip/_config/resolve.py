@@ -159,6 +159,8 @@ class _Resolver:
 
     def use(self, kind: Kind, name: str) -> None:
         """Have an instance opened."""
+        if (kind, name) in self.used:
+            return
         found = self.frame.instances.look_up(kind, name, Places()).found
         assert found is not None  # or what uses it would have been left out
         self.used[kind, found.name] = found
@@ -214,7 +216,7 @@ class _Resolver:
                 self._leave_out("group", group.name, why, group.places, "healthCheck", is_told=True)
                 continue
             if not self._is_incomplete("group", group.name):
-                yield evolve(group, election=found.name)
+                yield group if group.election == found.name else evolve(group, election=found.name)
 
     def _only_election(self, group: Group) -> str:
         """Return the election of a group that names none; "" where that cannot be told, which is noted."""
@@ -266,11 +268,15 @@ class _Resolver:
                     why = f"its options of {name!r}"
                     self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_told=True)
                     is_complete = False
-        return evolve(vip, options=options) if is_complete else None
+        if not is_complete:
+            return None
+        return evolve(vip, options=options) if vip.options else vip
 
     # Load balancers
 
     def _load_balancers(self, vips: Mapping[str, VirtualIP]) -> Iterator[LoadBalancer]:
+        if not self.desired.load_balancers:
+            return
         listeners = Listeners(vips, self.frame.members)
         for instance in self.frame.instances.found:
             if (sockets := instance.provider.sockets) is not None:

@@ -5,6 +5,7 @@ The `describe` of each provider tells about its elections, announcers or proxies
 
 from __future__ import annotations
 
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
 from attrs import define, evolve, field, frozen
@@ -205,7 +206,7 @@ class _Surveyor:
         unbound = tuple(it for it in resolved.load_balancers if not it.bind_to)
         self.sources = self._told_by(Kind.SOURCE)  # those that bring more than is known before they run
         self.elections = self._elections()
-        self.groups = tuple(self._while_leading(group) for group in resolved.groups)
+        self.groups = self._groups()
         self.always = self._served(unbound, resolved.vips)
         self.agents = self._agents()
         self.observers = self._told_by(Kind.OBSERVER)
@@ -238,14 +239,21 @@ class _Surveyor:
             told.append(Told(name=agent.name, lines=lines or (_where(agent),)))
         return tuple(told)
 
-    def _while_leading(self, group: Group) -> WhileLeading:
+    def _groups(self) -> tuple[WhileLeading, ...]:
+        vips, bound = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)
+        group_of = {vip.name: vip.group for vip in self.resolved.vips}
+        for vip in self.resolved.vips:
+            vips[vip.group].append(vip)
+        for balancer in self.resolved.load_balancers:
+            for group in {group_of[name] for name in balancer.bind_to}:
+                bound[group].append(balancer)
+        return tuple(self._while_leading(it, vips[it.name], bound[it.name]) for it in self.resolved.groups)
+
+    def _while_leading(self, group: Group, vips: Sequence[VirtualIP], bound: Sequence[LoadBalancer]) -> WhileLeading:
         if group.election in self.voting:
             return WhileLeading(
                 group=group.name, announced=("never here: this node votes, and holds nothing",), served=()
             )
-        vips = tuple(vip for vip in self.resolved.vips if vip.group == group.name)
-        names = {vip.name for vip in vips}
-        bound = tuple(it for it in self.resolved.load_balancers if not names.isdisjoint(it.bind_to))
         served = (*self._served(bound, vips), *self._checked(group))
         return WhileLeading(group=group.name, announced=tuple(self._announced(vips)), served=served)
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 import socket
 import struct
 import sys
-from ipaddress import IPv4Interface, IPv4Network, IPv6Interface, ip_interface
+from functools import cached_property
+from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection, Iterator, Mapping
 
     from kubevip._contract.desired import IPAddress
 
@@ -38,6 +39,22 @@ class Machine:
     default_device4: str = ""
     default_device6: str = ""
 
+    @cached_property
+    def _with_subnets(self) -> tuple[tuple[str, IPv4Interface | IPv6Interface], ...]:
+        """The few addresses that have a subnet, each with its device. A holder has thousands of others."""
+        found = ((device.name, own) for device in self.interfaces for own in device.addresses)
+        return tuple((name, own) for name, own in found if own.network.prefixlen < own.max_prefixlen)
+
+    @cached_property
+    def _devices(self) -> Mapping[IPAddress, str]:
+        """The first device that has each address."""
+        return {own.ip: device.name for device in reversed(self.interfaces) for own in device.addresses}
+
+    @cached_property
+    def _broadcasts(self) -> Mapping[IPAddress, str]:
+        subnets = ((name, own.network) for name, own in reversed(self._with_subnets))
+        return {it.broadcast_address: name for name, it in subnets if it.version == 4 and it.prefixlen <= 30}
+
     def interface(self, name: str) -> Interface | None:
         """Return the device called `name`, if there is one; its other names will do."""
         called = (device for device in self.interfaces if name == device.name or name in device.other_names)
@@ -45,15 +62,11 @@ class Machine:
 
     def device_of(self, address: IPAddress) -> str:
         """Return the device that has `address`; "" if none has."""
-        for device in self.interfaces:
-            if any(own.ip == address for own in device.addresses):
-                return device.name
-        return ""
+        return self._devices.get(address, "")
 
     def is_own(self, address: IPAddress) -> bool:
         """Say whether the machine has `address` together with a subnet, as virtual IPs never are on a device."""
-        own = (each for device in self.interfaces for each in device.addresses)
-        return any(each.ip == address and each.network.prefixlen < each.max_prefixlen for each in own)
+        return address in self._devices and any(own.ip == address for _, own in self._with_subnets)
 
     def device_for(self, address: IPAddress, interface: str = "auto") -> str:
         """Return the device that a virtual IP belongs on; "" if there is none.
@@ -64,20 +77,17 @@ class Machine:
         if interface != "auto":
             return named.name if (named := self.interface(interface)) is not None else ""
         best, length = "", -1
-        for device in self.interfaces:
-            for own in device.addresses:
-                network = own.network
-                if network.version != address.version or network.prefixlen == network.max_prefixlen:
-                    continue
-                if address in network and network.prefixlen > length:
-                    best, length = device.name, network.prefixlen
+        for name, own in self._with_subnets:
+            if address in own.network and own.network.prefixlen > length:
+                best, length = name, own.network.prefixlen
         return best or (self.default_device4 if address.version == 4 else self.default_device6)
 
     def has_subnet_for(self, address: IPAddress, interface: str) -> bool:
         """Say whether the device `interface` has a subnet with `address`, so that its neighbours look for it there."""
         device = self.interface(interface)
-        networks = [own.network for own in device.addresses] if device is not None else []
-        return any(address in network and network.prefixlen < network.max_prefixlen for network in networks)
+        if device is None:
+            return False
+        return any(name == device.name and address in own.network for name, own in self._with_subnets)
 
     def without_held(self, addresses: Collection[IPAddress]) -> Machine:
         """Return the machine without those of `addresses` that a running kubevip has put up."""
@@ -90,12 +100,7 @@ class Machine:
 
     def broadcast_on(self, address: IPAddress) -> str:
         """Return the device of whose subnet this is the broadcast address; "" if of none. IPv6 has no such address."""
-        for device in self.interfaces:
-            for own in device.addresses:
-                net = own.network
-                if isinstance(net, IPv4Network) and net.prefixlen <= 30 and address == net.broadcast_address:
-                    return device.name
-        return ""
+        return self._broadcasts.get(address, "")
 
 
 def read_machine() -> Machine:

@@ -38,7 +38,7 @@ def write_owned(directory: Path, owned: Iterable[Ownership]) -> None:
     Addresses on devices do not outlive a reboot. So the record names the boot that it is about, and it is not synced to
     the disk, because a takeover waits for it.
     """
-    content = {"boot": boot_id(), "addresses": [entry._asdict() for entry in sorted(owned)]}
+    content = {"boot": boot_id(), "addresses": [{"address": it.address, "device": it.device} for it in sorted(owned)]}
     _replace(directory / OWNED, content, sync=False)
 
 
@@ -86,8 +86,7 @@ def _replace(path: Path, content: object, *, sync: bool) -> None:
     temporary = path.with_suffix(".new")
     try:
         with open(temporary, "w", encoding="utf-8") as file:
-            json.dump(content, file)
-            file.write("\n")
+            file.write(json.dumps(content) + "\n")  # json.dump encodes in Python, ten times as slowly
             if sync:
                 file.flush()
                 os.fsync(file.fileno())
