@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kubevip._daemon import control_socket
-from kubevip._daemon.control_socket import Request, parse_request, serve
+from kubevip._daemon.control_socket import Request, _encode, parse_request, serve
 from kubevip.control import REQUEST_LIMIT, Client
 from kubevip.errors import ControlError, ElectionError, NoDaemonError
 from kubevip_keeper._lines import LineBuffer, LineError
@@ -384,3 +384,11 @@ def test_buffer_never_keeps_a_line_above_the_limit(stream: bytes, limit: int, si
         assert is_too_long
     else:
         assert not is_too_long
+
+
+@pytest.mark.parametrize("rows", [0, 1, 20, 21, 3000])
+def test_long_answer_is_the_same_json_in_short_pieces(rows: int) -> None:
+    answer = {"result": {"vips": [{"name": f"v{it}"} for it in range(rows)], 'a"b': {}, "numbers": {1: (2, None)}}}
+    pieces = [*_encode(answer)]
+    assert "".join(pieces) == json.dumps(answer, separators=(",", ":"))
+    assert max(map(len, pieces)) < 500

@@ -87,3 +87,13 @@ def test_resident_memory_is_that_of_this_process() -> None:
     block = bytearray(b"x") * 30_000_000
     assert 25_000_000 < resident_bytes() - before < 40_000_000
     assert len(block) == 30_000_000
+
+
+def test_collector_takes_more_addresses_for_no_leak() -> None:
+    memory, items = Memory(), []
+    garbage = GarbageCollection(memory, items.__len__)
+    before = gc.get_stats()[2]["collections"]
+    items += range(3000)
+    memory.megabytes = 200
+    garbage.settle()
+    assert gc.get_stats()[2]["collections"] == before

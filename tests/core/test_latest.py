@@ -121,3 +121,13 @@ async def test_value_wakes_only_readers_that_wait_for_it() -> None:
         await sleep(1)
         assert asked == [0, 1]  # by whoever set it, and not again by a reader that was woken in vain
         cell.set(2)
+
+
+def test_follower_gets_each_value_until_it_stops() -> None:
+    cell, seen = Latest(0), []
+    stop = cell.follow(seen.append)
+    cell.set(1)
+    cell.set(2)
+    stop()
+    cell.set(3)
+    assert seen == [1, 2]

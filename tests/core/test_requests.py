@@ -67,7 +67,7 @@ class Rig:
         )
         context = Context(board=self.board, observers=Observers(), rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context)
-        self.requests = Requests(self.reconciler, self.sources, self.board, lambda: {"node": "n1"}, self)
+        self.requests = Requests(self.reconciler, self.sources, self.board, self.status, self)
         services = {(Kind.ELECTION, "raft"): election, (Kind.ANNOUNCER, "arp"): FakeAnnouncer(self.record)}
         vip = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("arp",))
         self.resolved = Resolved(
@@ -78,6 +78,9 @@ class Rig:
             groups=(Group(name="api", election="raft"),),
             vips=(vip,),
         )
+
+    async def status(self) -> dict[str, str]:
+        return {"node": "n1"}
 
     async def upgrade(self, software: str, program: str) -> str:
         return f"{program} has {software}"

@@ -10,7 +10,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import create_task_group, current_time, sleep
 
 from kubevip import Latest, Placement, Tenure, VirtualIP
 from kubevip._runtime.board import Board, Context, Observers
@@ -229,3 +229,52 @@ async def test_leadership_that_ends_early_leaves_no_address() -> None:
             up = [word for word in rig.record.words if word.startswith("announce")]
             down = [word for word in rig.record.words if word.startswith("withdraw")]
             assert len(up) == len(down)
+
+
+async def test_many_groups_are_released_without_a_pause() -> None:
+    rig = Rig(COUNT)
+    async with rig.running():
+        rig.lead()
+        await sleep(1)
+        began = current_time()
+        for group in rig.groups:
+            rig.election.follow(group, "n2", seconds=5)
+        for group in rig.groups:
+            await rig.election.candidacies[group].withdrawn()
+        assert current_time() == began
+
+
+@pytest.mark.parametrize("is_silent", [True, False])
+async def test_ending_campaign_releases_as_soon_as_all_is_silent(is_silent: bool) -> None:
+    rig = Rig()
+    rig.announcer.is_silent = is_silent
+    async with create_task_group() as tg:
+        tg.start_soon(rig.context.takeovers.run)
+        for number in range(COUNT):
+            tg.start_soon(rig.task(number).run)
+        async with create_task_group() as standing:
+            standing.start_soon(rig.stand, "g0")
+            await sleep(1)
+            rig.lead()
+            await sleep(1)
+            rig.record.clear()
+            standing.cancel_scope.cancel()
+        verbs, withdrawals = [word.split()[0] for word in rig.record.words], ["withdraw"] * COUNT
+        assert verbs == (["silence", "release", *withdrawals] if is_silent else ["silence", *withdrawals, "release"])
+        tg.cancel_scope.cancel()
+
+
+async def test_late_addresses_stay_together_when_the_lease_lapses() -> None:
+    rig = Rig()
+    async with rig.running(0), create_task_group() as tg:
+        rig.lead()
+        for number in range(COUNT):
+            tg.start_soon(rig.task(number).run)
+        await sleep(0.019)
+        rig.announcer.slow = frozenset(f"v{number}" for number in range(COUNT))
+        rig.election.follow("g0")
+        rig.lead()
+        await sleep(1)
+        verbs = [word.split()[0] for word in rig.record.words]
+        assert verbs[-COUNT - 1 :] == ["raise", *["announce"] * COUNT]
+        tg.cancel_scope.cancel()

@@ -170,3 +170,50 @@ def test_limit_is_enough_without_the_capability() -> None:
         pytest.skip("raising a limit is not permitted here")
     body = "async with Urgency().held(1) as is_real_time_now:\n    print(is_real_time_now, *threads())"
     assert run(body, *limit, *WITHOUT_RIGHT) == "True True\n"
+
+
+@needs_permission
+def test_background_work_shares_one_processor_with_the_loop() -> None:
+    said = run("""
+import time
+from kubevip import in_background
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+turns, has_begun = [], []
+def is_done():
+    return len(turns) >= 3 or time.thread_time() > 0.5
+def work():
+    has_begun.append(is_real_time(0))
+    while not is_done():
+        pass
+    print(has_begun, len(turns))
+async with Urgency().held(1), anyio.create_task_group() as tg:
+    tg.start_soon(in_background, work)
+    await wait(lambda: has_begun)
+    for turn in range(3):
+        await anyio.sleep(0.001)
+        turns.append(turn)
+""")
+    assert said == "[True] 3\n"
+
+
+@needs_permission
+def test_large_start_is_ordinary_until_its_work_is_done() -> None:
+    said = run("""
+import gc
+from kubevip._daemon import large_start
+realtime.LOOK_SECONDS, large_start._CALM_SECONDS = 0.01, 100
+urgency = Urgency()
+async with anyio.create_task_group() as tg:
+    starting = anyio.CancelScope()
+    async def start():
+        with starting:
+            await large_start.ease_large_start(urgency)
+    tg.start_soon(start)
+    await anyio.sleep(0.01)
+    async with urgency.held(1):
+        await anyio.sleep(0.03)
+        print(threads(), gc.isenabled())
+        starting.cancel()
+        await wait(lambda: all(threads()) and gc.isenabled())
+""")
+    assert said == "[False] False\n"

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kubevip._config.structure import structure
+    from kubevip._contract.background import in_background
     from kubevip._contract.calls import (
         CheckResult,
         Description,
@@ -136,6 +137,7 @@ __all__ = [
     "Will",
     "__version__",
     "hookimpl",
+    "in_background",
     "in_turns",
     "structure",
     "why_unusable",
@@ -162,6 +164,7 @@ _HOMES = {
         "kubevip._contract.places": "Place Places Problem Severity",
         "kubevip._contract.snapshot": "Snapshot",
         "kubevip._contract.tenure": "Lease Tenure",
+        "kubevip._contract.background": "in_background",
         "kubevip._contract.turns": "in_turns",
         "kubevip._contract.usable": "why_unusable",
         "kubevip._plugins.builtin": "StaticSource",

@@ -10,12 +10,13 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, to_thread
+from anyio import CapacityLimiter
 from attrs import evolve
 
 from kubevip._config.conflicts import transport_of
 from kubevip._config.resolve import resolve_frame, resolve_part
 from kubevip._config.structure import in_file_order
+from kubevip._contract.background import in_background
 from kubevip._contract.desired import Desired
 from kubevip._contract.persistent_map import PersistentMap
 from kubevip._contract.turns import in_turns
@@ -134,7 +135,7 @@ class Resolution:
         make = partial(resolve_frame, snapshots, self._registry)
         if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._pool) <= MOST_ITEMS_AT_ONCE:
             return make()
-        return await to_thread.run_sync(make, abandon_on_cancel=True, limiter=self._limiter)
+        return await in_background(make, self._limiter)
 
     def _resolve_part(self, name: PartName) -> None:
         assert self._frame is not None  # it is resolved first

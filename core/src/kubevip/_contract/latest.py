@@ -24,6 +24,7 @@ class Latest(Generic[T]):
     def __init__(self, value: T) -> None:
         self._value = value
         self._waiting: dict[Event, Callable[[T], bool]] = {}
+        self._followers: tuple[Callable[[T], None], ...] = ()
 
     @property
     def value(self) -> T:
@@ -36,6 +37,20 @@ class Latest(Generic[T]):
         for accepted, test in self._waiting.items():
             if test(value):
                 accepted.set()
+        for changed in self._followers:
+            changed(value)
+
+    def follow(self, changed: Callable[[T], None]) -> Callable[[], None]:
+        """Call `changed(value)` for each value that is set from now on; return how to stop.
+
+        It costs far less than a task that waits, where there are thousands of cells. `changed` must not block or raise.
+        """
+
+        def stop() -> None:
+            self._followers = tuple(each for each in self._followers if each is not changed)
+
+        self._followers += (changed,)
+        return stop
 
     async def wait_until(self, test: Callable[[T], bool]) -> T:
         """Return the value as soon as `test` accepts it.

@@ -74,7 +74,7 @@ class Places:
         known = path
         while known:
             if (place := self.inner.get(self.base + known)) is not None:
-                return Place(file=place.file, line=place.line, path=full if known != path else place.path)
+                return place if known == path else Place(file=place.file, line=place.line, path=full)
             known = known[:-1]
         return Place(file=self.root.file, line=self.root.line, path=full)
 

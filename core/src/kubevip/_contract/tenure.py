@@ -140,6 +140,11 @@ class Tenure:
         return self._began_at
 
     @property
+    def ends_at(self) -> float:
+        """When it ends although its lease goes on, in `anyio.current_time()`; infinite while it follows the lease."""
+        return self._ends_at
+
+    @property
     def valid_until(self) -> float:
         """The end as known now, in `anyio.current_time()`. May be read from any thread.
 

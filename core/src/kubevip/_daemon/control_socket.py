@@ -23,12 +23,13 @@ from typing import TYPE_CHECKING, cast
 from anyio import CapacityLimiter, create_task_group, fail_after, move_on_after, sleep, wait_readable, wait_writable
 from attrs import field, frozen
 
+from kubevip._contract.turns import in_turns
 from kubevip.control import REQUEST_LIMIT, reachable
 from kubevip.errors import ControlError, KubevipError
 from kubevip_keeper._lines import LineBuffer, LineError, decode
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
     from pathlib import Path
 
 CONNECTION_LIMIT = 16
@@ -36,6 +37,9 @@ BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
 IDLE_SECONDS = 10.0  # a client that has connected says what it wants, and takes the answer, within this
 ANSWER_SECONDS = 60.0  # the longest that a request may take
 EXHAUSTED_SECONDS = 0.25  # pause after an accept that failed for want of descriptors or memory
+
+_ROWS_AT_ONCE = 20
+_to_json = json.JSONEncoder(separators=(",", ":")).encode
 
 _logger = logging.getLogger("kubevip.control")
 
@@ -252,9 +256,27 @@ async def _receive(connection: socket.socket) -> bytes:
             continue
 
 
+def _encode(value: object) -> Iterator[str]:
+    """Yield JSON in pieces: the status of thousands of addresses in one piece would hold up the election."""
+    kind = type(value)
+    fields = cast("dict[object, object]", value) if kind is dict else {}
+    rows = cast("list[object]", value) if kind is list else []
+    if fields and all(isinstance(key, str) for key in fields):
+        for number, (key, inner) in enumerate(tuple(fields.items())):
+            yield f"{',' if number else '{'}{_to_json(key)}:"
+            yield from _encode(inner)
+        yield "}"
+    elif rows:
+        for start in range(0, len(rows), _ROWS_AT_ONCE):
+            yield ("," if start else "[") + _to_json(rows[start : start + _ROWS_AT_ONCE])[1:-1]
+        yield "]"
+    else:
+        yield _to_json(value)
+
+
 async def _send(connection: socket.socket, message: Mapping[str, object], seconds: float) -> None:
     try:
-        line = json.dumps(message, separators=(",", ":")).encode() + b"\n"
+        line = "".join([piece async for piece in in_turns(_encode(message))]).encode() + b"\n"
     except (TypeError, ValueError, RecursionError):
         _logger.exception("an answer is not JSON-compatible")
         line = b'{"error":"internal error; the daemon\'s log has it"}\n'

@@ -27,6 +27,8 @@ _YOUNG = 10_000
 _MIDDLE, _NEVER = 1, 1_000_000_000
 _SETTLE_SECONDS = 60.0
 _GROWTH, _SPARE_BYTES = 2, 64_000_000
+#: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
+_ITEM_BYTES = 40_000
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 
 
@@ -40,11 +42,12 @@ class GarbageCollection:
     """Looks for garbage in this process, from now on, instead of Python's own rule.
 
     :param resident: how much memory the process uses, in bytes.
+    :param items: how many addresses, groups and listeners it has.
     """
 
-    def __init__(self, resident: Callable[[], int] = resident_bytes) -> None:
+    def __init__(self, resident: Callable[[], int] = resident_bytes, items: Callable[[], int] = int) -> None:
         gc.set_threshold(_YOUNG, _MIDDLE, _NEVER)
-        self._resident = resident
+        self._resident, self._items = resident, items
         self._limit = self._next_limit()
 
     def collect_all(self) -> None:
@@ -56,10 +59,10 @@ class GarbageCollection:
 
     def settle(self) -> None:
         """Leave alone what has lived for a while; look through everything if twice as much memory is used as before."""
-        if self._resident() > self._limit:
+        if self._resident() > self._limit + _GROWTH * _ITEM_BYTES * self._items():
             _logger.info("looking for garbage: %d MB are used", self._resident() // 1_000_000)
             self.collect_all()
-        else:
+        elif gc.isenabled():  # else a large start is under way, and all that it made is young
             gc.collect(1)
             gc.freeze()
 
@@ -70,4 +73,4 @@ class GarbageCollection:
             self.settle()
 
     def _next_limit(self) -> int:
-        return _GROWTH * self._resident() + _SPARE_BYTES
+        return _GROWTH * (self._resident() - _ITEM_BYTES * self._items()) + _SPARE_BYTES

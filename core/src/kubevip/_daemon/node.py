@@ -15,12 +15,13 @@ from random import Random
 from typing import TYPE_CHECKING, Any
 
 import anyio
-from anyio import CapacityLimiter, Event, create_task_group, to_thread
+from anyio import CapacityLimiter, Event, create_task_group
 
 from kubevip._config.judgement import judge
 from kubevip._config.loading import FILE_SOURCE, load, load_plugins, node_name
 from kubevip._config.sources import Sources
 from kubevip._config.survey import ChangeJudge
+from kubevip._contract.background import in_background
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
@@ -29,6 +30,7 @@ from kubevip._daemon.garbage import GarbageCollection
 from kubevip._daemon.handover import read_handed_over, rehearsal
 from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
+from kubevip._daemon.large_start import MANY_ADDRESSES, ease_large_start
 from kubevip._daemon.realtime import Urgency
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.status import status_of
@@ -153,18 +155,21 @@ class _Node:
         whole = link.whole if isinstance(link, SharedLink) else link
         self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._urgency.pause)
         self._status_code = 0
-        self._garbage = GarbageCollection()
+        self._is_large = len(first.vips) > MANY_ADDRESSES
+        self._garbage = GarbageCollection(items=self._board.count_items)
         self._status_thread = CapacityLimiter(1)
 
     async def run(self) -> int:
         """Run until asked to stop; leaves with everything withdrawn, released and closed."""
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
-        requests = Requests(self._reconciler, self._sources, self._board, self._status, self._upgrades)
+        requests = Requests(self._reconciler, self._sources, self._board, self._status_from_thread, self._upgrades)
         async with (
             self._link.serve(self._obey),
             control.serve(self._options.state_dir / "control.sock", requests.answer),
             create_task_group() as tg,
         ):
+            if self._is_large:
+                tg.start_soon(ease_large_start, self._urgency)
             tg.start_soon(self._board.run)
             tg.start_soon(self._merge)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
@@ -222,7 +227,7 @@ class _Node:
         return self._prepare_status()()
 
     async def _status_from_thread(self) -> Mapping[str, object]:
-        return await to_thread.run_sync(self._prepare_status(), abandon_on_cancel=True, limiter=self._status_thread)
+        return await in_background(self._prepare_status(), self._status_thread)
 
     def _prepare_status(self) -> Callable[[], Mapping[str, object]]:
         """Note everything as it is now; return what makes the status of it, in any thread."""

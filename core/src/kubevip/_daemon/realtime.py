@@ -6,6 +6,7 @@ ordinary, where the machine permits it. Three things are not as they seem:
 
 - All threads count, as they share the interpreter's lock: one that has it and waits for a processor holds up the rest.
   A thread inherits nothing of what is reset on fork, so those that are there get it, and are looked for again.
+  One that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
 - Nothing that this process starts inherits it (SCHED_RESET_ON_FORK).
 - What is before everything else could take a machine of one processor away from everybody: reading 5,000 Services is
   seconds of work. So the kernel is to tell (RLIMIT_RTTIME) when a thread was at work for BURST_SECONDS without waiting
@@ -18,13 +19,13 @@ import logging
 import os
 import signal
 import sys
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group, sleep
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import AsyncGenerator, Callable, Generator
     from types import FrameType
 
 logger = logging.getLogger("kubevip.app")
@@ -45,7 +46,7 @@ class Urgency:
     def __init__(self) -> None:
         self._priorities: list[int] = []
         self._is_over = False
-        self._is_resting = False
+        self._is_resting = self._is_postponed = False
 
     @asynccontextmanager
     async def held(self, priority: int) -> AsyncGenerator[bool]:
@@ -66,12 +67,23 @@ class Urgency:
                 elif _be_favoured():
                     logger.info("scheduled with niceness=%d", FAVOURED_NICENESS)
                     tg.start_soon(self._keep, _be_favoured)
+                if self._is_postponed:
+                    _be_ordinary()
                 yield is_real_time
                 tg.cancel_scope.cancel()
         finally:
             self._priorities.remove(priority)
             if not self._priorities:
                 _be_ordinary()
+
+    @contextmanager
+    def postponed(self) -> Generator[None]:
+        """Do not become urgent while the body runs, but at the next look after it."""
+        self._is_postponed = True
+        try:
+            yield
+        finally:
+            self._is_postponed = False
 
     def end(self) -> None:
         """Be ordinary from now on, for good."""
@@ -91,7 +103,8 @@ class Urgency:
             if self._is_resting:
                 logger.debug("was at work for %g s without a pause, and ordinary since", BURST_SECONDS)
                 self._is_resting = False
-            be_urgent()
+            if not self._is_postponed:
+                be_urgent()
 
     def _be_real_time(self) -> bool:
         try:

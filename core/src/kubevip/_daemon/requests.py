@@ -9,7 +9,7 @@ from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Awaitable, Callable, Mapping
 
     from kubevip._config.sources import Sources
     from kubevip._daemon.control_socket import Request
@@ -26,7 +26,7 @@ class Requests:
         reconciler: Reconciler,
         sources: Sources,
         board: Board,
-        status: Callable[[], Mapping[str, object]],
+        status: Callable[[], Awaitable[Mapping[str, object]]],
         upgrades: Upgrades,
     ) -> None:
         self._reconciler, self._sources, self._board, self._status = reconciler, sources, board, status
@@ -41,7 +41,7 @@ class Requests:
             return await self._of_service(request)
         match request.verb:
             case "status":
-                return dict(self._status())
+                return dict(await self._status())
             case "reload":
                 self._sources.read_again()
                 return "reading the configuration again"

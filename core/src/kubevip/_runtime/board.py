@@ -36,6 +36,9 @@ PUBLISH_SECONDS = 0.1
 #: What changes in a takeover is published when it is over: nobody who is told of it is in such a hurry.
 SETTLE_SECONDS = 0.01
 
+#: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.
+SECONDS_PER_GROUP = 0.0003
+
 
 class Rows(Generic[K, V]):
     """What items write about themselves, by name; `now` is all of it, as it is now, in constant time."""
@@ -100,6 +103,10 @@ class Board:
             config_digest=self.config_digest,
         )
 
+    def count_items(self) -> int:
+        """Return how many addresses, groups and listeners there are."""
+        return len(self.vips.now) + len(self.groups) + len(self.listeners.now)
+
     def addresses(self) -> Mapping[str, Collection[str]]:
         """Return the addresses of each group."""
         found: defaultdict[str, list[str]] = defaultdict(list)
@@ -112,7 +119,7 @@ class Board:
         seen: int | None = None
         while True:
             await self._touched.wait_for_change(seen)
-            await sleep(SETTLE_SECONDS)
+            await sleep(max(SETTLE_SECONDS, SECONDS_PER_GROUP * len(self.groups)))
             seen = self._touched.value
             self.published.set(self.snapshot())
             await sleep(PUBLISH_SECONDS)
@@ -137,6 +144,8 @@ class Observers:
 
     def notify(self, name: str, message: str, **fields: object) -> None:
         """Tell all observers; what one raises is logged and ignored."""
+        if not self._observers:
+            return
         event = Event(name=name, message=message, fields=fields)
         for observer_name, observer in tuple(self._observers.items()):
             try:

@@ -66,9 +66,6 @@ class BoundListeners:
 
     async def run(self) -> None:
         """Keep what runs equal to what is wanted, until cancelled; nothing listens nor drains then."""
-        if not self.wanted.value:  # most addresses have no listener, and need nothing that could keep one
-            self._is_running.set()
-            await self.wanted.wait_until(bool)
         try:
             async with create_task_group() as tg:
                 wanted: tuple[BoundListener, ...] | None = None
@@ -88,6 +85,9 @@ class BoundListeners:
 
     def listen_at_once(self, tenure: Tenure) -> bool:
         """Have all listen, if none needs longer than that; return whether they do."""
+        if not self.wanted.value and not self.has_any:
+            self._tenure = tenure
+            return True
         tasks = [task for _, task in self._running.values()]
         if not self._is_running.is_set() or not all(task.is_ready for task in tasks):
             return False
@@ -98,7 +98,7 @@ class BoundListeners:
 
     async def listen(self, tenure: Tenure) -> None:
         """Have all listen; return when they do, or have failed to, or have had their time."""
-        if not self._is_running.is_set():
+        if self.wanted.value and not self._is_running.is_set():
             await self._is_running.wait()
         if self._tenure is not tenure:  # else they do already
             if self._tenure is not None:  # it ended before anybody held the address

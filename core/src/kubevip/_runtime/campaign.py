@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, create_task_group, current_time, move_on_after
+from anyio import CancelScope, Event, create_task_group, current_time, sleep
 
 from kubevip._contract.election import Candidacy, Following, Leading
 from kubevip._contract.latest import Latest
@@ -30,6 +30,11 @@ class MovableTenure(Tenure):
     """A tenure as its campaign has it: with what waits for its end."""
 
     timer: CancelScope | None = None
+
+    def start_timer(self) -> CancelScope:
+        """Return a scope that is cancelled when this tenure ends before its lease does."""
+        self.timer = CancelScope(deadline=self.ends_at)
+        return self.timer
 
     def move(self, valid_until: float) -> None:
         """Move the end, the timer first: it is the only one where others share the lease."""
@@ -55,7 +60,8 @@ class Campaign:
         self._is_silent = False  # whether they are silent, although some may still be there
         self._is_planned = False  # whether it was given away before it ended
         self._settled, self._changed = Event(), Event()
-        self._raising: CancelScope | None = None  # while addresses are raised in one go
+        self._raising: CancelScope | None = None  # while addresses are raised in one go, or wait for their turn
+        self._timer: CancelScope | None = None  # while the end of a lease is waited for
         self._settled.set()
         self.leadership: Latest[Leadership] = Latest(Following())
 
@@ -116,7 +122,13 @@ class Campaign:
                 self._end()  # every guarded body unwinds, bounded by the announcers' own grace
                 self._settled.set()
                 await self._tenures.unwound()
+                if self._ended and self._takeovers.has_many:
+                    with CancelScope(shield=True):  # bounded: one transaction, and a moment
+                        if await self._silence_ended():
+                            scope.cancel()  # the next holder need not wait until each of them has unwound
+                            await self._takeovers.wait_for_turn()
                 await self._addresses.unwound()
+                self._ended.clear()
                 self.leadership.set(Following())
                 scope.cancel()  # addresses are gone: release
 
@@ -150,6 +162,7 @@ class Campaign:
     def _end(self, valid_until: float = -math.inf) -> None:
         """End the tenure for good: a late renewal makes a new one. What it guards unwinds, by `valid_until` at best."""
         if (held := self.tenure.value) is not None:
+            held.timer = None  # left to ring in vain: to cancel a thousand timers would delay the release
             # first: a kernel lease need not wait for thousands to be told
             held.move(min(held.valid_until, valid_until))
             self._ended.append(held)
@@ -158,13 +171,13 @@ class Campaign:
             if self._settled.is_set():
                 self._settled = Event()
             self._put(None)
-            if held.timer is not None:
-                held.timer.cancel()
 
     def _put(self, tenure: MovableTenure | None) -> None:
         self._tenures.put(tenure)
         self._addresses.put(tenure, tell_now=False)
         self._changed.set()
+        if tenure is not None and self._timer is not None:
+            self._timer.cancel()
         if self._raising is not None:
             self._raising.cancel()  # what was begun in the last tenure is not waited for
 
@@ -174,27 +187,38 @@ class Campaign:
             await self._changed.wait()
             self._changed = Event()
             await self._tenures.usher()
-            ended, self._ended = self._ended, []
-            if ended and not self._settled.is_set():
-                self._is_silent = all([await self._takeovers.silence_all(over) for over in ended])
-                if self._is_silent:
-                    for over in ended:  # others may lead from now on: nothing may defend what they announce
-                        over.move(-math.inf)
+            if self._ended:
+                self._is_silent = await self._silence_ended()
                 if self._ended:  # one more, meanwhile
                     continue
             self._settled.set()
-            if self._is_silent and self._is_planned and self.tenure.value is None:
-                with move_on_after(RESET_SECONDS):  # connections are reset when the next holder answers
-                    await self._changed.wait()
-            if (tenure := self.tenure.value) is not None:
-                with CancelScope() as self._raising:
+            if self._changed.is_set():
+                continue
+            with CancelScope() as self._raising:
+                if (tenure := self.tenure.value) is not None:
                     await self._takeovers.raise_all(tenure)
+                elif self._is_silent and self._takeovers.has_many:
+                    await self._takeovers.wait_for_turn()
+                elif self._is_silent and self._is_planned:
+                    await sleep(RESET_SECONDS)  # connections are reset when the next holder answers
+            self._raising = None
             await self._addresses.usher(pause_seconds=PAUSE_SECONDS, until=self._changed)
+
+    async def _silence_ended(self) -> bool:
+        """Silence the addresses of the tenures that have ended; return False if that cannot be promised."""
+        ended = tuple(self._ended)
+        is_silent = all([await self._takeovers.silence_all(over) for over in ended])
+        self._ended = [over for over in self._ended if over not in ended]
+        if is_silent:
+            for over in ended:  # others may lead from now on: nothing may defend what they announce
+                over.move(-math.inf)
+        return is_silent
 
     async def _wait_until_silent(self) -> None:
         """Return, also under cancellation, when nothing answers any more that an earlier report guarded."""
-        with CancelScope(shield=True):
-            await self._settled.wait()
+        if not self._settled.is_set():
+            with CancelScope(shield=True):
+                await self._settled.wait()
         if not self._is_silent:
             await self._addresses.unwound()
         await self._tenures.unwound()
@@ -204,8 +228,8 @@ class Campaign:
         while True:
             held = await self.tenure.wait_until(lambda tenure: tenure is not None)
             assert held is not None  # the test above, which the type checker cannot see
-            with CancelScope() as held.timer:
+            with held.start_timer() as self._timer:
                 await held.lease.wait_until_over()
-            held.timer = None
+            held.timer = self._timer = None
             if self.tenure.value is held:
                 self._end()

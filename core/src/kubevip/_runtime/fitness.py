@@ -66,7 +66,8 @@ class Fitness:
         self._counted: dict[str, _Part] = {}
         self._unwell: dict[tuple[int, bool], dict[str, _Part]] = {}  # those that keep it down, by rank
         self._rising: dict[str, list[tuple[float, _Part]]] = {}  # since when a part is at least so well, upwards
-        self._reported = Latest(0)
+        self.rises = Latest(0)
+        """Changes when a part gets better: `run` has nothing to do before that."""
         self._up: set[str] = set()
         self._well_since: dict[str, float] = {}  # of addresses that are up
         self._patience: dict[str, float] = {}  # for how long an address that is not up must have been well to count so
@@ -102,7 +103,7 @@ class Fitness:
         self._up.add(address)
         self._well_since[address] = current_time()
         if address in self._rising:
-            self._reported.set(self._reported.value + 1)
+            self.rises.set(self.rises.value + 1)
 
     def lowered(self, address: str) -> None:
         """Take note that an address is up no more."""
@@ -123,10 +124,10 @@ class Fitness:
     async def run(self) -> None:
         """Let rises count when they have lasted; runs until cancelled."""
         while True:
-            seen = self._reported.value
+            seen = self.rises.value
             due = min((steps[0][0] + self._rise_seconds(part) for part, steps in self._rising.items()), default=None)
             with move_on_after(None if due is None else max(0.0, due - current_time())):
-                await self._reported.wait_for_change(seen)
+                await self.rises.wait_for_change(seen)
             for part, steps in tuple(self._rising.items()):
                 while steps and steps[0][0] + self._rise_seconds(part) <= current_time():
                     self._count(part, steps.pop(0)[1])
@@ -145,7 +146,7 @@ class Fitness:
         while steps and steps[-1][1].rank >= now.rank:
             since, _ = steps.pop()  # it fell back, and was at least as well as now all the while
         steps.append((since, now))
-        self._reported.set(self._reported.value + 1)
+        self.rises.set(self.rises.value + 1)
 
     def _count(self, part: str, now: _Part) -> None:
         self._leave_out(part)

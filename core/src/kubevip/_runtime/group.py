@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import logging
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, create_task_group, move_on_after, sleep
 
 from kubevip._contract.election import Following, Leading
 from kubevip._contract.snapshot import GroupStatus
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.campaign import Campaign
 from kubevip._runtime.fitness import Fitness
 from kubevip._runtime.supervise import describe_error, supervise
-from kubevip.abc import SupportsFitness, SupportsReasons, SupportsTakeover
+from kubevip._runtime.takeovers import FEW
+from kubevip.abc import SupportsFitness, SupportsReasons
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -59,16 +62,27 @@ class GroupTask:
     ) -> None:
         self._group, self._standing, self._election, self._announcers = group, standing, election, tuple(announcers)
         self._board, self._observers, self._rng = context.board, context.observers, context.rng
-        self._takeovers, self._vacancies = context.takeovers, context.vacancies
+        self._vacancies = context.vacancies
         self._problem = ""
+        self.is_stopping = False
+        """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
+        self._told: Leadership = Following()
         self._board.groups[group.name] = self._status
 
     async def run(self) -> None:
         """Stand until cancelled; leaves with everything withdrawn, then released."""
+        fitness = self._standing.fitness
+
+        def count_rises(rises: int) -> None:
+            if rises:  # most groups are never unwell, and need no task for that
+                stop_following()
+                tg.start_soon(fitness.run)
+
         try:
             async with create_task_group() as tg:
-                tg.start_soon(self._standing.fitness.run)
-                tg.start_soon(self._tell)
+                stop_following = fitness.rises.follow(count_rises)
+                count_rises(fitness.rises.value)
+                stop_telling = self._standing.campaign.leadership.follow(self._tell)
                 try:
                     for announcer in self._announcers:  # each has removed what an earlier process left
                         await announcer.content.wait_until(lambda service: service is not None)
@@ -80,6 +94,8 @@ class GroupTask:
                         rng=self._rng,
                     )
                 finally:
+                    stop_following()
+                    stop_telling()
                     tg.cancel_scope.cancel()
         finally:
             self._vacancies.forget(self._group.name)
@@ -89,20 +105,24 @@ class GroupTask:
     async def _stand(self, election: Election) -> None:
         """Stand; where the election does not look after fitness itself, stand aside while unfit."""
         self._problem = ""
+        campaign = partial(
+            self._standing.campaign.run,
+            election.campaign,
+            fitness=self._standing.fitness.value,
+            placement=self._group.placement,
+            grace_seconds=GRACE_SECONDS,
+            soonest_takeover=self._soonest_takeover,
+        )
+        if supports(election, SupportsFitness):
+            await campaign()
+            return
         hold = 0.0  # the first offer comes at once
         while True:
             candidacy = CancelScope()
             async with create_task_group() as tg:
-                if not isinstance(election, SupportsFitness):
-                    tg.start_soon(self._offer_when_unfit, candidacy, hold)
+                tg.start_soon(self._offer_when_unfit, candidacy, hold)
                 with candidacy:
-                    await self._standing.campaign.run(
-                        election.campaign,
-                        fitness=self._standing.fitness.value,
-                        placement=self._group.placement,
-                        grace_seconds=GRACE_SECONDS,
-                        soonest_takeover=self._soonest_takeover,
-                    )
+                    await campaign()
                 tg.cancel_scope.cancel()
             hold = HOLD_SECONDS
             logger.warning(
@@ -114,9 +134,9 @@ class GroupTask:
             await sleep(ASIDE_SECONDS)
 
     def _soonest_takeover(self) -> float:
-        """Return what the slowest of the group's announcers needs."""
+        """Return what the slowest of the group's announcers needs; see `SupportsTakeover`."""
         services: list[object] = [announcer.content.value for announcer in self._announcers]
-        return max((one.soonest_takeover_seconds for one in services if isinstance(one, SupportsTakeover)), default=0.0)
+        return max([getattr(one, "soonest_takeover_seconds", 0.0) for one in services], default=0.0)
 
     async def _offer_when_unfit(self, candidacy: CancelScope, hold_seconds: float) -> None:
         """End the candidacy of a leader that has been unfit for `hold_seconds` without a break."""
@@ -130,27 +150,23 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
-    async def _tell(self) -> None:
+    def _tell(self, now: Leadership) -> None:
         """Log each change of leadership once, for people."""
-        seen: Leadership | None = None
-        told: Leadership = Following()
-        while True:
-            seen = now = await self._standing.campaign.leadership.wait_for_change(seen)
-            match now:
-                case _ if now == told:
-                    continue
-                case Leading(term=term, cause=cause):
-                    logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
-                    why = cause.why if cause is not None else ""
-                    self._observers.notify(
-                        "leading", f"leads {self._group.name}", group=self._group.name, term=term, why=why
-                    )
-                case Following(leader=leader):
-                    logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")
-                    self._observers.notify("following", f"follows {leader}", group=self._group.name, leader=leader)
-            self._follow_holder(told, now)
-            told = now
-            self._board.touch()
+        match now:
+            case _ if now == self._told or self.is_stopping:
+                return
+            case Leading(term=term, cause=cause):
+                logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
+                why = cause.why if cause is not None else ""
+                self._observers.notify(
+                    "leading", f"leads {self._group.name}", group=self._group.name, term=term, why=why
+                )
+            case Following(leader=leader):
+                logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")
+                self._observers.notify("following", f"follows {leader}", group=self._group.name, leader=leader)
+        self._follow_holder(self._told, now)
+        self._told = now
+        self._board.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership) -> None:
         """Have it told when nobody holds the group, or this node lost it for a moment."""
@@ -163,7 +179,7 @@ class GroupTask:
         election = self._election.content.value
         if election is None:
             return f"election {self._group.election} is not open"
-        reason = election.why_nobody_leads(self._group.name) if isinstance(election, SupportsReasons) else ""
+        reason = election.why_nobody_leads(self._group.name) if supports(election, SupportsReasons) else ""
         if not reason and self._standing.fitness.value.value == 0:
             return f"this node is unfit: {self._standing.fitness.reason}"
         return reason
@@ -171,7 +187,7 @@ class GroupTask:
     @property
     def _log_level(self) -> int:
         """Of many groups that move together the log has one line for all."""
-        return logging.DEBUG if self._takeovers.has_many_groups else logging.INFO
+        return logging.DEBUG if len(self._board.groups) > FEW else logging.INFO
 
     def _failed(self, error: BaseException) -> None:
         self._problem = describe_error(error)

@@ -18,6 +18,7 @@ from kubevip._contract.desired import BackendCheck
 from kubevip._contract.health import Health, Level, ListenerHealth
 from kubevip._contract.latest import Latest
 from kubevip._contract.snapshot import ListenerStatus
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsStandby
@@ -55,6 +56,7 @@ class ListenerTask:
         self.backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
         self._balancer, self._address, self._proxy = balancer, address, proxy
         self._board, self._rng, self._report_health = context.board, context.rng, report
+        self._takeovers = context.takeovers
         host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
         self._on = f"{host}:{balancer.port}"
         self._scope = CancelScope()
@@ -140,7 +142,7 @@ class ListenerTask:
         await self._tenures.unwound()
 
     async def _serve_in_tenures(self, proxy: Proxy) -> None:
-        if isinstance(proxy, SupportsStandby):
+        if supports(proxy, SupportsStandby):
             await self._stand_by(proxy)
         else:
             await self._tenures.while_filled(partial(self._serve, proxy))
@@ -190,7 +192,8 @@ class ListenerTask:
                 self._show(is_listening=False, health=ListenerHealth())
 
     def _serves(self) -> None:
-        logger.info("serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
+        level = logging.DEBUG if self._address is not None and self._takeovers.has_many else logging.INFO
+        logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
         self._report(self._health)  # it may have said something while it was entered
         self.settled.set()
 

@@ -166,6 +166,11 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
             return "none" if wanted == running else "restart"
 
 
+def start_stage(key: Key) -> int:
+    """Return the place of a unit in the order of starting."""
+    return _START_ORDER[key[0]]
+
+
 def service_key(kind: Kind, name: str) -> Key:
     """Return the key of an instance of a provider."""
     return ("service", kind.value, name)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
@@ -17,6 +18,7 @@ from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.latest import Latest
 from kubevip._contract.turns import in_turns
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.fitness import NodeCheckTask
 from kubevip._runtime.group import GroupTask, Standing
@@ -31,6 +33,7 @@ from kubevip._runtime.plan import (
     VipUnit,
     plan,
     service_key,
+    start_stage,
 )
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
@@ -38,7 +41,7 @@ from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import SupportsMarks, SupportsRelief
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Iterable, Sequence
+    from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
     from anyio.abc import TaskGroup
 
@@ -64,6 +67,11 @@ RELIEF_SECONDS = 1.5
 #: stop, or they would be cut all the same and the stop count as failed.
 STOP_DRAIN_SECONDS = 5.0
 
+COMPARED_PER_TURN, STARTED_PER_TURN = 500, 10
+
+#: Where more units start at once, each stage has so long to get ready before the next one starts.
+MANY_UNITS, STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 200, 1.0, 0.002
+
 Task = ServiceTask | GroupTask | NodeCheckTask | VirtualIPTask | ListenerTask | AgentTask
 
 
@@ -77,9 +85,15 @@ class Running:
     """Shielded, because only the reconciler knows the order in which to stop."""
     done: Event = field(factory=Event)
 
+    def cancel(self) -> None:
+        """Have it unwind."""
+        if isinstance(self.task, GroupTask):
+            self.task.is_stopping = True
+        self.scope.cancel()
+
     async def stop(self) -> None:
         """Cancel it and wait, also under cancellation, until it has unwound."""
-        self.scope.cancel()
+        self.cancel()
         with CancelScope(shield=True):
             await self.done.wait()
 
@@ -141,19 +155,40 @@ class Reconciler:
         return touched
 
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
-        wanted = {key: unit for key in touched if (unit := self._units.wanted.get(key)) is not None}
-        todo = plan(wanted, {key: self._running[key].unit for key in touched if key in self._running})
+        wanted, running = dict["Key", "Unit"](), dict["Key", "Unit"]()
+        async for key in in_turns(touched, COMPARED_PER_TURN):
+            new, old = self._units.wanted.get(key), self._running.get(key)
+            if old is not None and old.unit == new:  # nearly all, when a large file has changed
+                continue
+            if new is not None:
+                wanted[key] = new
+            if old is not None:
+                running[key] = old.unit
+        todo = plan(wanted, running)
         for key in todo.stop:
             await self._stop(key, gone=True)
         for key in todo.restart:
             await self._stop(key, gone=False)
-        starting = sorted((*todo.restart, *todo.start), key=lambda key: (key[0] == "group", key[0] != "service"))
-        async for key in in_turns(starting):  # those that were started take their first steps meanwhile
-            self._start(tg, key, wanted[key])
+        await self._start_all(tg, {key: wanted[key] for key in (*todo.restart, *todo.start)})
         for key in todo.update:
             self._update(key, wanted[key])
         for key in todo.replace:
             await self._replace(tg, key, wanted[key])
+
+    async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
+        """Start services, then what uses them, then candidacies. Of many units each stage waits for the one before.
+
+        Beside the work for thousands of addresses an election would find its disk slow, and lose what it has won.
+        """
+        for _, keys in groupby(sorted(units, key=start_stage), start_stage):
+            tasks = [self._start(tg, key, units[key]).task async for key in in_turns(keys, STARTED_PER_TURN)]
+            if len(units) > MANY_UNITS:
+                with move_on_after(STAGE_SECONDS + STAGE_SECONDS_PER_UNIT * len(tasks)):
+                    for task in tasks:
+                        if isinstance(task, ServiceTask):
+                            await task.settled.wait()
+                        elif isinstance(task, VirtualIPTask) and not task.prepared.is_set():
+                            await task.prepared.wait()
 
     def service(self, kind: Kind, name: str) -> ServiceTask | None:
         """Return the task of an instance that runs, open or not."""
@@ -193,7 +228,7 @@ class Reconciler:
         """Return what the nodes that elect a holder for `group` are known by; see `SupportsMarks`."""
         unit = self._units.wanted.get(("group", group))
         election = self.opened(Kind.ELECTION, unit.group.election) if isinstance(unit, GroupUnit) else None
-        return election.marks(group) if isinstance(election, SupportsMarks) else ()
+        return election.marks(group) if supports(election, SupportsMarks) else ()
 
     async def relieve(self) -> None:
         """Let others take over what is held here before it is withdrawn, where the elections can; bounded."""
@@ -202,10 +237,10 @@ class Reconciler:
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
                     election = self._slots[key].content.value
-                    if isinstance(election, SupportsRelief):
+                    if supports(election, SupportsRelief):
                         tg.start_soon(_relieve, key[2], election)
         if was_leading and not self._leads:
-            await sleep(QUIET_SECONDS)
+            await sleep(max(QUIET_SECONDS, self._context.takeovers.quiet_seconds))
 
     @property
     def _leads(self) -> bool:
@@ -274,17 +309,23 @@ class Reconciler:
     async def _stop_all(self) -> None:
         """Stop addresses and agents first, then candidacies, then unbound listeners, which drain, then services."""
         was_leading = self._leads
+        if was_leading and self._context.takeovers.has_many:  # silenced in one go and released, before each unwinds
+            groups = [running for key, running in self._running.items() if key[0] == "group"]
+            async for running in in_turns(groups):
+                running.cancel()
+            for running in groups:
+                await running.done.wait()
         for rank in (("vip", "agent"), ("group", "check"), ("listener",), ("service",)):
             keys = [key for key in self._running if key[0] in rank]
             leaving = self._leaving if "listener" in rank else []
             for running in leaving:
                 if isinstance(running.task, ListenerTask):
                     running.task.cut(STOP_DRAIN_SECONDS)
-            for key in keys:
+            async for key in in_turns(keys):  # this node still votes
                 if isinstance(task := self._running[key].task, ListenerTask):
                     task.leave(STOP_DRAIN_SECONDS)
                 else:
-                    self._running[key].scope.cancel()
+                    self._running[key].cancel()
             for running in (*leaving, *(self._running.pop(key) for key in keys)):
                 await running.done.wait()
             if "group" in rank:

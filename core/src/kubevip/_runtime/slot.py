@@ -95,10 +95,13 @@ class Slot(Generic[T]):
 
     async def unwound(self) -> None:
         """Wait, also under cancellation, until no guarded body is left; bounded by the grace of each."""
+        if not self._to_tell and not self._using:
+            return
         with CancelScope(shield=True):
             await self.usher()
             while self._using:
-                self._unused = Event()
+                if self._unused is None or self._unused.is_set():  # several may wait
+                    self._unused = Event()
                 await self._unused.wait()
 
     async def empty(self) -> None:

@@ -9,14 +9,15 @@ tasks follow, some in each turn of the event loop, and find their work done.
 from __future__ import annotations
 
 import logging
-from collections import defaultdict
+import math
+from collections import defaultdict, deque
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from anyio import Event, Lock, create_task_group, current_time, sleep
-from anyio.lowlevel import checkpoint
 from attrs import define, field, frozen
 
+from kubevip._contract.turns import in_turns
 from kubevip._runtime.slot import USERS_PER_TURN
 
 if TYPE_CHECKING:
@@ -44,6 +45,12 @@ COLLECT_SECONDS = 0.02
 #: then find the next holder.
 RESET_SECONDS = 0.05
 
+#: The next holder needs about so much longer for each address.
+SECONDS_PER_ADDRESS = 0.00015
+
+#: Groups that are silent are released so many in a turn of the event loop.
+RELEASED_PER_TURN = 200
+
 #: The rest of the work takes half a millisecond for each address, and nobody waits for it. After each turn others have
 #: the processor for so long, first of all the election, which has to renew.
 PAUSE_SECONDS = 0.01
@@ -60,6 +67,8 @@ class ReadyAddress:
     """The tenure in which all announcers raised it last, together with others."""
     raised_at: Sequence[float] = ()
     """When each of them had done that."""
+    attempt: _Begun | _Late | None = None
+    """The last request by which it was to be raised together with others."""
 
 
 #: An address that is ready, and the tenure in which it is to be raised.
@@ -99,6 +108,15 @@ class Takeovers:
         self._ended: list[_Ended] = []
         self._late: list[_Late] = []
         self._has_begun, self._has_ended, self._has_late = Event(), Event(), Event()
+        self._turns: deque[Event] = deque()  # of tasks that wait to do the rest of the work
+        self._has_turns = Event()
+        self._raising = 0  # how many batches are being raised
+        self._quiet_until = -math.inf
+
+    @property
+    def quiet_seconds(self) -> float:
+        """For how long the next holder of the addresses that were silenced here may still be raising them."""
+        return max(self._quiet_until - current_time(), 0.0)
 
     @property
     def has_many(self) -> bool:
@@ -130,12 +148,21 @@ class Takeovers:
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._keep_raising, tg)
-                tg.start_soon(self._keep_catching_up)
+                tg.start_soon(self._keep_catching_up, tg)
+                tg.start_soon(self._keep_giving_turns)
                 tg.start_soon(self._keep_silencing)
         finally:
             self._is_running = False
             for done in (each.done for waiting in (self._begun, self._ended, self._late) for each in waiting):
                 done.set()
+            while self._turns:
+                self._turns.pop().set()
+
+    async def wait_for_turn(self) -> None:
+        """Return when there is time for work that the network does not wait for."""
+        if self._is_running:
+            self._queue([turn := Event()])
+            await turn.wait()
 
     async def raise_all(self, tenure: Tenure) -> None:
         """Raise the addresses of a group that is led from now on; return when that was tried."""
@@ -147,12 +174,17 @@ class Takeovers:
         await begun.done.wait()
 
     async def catch_up(self, address: ReadyAddress, tenure: Tenure) -> None:
-        """Raise an address that got ready while its group was led already; at the start there are thousands."""
-        if self._is_running and tenure.remaining_seconds > 0:
-            late = _Late(address, tenure)
+        """Return when an address was tried together with others; at once, unless it or its task came out of turn."""
+        if not self._is_running or tenure.remaining_seconds <= 0:
+            return
+        if address.attempt is None or address.attempt.tenure is not tenure:
+            address.attempt = late = _Late(address, tenure)
             self._late.append(late)
             self._has_late.set()
             await late.done.wait()
+        elif not address.attempt.done.is_set():
+            await address.attempt.done.wait()
+            await self.wait_for_turn()
 
     async def silence_all(self, tenure: Tenure) -> bool:
         """Let nothing answer any more that `tenure` guarded; return False if that cannot be promised."""
@@ -169,22 +201,19 @@ class Takeovers:
             await self._has_begun.wait()
             self._has_begun = Event()
             begun, self._begun = self._begun, []  # all that one decision moved was told in one turn
-            tenures = [each.tenure for each in begun if each.tenure.remaining_seconds > 0]
-            if tenures and self.has_many_groups:
-                logger.info("leading %s", _named(tenures))
-            led = [
-                (address, tenure)
-                for tenure in tenures
-                for address in self._ready.get(tenure.group, ())
-                if address.listeners.listen_at_once(tenure)
-            ]
-            slow = await _raise(led, ADDRESSES_AT_ONCE)
-            waiting = {tenure for _, tenure in slow}
-            if slow:
-                tasks.start_soon(_raise_slowly, slow, [each for each in begun if each.tenure in waiting])
-            await _tell([each for each in begun if each.tenure not in waiting])
+            live = [each for each in begun if each.tenure.remaining_seconds > 0]
+            if live and self.has_many_groups:
+                logger.info("leading %s", _named([each.tenure for each in live]))
+            led: list[_Led] = []
+            for each in live:
+                for address in self._ready.get(each.tenure.group, ()):
+                    if address.attempt is None or address.attempt.tenure is not each.tenure:
+                        address.attempt = each
+                        if address.listeners.listen_at_once(each.tenure):
+                            led.append((address, each.tenure))
+            await self._raise_for(begun, led, tasks)
 
-    async def _keep_catching_up(self) -> None:
+    async def _keep_catching_up(self, tasks: TaskGroup) -> None:
         while True:
             await self._has_late.wait()
             await sleep(COLLECT_SECONDS)
@@ -195,16 +224,43 @@ class Takeovers:
                 for each in late
                 if each.tenure.remaining_seconds > 0 and each.address.listeners.listen_at_once(each.tenure)
             ]
-            slow = await _raise(led, ADDRESSES_AT_ONCE)
-            if slow:
-                await _raise(slow, len(slow))
-            await _tell(late)
+            await self._raise_for(late, led, tasks)
+
+    async def _raise_for(self, waiting: Sequence[_Begun | _Late], led: Sequence[_Led], tasks: TaskGroup) -> None:
+        """Raise addresses, then give those who wait their turns. Slow addresses hold up only their own tenures."""
+
+        async def raise_slow() -> None:
+            await _raise(slow, len(slow))  # together, as all of them wait for the same
+            self._queue(each.done for each in waiting if each.tenure in delayed)
+
+        self._raising += 1
+        slow = await _raise(led, ADDRESSES_AT_ONCE)
+        self._raising -= 1
+        if delayed := {tenure for _, tenure in slow}:
+            tasks.start_soon(raise_slow)
+        self._queue(each.done for each in waiting if each.tenure not in delayed)
+
+    def _queue(self, turns: Iterable[Event]) -> None:
+        self._turns.extend(turns)
+        self._has_turns.set()
+
+    async def _keep_giving_turns(self) -> None:
+        """Let the tasks of addresses go on, some at a time, while no takeover is under way."""
+        while True:
+            await self._has_turns.wait()
+            if not (self.has_many and (self._raising or self.quiet_seconds)):
+                for _ in range(min(USERS_PER_TURN, len(self._turns))):
+                    self._turns.popleft().set()
+            if self._turns:
+                await sleep(PAUSE_SECONDS)
+            else:
+                self._has_turns = Event()
 
     async def _keep_silencing(self) -> None:
         while True:
             await self._has_ended.wait()
             self._has_ended = Event()
-            ended, self._ended = self._ended, []
+            ended = tuple(self._ended)
             try:
                 if self.has_many_groups:
                     logger.info("no longer leading %s", _named([each.tenure for each in ended]))
@@ -213,8 +269,9 @@ class Takeovers:
                         each.outcome.append(True)
             except Exception:  # a mistake in a plugin; then each address is waited for
                 logger.exception("addresses cannot be silenced in one go")
-            finally:
-                await _tell(ended)
+            async for each in in_turns(ended, RELEASED_PER_TURN):
+                each.done.set()
+            del self._ended[: len(ended)]  # not sooner: `run` wakes them if this is cancelled
 
     async def _silence(self, tenures: list[Tenure]) -> bool:
         """Return whether nothing of these tenures answers any more."""
@@ -223,6 +280,7 @@ class Takeovers:
         announcers = dict.fromkeys(announcer for address in addresses for announcer in reversed(address.announcers))
         announcers |= dict.fromkeys(self.heirs)
         is_silent = bool(announcers) and all([await announcer.silence_all(tenures) for announcer in announcers])
+        self._quiet_until = max(self._quiet_until, began + RESET_SECONDS + SECONDS_PER_ADDRESS * len(addresses))
         if is_silent and len(addresses) > FEW:
             logger.info("silenced %d addresses in %.0f ms", len(addresses), 1000 * (current_time() - began))
         return is_silent
@@ -243,13 +301,11 @@ async def _raise(led: Sequence[_Led], at_once: int) -> list[_Led]:
     missing = [(address, tenure) for address, tenure in led if address.raised_in is not tenure]
     if (count := len(led) - len(missing)) > FEW:
         logger.info("raised %d addresses in %.0f ms", count, 1000 * (current_time() - began))
+    # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
+    async for address, tenure in in_turns(each for each in led if each[0].listeners.has_any):
+        if address.raised_in is tenure:
+            address.listeners.relay_for(tenure)
     return missing
-
-
-async def _raise_slowly(led: Sequence[_Led], begun: Sequence[_Begun]) -> None:
-    """Raise addresses for which announcers need longer: together, as all of them wait for the same."""
-    await _raise(led, len(led))
-    await _tell(begun)
 
 
 async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[_Led], at_once: int) -> None:
@@ -257,7 +313,7 @@ async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[
 
     While the first addresses are with the second announcer, the next ones are with the first.
     """
-    stages = [(announcer, Lock()) for announcer in announcers]
+    stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
 
     async def raise_some(some: Sequence[_Led]) -> None:
         times: list[float] = []
@@ -266,11 +322,8 @@ async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[
                 names = await announcer.raise_all([(address.vip, tenure) for address, tenure in some])
             times.append(current_time())
             some = [(address, tenure) for address, tenure in some if address.vip.name in names]
-        for number, (address, tenure) in enumerate(some, start=1):
+        for address, tenure in some:
             address.raised_in, address.raised_at = tenure, times
-            address.listeners.relay_for(tenure)
-            if number % USERS_PER_TURN == 0:
-                await checkpoint()
 
     async with create_task_group() as tg:
         for start in range(0, len(led), at_once):
@@ -281,11 +334,3 @@ def _named(tenures: Sequence[Tenure]) -> str:
     """Name groups: one by its name, more by their number and the first of them."""
     names = sorted(tenure.group for tenure in tenures)
     return f"group={names[0]}" if len(names) == 1 else f"{len(names)} groups ({', '.join(names[:3])} ...)"
-
-
-async def _tell(waiting: Iterable[_Begun | _Ended | _Late]) -> None:
-    """Let those who wait go on, some in each turn: each of them has a task of an address to tell."""
-    for number, each in enumerate(waiting, start=1):
-        each.done.set()
-        if number % USERS_PER_TURN == 0:
-            await sleep(PAUSE_SECONDS)

@@ -20,6 +20,7 @@ from attrs import evolve
 
 from kubevip._contract.health import Health, Level
 from kubevip._contract.snapshot import Outage, VipStatus
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip._runtime.takeovers import ReadyAddress
@@ -46,7 +47,7 @@ class VirtualIPTask:
     """Hold one virtual IP in every tenure of its group, until cancelled.
 
     `listeners` may change while it is held. `settled` is set when it was raised or failed for the first time in a
-    tenure.
+    tenure, `prepared` when it got ready for one or failed to.
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class VirtualIPTask:
         fitness: Fitness,
         context: Context,
     ) -> None:
-        self.settled = Event()
+        self.prepared, self.settled = Event(), Event()
         self.listeners = listeners
         self._bound = BoundListeners(vip, listeners, context, self._report_listener)
         self._vip, self._campaign, self._announcers = vip, campaign, tuple(announcers)
@@ -80,9 +81,15 @@ class VirtualIPTask:
             with listening:
                 await self._bound.run()
 
+        def listen_when_wanted(wanted: tuple[BoundListener, ...]) -> None:
+            if wanted:  # most addresses never have a listener, and need no task for one
+                stop_following()
+                tg.start_soon(listen)
+
         try:
             async with create_task_group() as tg:
-                tg.start_soon(listen)
+                stop_following = self.listeners.follow(listen_when_wanted)
+                listen_when_wanted(self.listeners.value)
                 try:
                     await supervise(
                         self._part,
@@ -91,6 +98,7 @@ class VirtualIPTask:
                         rng=self._context.rng,
                     )
                 finally:
+                    stop_following()
                     listening.cancel()
         finally:
             if not self._is_retired:
@@ -110,25 +118,26 @@ class VirtualIPTask:
 
         async def with_next(announcer: Announcer) -> None:
             self._is_ready = False
-            ready = announcer.prepare(self._vip) if isinstance(announcer, SupportsPreparation) else nullcontext()
+            ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
             async with ready:
                 await self._with_announcers(closed[1:], (*opened, announcer))
 
         if closed:
             await closed[0].while_filled(with_next)
         self._is_ready = True
+        self.prepared.set()
         self._report(Health())
-        batching = tuple(announcer for announcer in opened if isinstance(announcer, SupportsBatches))
+        batching = tuple(announcer for announcer in opened if supports(announcer, SupportsBatches))
         if len(batching) < len(opened):
             await self._campaign.while_leading(partial(self._hold, opened, None))
             return
         ready = ReadyAddress(vip=self._vip, announcers=batching, listeners=self._bound)
         with self._context.takeovers.ready(ready):
-            if (tenure := self._campaign.tenure.value) is not None:
-                await self._context.takeovers.catch_up(ready, tenure)
             await self._campaign.while_holding(partial(self._hold, opened, ready))
 
     async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress | None, tenure: Tenure) -> None:
+        if ready is not None:
+            await self._context.takeovers.catch_up(ready, tenure)
         announcing, is_over = CancelScope(shield=True), False
 
         async def see_to_the_end() -> None:
@@ -221,6 +230,7 @@ class VirtualIPTask:
         if not self._is_retired:
             self._fitness.refuse(self._part, health.reason, is_foreseen=not self._is_ready)
             self._show_health(health)
+        self.prepared.set()
         self.settled.set()
 
     def _show_health(self, health: Health) -> None:

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter, move_on_after, to_thread
 from attrs import evolve
 
-from kubevip import Place, Problem
+from kubevip import Place, Problem, in_background
 from kubevip.errors import ConfigError
 from kubevip_source_file._original.environment import variables_of_a_file
 from kubevip_source_file._reading import Identity, digest_of_text, look_at, read_configuration, read_file
@@ -115,7 +115,7 @@ class FileSource:
             return desired, warnings
 
         try:
-            found = await to_thread.run_sync(read, abandon_on_cancel=True, limiter=self._limiter)
+            found = await in_background(read, self._limiter)
         except ConfigError as error:
             feed.reject(error.problems)
             return identity

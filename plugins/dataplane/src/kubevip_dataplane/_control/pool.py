@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
+FEW_TENANTS = 10
+
 #: How long a worker may take to end after its connection was closed, before it is killed.
 END_SECONDS = 1.0
 
@@ -213,6 +215,11 @@ class WorkerPool:
     def tenant(self, name: str) -> Tenant | None:
         """Return the listener of that id."""
         return self._tenants.get(name)
+
+    @property
+    def has_many_tenants(self) -> bool:
+        """Whether one more listener is not worth a line in the log: hundreds may come with one takeover."""
+        return len(self._tenants) >= FEW_TENANTS
 
     def admit(self, tenant: Tenant) -> None:
         """Open `tenant` in all workers, those included that are still to be started."""

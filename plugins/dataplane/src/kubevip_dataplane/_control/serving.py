@@ -65,6 +65,7 @@ class ServedListener:
         self._ill: Mapping[str, str] = {}
         self._check_problem = ""
         self._is_leaving = False
+        self._log_level = logging.DEBUG if listener.is_bound and pool.has_many_tenants else logging.INFO
         self._all_closed = Event()
         self._patience = CancelScope(shield=True)
 
@@ -196,8 +197,12 @@ class ServedListener:
         self._pool.admit(self)
         self._pool.names.add(self)
         self._report()
-        logger.info(
-            "listening listener=%s on=%s backends=%d", self._listener.name, self._place, len(self._listener.backends)
+        logger.log(
+            self._log_level,
+            "listening listener=%s on=%s backends=%d",
+            self._listener.name,
+            self._place,
+            len(self._listener.backends),
         )
 
     async def leave(self) -> None:
@@ -223,7 +228,7 @@ class ServedListener:
             self._pool.names.discard(self)
             self._pool.troubles.forget(self._title)
             self._pool.forget(self)
-            logger.info("closed listener=%s on=%s", self._listener.name, self._place)
+            logger.log(self._log_level, "closed listener=%s on=%s", self._listener.name, self._place)
 
     @property
     def _title(self) -> str:

@@ -40,6 +40,7 @@ _BOOL = re.compile(r"true|True|TRUE|false|False|FALSE")
 _INT = re.compile(r"[-+]?[0-9]{1,400}|0o[0-7]{1,400}|0x[0-9a-fA-F]{1,400}")
 _FLOAT = re.compile(r"[-+]?(\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?")
 _NOT_FINITE = re.compile(r"([-+]?)\.(inf|Inf|INF|nan|NaN|NAN)")
+_NO_STRING = re.compile("|".join(it.pattern for it in (_NULL, _BOOL, _INT, _FLOAT, _NOT_FINITE)))
 
 #: The C parser where PyYAML was built with it, else the slow one.
 _LOADER: type[yaml.SafeLoader] = getattr(yaml, "CSafeLoader", yaml.SafeLoader)
@@ -68,7 +69,7 @@ def _strange_key(key: object) -> str:
     return "a key is not a string; quote it"
 
 
-@frozen
+@define  # not frozen, which is slower to make: a large file has a hundred thousand
 class _Node:
     """A value, its line and those of what is in it, how many values it is and how deep they nest."""
 
@@ -228,7 +229,7 @@ class _Builder:
                 continue
             if key in value:
                 self.bad_keys.append(((*path, key), key_line, "duplicate key"))
-            if message := look_alike(key):
+            if not key.isascii() and (message := look_alike(key)):
                 self.bad_keys.append(((*path, key), key_line, message))
             value[key] = node.value
             inner[key] = key_line, node.inner
@@ -287,6 +288,8 @@ def _scalar(event: yaml.ScalarEvent) -> object:
 
 def _resolve(text: str) -> object:
     """Return what a plain scalar stands for in the core schema (YAML 1.2.2, 10.3.2)."""
+    if not _NO_STRING.fullmatch(text):
+        return text
     if _NULL.fullmatch(text):
         return None
     if _BOOL.fullmatch(text):

@@ -1,0 +1,61 @@
+"""Runs long computations in a thread that cannot take the processor away from the event loop."""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from anyio import to_thread
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from anyio import CapacityLimiter
+
+T = TypeVar("T")
+
+#: In real time the thread works for so long, then pauses for so long.
+_WORK_SECONDS, _PAUSE_SECONDS = 0.002, 0.003
+
+
+async def in_background(work: Callable[[], T], limiter: CapacityLimiter | None = None) -> T:
+    """Return `work()`, computed in a thread. When this is cancelled, the work goes on and its result is dropped.
+
+    Use it for more than a few milliseconds of computing. The threads of a node may run in real time, and such a thread
+    keeps its processor until it waits (sched(7), SCHED_FIFO). So this one pauses often. A lower priority would not do:
+    on a busy machine it would wait for a processor while it has the interpreter's lock.
+    """
+    return await to_thread.run_sync(_run_with_pauses, work, abandon_on_cancel=True, limiter=limiter)
+
+
+def _run_with_pauses(work: Callable[[], T]) -> T:
+    pause_at = time.monotonic() + _WORK_SECONDS
+
+    def pause_when_due(frame: object, event: str, argument: object) -> None:
+        nonlocal pause_at
+        if time.monotonic() >= pause_at:
+            if _follow_main_thread():
+                time.sleep(_PAUSE_SECONDS)  # noqa: TID251 -- in a thread of its own
+            pause_at = time.monotonic() + _WORK_SECONDS
+
+    _follow_main_thread()
+    tracer = sys.gettrace()  # of a debugger
+    sys.settrace(tracer or pause_when_due)  # called whenever this thread enters a function
+    try:
+        return work()
+    finally:
+        sys.settrace(tracer)
+
+
+def _follow_main_thread() -> bool:
+    """Have this thread scheduled like the main one, as a new thread is not; return whether that is in real time."""
+    if sys.platform == "linux":
+        with suppress(OSError):
+            main = os.getpid()
+            if (priority := os.sched_getparam(main)) != os.sched_getparam(0):
+                os.sched_setscheduler(0, os.sched_getscheduler(main), priority)
+            return priority.sched_priority > 0
+    return False

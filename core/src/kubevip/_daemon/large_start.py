@@ -1,0 +1,35 @@
+"""A node that starts with thousands of addresses computes for seconds, and does so as an ordinary program."""
+
+from __future__ import annotations
+
+import gc
+import time
+from typing import TYPE_CHECKING
+
+from anyio import move_on_after, sleep
+
+if TYPE_CHECKING:
+    from kubevip._daemon.realtime import Urgency
+
+MANY_ADDRESSES = 200
+
+#: The start is over when the process has used less than this part of a processor for so long; or after the limit.
+_CALM_PART, _CALM_SECONDS, _LONGEST_SECONDS = 0.15, 1.0, 20.0
+
+
+async def ease_large_start(urgency: Urgency) -> None:
+    """Do without real time and without looking for garbage until the work of the start is done.
+
+    In real time that work would starve the node's own new threads. Nearly all that it makes lives on.
+    """
+    gc.disable()
+    try:
+        with urgency.postponed(), move_on_after(_LONGEST_SECONDS):
+            while True:
+                before = time.process_time()
+                await sleep(_CALM_SECONDS)
+                if time.process_time() - before < _CALM_PART * _CALM_SECONDS:
+                    break
+    finally:
+        gc.freeze()
+        gc.enable()

@@ -1,0 +1,21 @@
+"""Tells whether a service has an optional ability, quickly enough to be asked for each of thousands of addresses."""
+
+from __future__ import annotations
+
+from functools import cache
+from typing import TYPE_CHECKING, TypeGuard, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+T = TypeVar("T")
+
+
+def supports(service: object, protocol: Callable[..., T]) -> TypeGuard[T]:
+    """Return `isinstance(service, protocol)`, for which Python 3.11 lists the protocol's members anew each time."""
+    return all(getattr(service, name, None) is not None for name in _members(protocol))
+
+
+@cache
+def _members(protocol: object) -> tuple[str, ...]:
+    return tuple(name for name in dir(protocol) if not name.startswith("_"))
