@@ -10,6 +10,7 @@ from typing import Any
 
 import anyio
 import pytest
+from anyio import fail_after, sleep
 from anyio.to_thread import run_sync
 
 from kubevip import Health, Lease, Tenure, VirtualIP
@@ -76,7 +77,12 @@ async def test_addresses_of_many_groups_move_in_one_go(
         assert await arp.raise_all([(vip, led[vip.group]) for vip in VIPS]) == names
         assert await on_device(shell) == COUNT
         assert not caplog.messages  # the core has one line for all
-        assert len(wire.heard()) >= 2 * COUNT
+        heard = wire.heard()
+        with fail_after(10):
+            while len(heard) < 2 * COUNT:
+                await sleep(0.02)
+                heard += wire.heard()
+        assert [frame[21] for frame in heard if frame[12:14] == b"\x08\x06"] == [1] * COUNT + [2] * COUNT
         assert await run_sync(wire.answers, "10.9.2.43") == {"arp", "ping"}
         async with AsyncExitStack() as announced:
             for vip in VIPS:  # finds its work done

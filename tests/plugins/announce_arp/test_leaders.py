@@ -206,3 +206,15 @@ async def test_group_opens_by_itself_when_all_gates_are_in_use(rig: Rig) -> None
     turn = rig.leaders.plan(current_time(), ())
     assert set(turn.openers) == {"g0", "g1"}
     assert "g2" in turn.renew
+
+
+async def test_gate_follows_the_lease_when_a_group_does_again(rig: Rig) -> None:
+    """While a voter restarts, a group has an end of its own for a moment."""
+    lease, (tenure,) = sharing("g")
+    rig.leaders.join(tenure)
+    (opener,) = rig.open()
+    for end in (current_time() + 0.1, float("inf")):
+        tenure._move(end)
+        rig.open()
+    lease.renew(current_time() + 3)
+    assert rig.thread.renewing[opener]() == pytest.approx(current_time() + 3 + OFFSET)

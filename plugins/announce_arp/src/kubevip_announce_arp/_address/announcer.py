@@ -7,18 +7,17 @@ from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING
 from weakref import WeakSet
 
-from anyio import CancelScope, Event, current_time, sleep
+from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep
 
 from kubevip import Handover
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.occupants import Occupants
 from kubevip_announce_arp._address.parked import ParkedAddresses
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
-from kubevip_announce_arp._fence.tables import key_of
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._upkeep.belongings import Belongings
 from kubevip_announce_arp._upkeep.held import Held
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT
+from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT, Place
 from kubevip_announce_arp._upkeep.upkeep import Upkeep
 
 if TYPE_CHECKING:
@@ -29,13 +28,17 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._address.occupants import OtherInstances
     from kubevip_announce_arp._netlink.devices import Device, Devices
     from kubevip_announce_arp._netlink.route import AddressEvent
-    from kubevip_announce_arp._upkeep.kernel import Kernel, Place
+    from kubevip_announce_arp._upkeep.kernel import Kernel
 
 #: Of so few addresses each is worth lines of its own in the log.
 _FEW = 4
 
 #: A virtual IP that is to be put on a device in a tenure.
-_Raising = tuple["VirtualIP", "Tenure", "Device"]
+_Raising = tuple["VirtualIP", "Tenure", "Device", Place]
+
+#: The thread that puts addresses up also renews the fence, after each so many. The kernel goes through all addresses
+#: of a device for each new one, so a crowded device gets half as many.
+_RAISED_AT_ONCE, _CROWDED = 250, 1500
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -82,8 +85,8 @@ class AddressAnnouncer:
         self._occupants = Occupants(devices, self._belongings, look)
         self._parked = ParkedAddresses(devices, self._upkeep.guards, self._belongings.owns)
         self._parked.look(silenced)
-        self._inquiry = inquiry
-        self._prepared: dict[IPAddress, int] = {}  # the index of the device that each is to be put on
+        self._inquiry, self._raising = inquiry, Lock(fast_acquire=True)
+        self._prepared: dict[IPAddress, Place] = {}
         self._left_out: dict[IPAddress, Tenure] = {}  # in which tenure `raise_all` left each to be asked for later
         self._refused: dict[IPAddress, tuple[Tenure, AnnounceError]] = {}  # what came of that, until `announce` says it
         self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
@@ -102,7 +105,10 @@ class AddressAnnouncer:
         """Have done in the kernel what is asked for, and repair it, until cancelled."""
         stop_listening = [self._devices.listen(see) for see in (self._occupants.see, self._parked.see)]
         try:
-            await self._upkeep.run()
+            async with create_task_group() as tg:
+                tg.start_soon(self._occupants.run)
+                tg.start_soon(self._belongings.run)
+                await self._upkeep.run()
         finally:
             for stop in stop_listening:
                 stop()
@@ -139,19 +145,20 @@ class AddressAnnouncer:
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
+        place = Place(address=vip.address, group=vip.group, index=device.index, device=device.name)
         async with self._occupants.give_way(vip):
             try:
-                await self._belongings.record(vip.address, device.name)
+                await self._belongings.record(place)
             except OSError as error:
                 raise AnnounceError(f"virtual IP {vip.name}: {error.filename}: {error.strerror}") from error
             following = self._inquiry.following(vip, device) if self._inquiry is not None else nullcontext()
-            guarding = self._upkeep.guards.guarding((vip.group, key_of(vip.address)))
+            guarding = self._upkeep.guards.guarding(place.guarded)
             with following, self._parked.watching(vip.address), guarding as told:
                 if self._occupants.has_neighbours:  # one of which may have begun to fence it at the same time
                     await told.wait()
                     await self._occupants.refuse_of_instances(vip)
                 self._kernel.prepare(vip.address, device)
-                self._prepared[vip.address] = device.index
+                self._prepared[vip.address] = place
                 try:
                     yield
                 finally:
@@ -207,36 +214,47 @@ class AddressAnnouncer:
 
         Those that the network has to be asked for are left out the first time.
         """
-        began, free, to_ask = current_time(), list[_Raising](), list[_Raising]()
+        free, to_ask = list[_Raising](), list[_Raising]()
         for vip, tenure in led:
-            device = self._devices.device(self._prepared.get(vip.address, 0))
-            if device is None or device.trouble or not self._is_free(vip):
+            place = self._prepared.get(vip.address)
+            if place is None or (device := self._devices.device(place.index)) is None or device.trouble:
                 continue
             if self._inquiry is None or not self._inquiry.has_to_ask(vip, device):
-                free.append((vip, tenure, device))
-            elif self._left_out.get(vip.address) is tenure:
-                to_ask.append((vip, tenure, device))
-            else:
+                free.append((vip, tenure, device, place))
+            elif self._left_out.get(vip.address) is not tenure:
                 self._left_out[vip.address] = tenure
+            elif self._is_free(vip):
+                to_ask.append((vip, tenure, device, place))
         if to_ask and self._inquiry is not None:
-            refused = await self._inquiry.ask((vip, device) for vip, _, device in to_ask)
+            refused = await self._inquiry.ask((vip, device) for vip, _, device, _ in to_ask)
             self._refused |= {
-                vip.address: (tenure, refused[vip.address]) for vip, tenure, _ in to_ask if vip.address in refused
+                vip.address: (tenure, refused[vip.address]) for vip, tenure, _, _ in to_ask if vip.address in refused
             }
-            free += [each for each in to_ask if each[0].address not in refused and self._is_free(each[0])]
-        return await self._raise_free([each for each in free if each[1] not in self._silenced], began)
+            free += [each for each in to_ask if each[0].address not in refused]
+        raised: set[str] = set()
+        while free:
+            async with self._raising:
+                count = _RAISED_AT_ONCE if len(self._upkeep.held) < _CROWDED else _RAISED_AT_ONCE // 2
+                raised.update(await self._raise_free(free[:count]))
+                del free[:count]
+        return raised
 
-    async def _raise_free(self, free: Sequence[_Raising], began: float) -> Collection[str]:
-        if not free:
-            return ()
-        tried = Event()
-        raising = [self._upkeep.hold(vip, tenure, device, _tell_nobody, tried=tried) for vip, tenure, device in free]
+    async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
+        """Put up those of the addresses that are still wanted, and that nothing on this machine has."""
+        began, tried = current_time(), Event()
+        raising = [
+            self._upkeep.hold(vip, tenure, device, _tell_nobody, tried, place)
+            for vip, tenure, device, place in free
+            if tenure not in self._silenced and self._prepared.get(vip.address) is place and self._is_free(vip)
+        ]
         self._upkeep.unclaimed.update(dict.fromkeys(raising))
         self._upkeep.putting.update(dict.fromkeys(raising))
         await self._upkeep.have_done()
         for held in raising:
             if held.problem:
                 self._upkeep.lower_unclaimed(held)
+            elif self._inquiry is not None:  # or a lease that lapses now would have the network asked again
+                self._inquiry.note(held.vip.address)
         raised = frozenset(held.vip.name for held in raising if not held.problem)
         if raised:
             devices = ", ".join(sorted({held.place.device for held in raising}))
@@ -249,6 +267,7 @@ class AddressAnnouncer:
         The addresses stay until `announce` is left for each, so that connections to them can still be reset. Without a
         fence they are taken off now.
         """
+        tenures = set(tenures)
         self._silenced.update(tenures)
         leaving, lowered = [held for held in self._upkeep.held.values() if held.tenure in tenures], Event()
         for held in leaving:

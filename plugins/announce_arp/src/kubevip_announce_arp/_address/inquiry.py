@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, CapacityLimiter, Event, create_task_group, sleep, to_thread
 
+from kubevip import in_turns
 from kubevip_announce_arp._address.questions import Question, ask
 from kubevip_announce_arp._arp.frames import question
 from kubevip_announce_arp._arp.marks import Marks, Sender
@@ -43,10 +44,15 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
+_BUILT_PER_TURN = 250  # questions
 _RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
 #: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
 #: after some questions, since the holder announces an address for each.
-_STANDBY_DELAY_SECONDS, _STANDBY_AT_ONCE, _STANDBY_PAUSE_SECONDS = 0.5, 10, 0.01
+_STANDBY_DELAY_SECONDS, _STANDBY_AT_ONCE, _STANDBY_PAUSE_SECONDS = 0.5, 20, 0.01
+#: It asks for so many addresses of a group, and for the rest when it has heard that the group has a holder.
+_STANDBY_SAMPLE = 50
+#: The record is written whole. While thousands of addresses are learned, it rests for so long for each that it has.
+_RECORD_PAUSE_SECONDS = 0.001
 #: Where a member has most likely announced the address: a machine that has it answers within a millisecond.
 _QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
 
@@ -62,13 +68,13 @@ class Inquiry:
         self._count, self._wait_seconds = config.probes, float(config.probe_interval)
         self._quick_pauses = [min(self._wait_seconds, _QUICK_SECONDS)] * _QUICK_PROBES
         self._host, self._marks = host, Marks(host)
-        # whether a member announced it last; not certain at the start, as nobody knows what happened meanwhile
-        self._is_certain = dict.fromkeys(recorded, False)
+        self._announced = set(recorded)  # at some time, perhaps by a member
+        self._certain: set[IPAddress] = set()  # a member announced them last; none at the start
         self._segments = Segments(
             tasks, lambda device: Segment(device, _RATE_HZ, self._heard, host.keep_open, with_marked=True)
         )
         self._followed: dict[IPAddress, Counter[str]] = {}  # the groups that this node stands by for
-        self._heard_groups: set[str] = set()  # of which a member holds an address
+        self._holders: dict[str, Sender] = {}  # by group: a member was heard, or perhaps one
         self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
         self._wondering: dict[IPAddress, tuple[str, Device]] = {}
         self._asked: dict[IPAddress, Question] = {}
@@ -77,7 +83,8 @@ class Inquiry:
 
     def note(self, address: IPAddress) -> None:
         """Take note that a member of the group has announced an address."""
-        self._note(str(address), is_certain=True)
+        if address not in self._certain:
+            self._note(address, is_certain=True)
 
     @contextmanager
     def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
@@ -90,7 +97,8 @@ class Inquiry:
             except OSError as error:  # asking says so, should it come to that
                 _logger.debug("device=%s: no raw socket: %s", device.name, error)
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
-            self._wonder_about(vip.group, (vip.address,))
+            if vip.group in self._holders or len(self._standing_by[vip.group]) <= _STANDBY_SAMPLE:
+                self._wonder_about(vip.group, (vip.address,))
         try:
             yield
         finally:
@@ -110,14 +118,12 @@ class Inquiry:
         return tuple(
             str(address)
             for address, groups in self._followed.items()
-            if not self._is_certain.get(str(address)) and not self._heard_groups.isdisjoint(groups)
+            if address not in self._certain and Sender.MEMBER in map(self._holders.get, groups)
         )
 
     def has_to_ask(self, vip: VirtualIP, device: Device) -> bool:
         """Return whether `ask` would ask."""
-        return not (
-            self._count == 0 or self._is_certain.get(str(vip.address)) or device.trouble or device.unfit_for_arp
-        )
+        return not (self._count == 0 or vip.address in self._certain or device.trouble or device.unfit_for_arp)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Device]]) -> Mapping[IPAddress, AnnounceError]:
         """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
@@ -129,9 +135,9 @@ class Inquiry:
         if not wanted:
             return {}
         new, known = list[Question](), list[Question]()
-        for vip, device in wanted:
+        async for vip, device in in_turns(wanted, _BUILT_PER_TURN):
             frame = question(vip.address, device.hardware_address)
-            (known if str(vip.address) in self._is_certain else new).append(Question(vip, device, frame))
+            (known if str(vip.address) in self._announced else new).append(Question(vip, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
         asked = {each.vip.address: each for each in (*new, *known)}
         self._asked |= asked
@@ -158,6 +164,7 @@ class Inquiry:
                 while True:
                     await self._changed.wait()
                     await self._record()
+                    await sleep(_RECORD_PAUSE_SECONDS * len(self._announced))
         finally:
             with CancelScope(shield=True):  # bounded: one small file
                 await self._record()
@@ -169,7 +176,7 @@ class Inquiry:
             await sleep(_STANDBY_DELAY_SECONDS)
             while self._wondering:
                 address, (group, device) = self._wondering.popitem()
-                if address not in self._followed or self._is_certain.get(str(address)) or device.trouble:
+                if address not in self._followed or address in self._certain or device.trouble:
                     continue
                 frame = question(address, device.hardware_address, mark=self._marks.own(group)[-1])
                 try:
@@ -185,7 +192,7 @@ class Inquiry:
             return
         self._changed, self._is_recorded = Event(), True
         try:
-            known = frozenset(self._is_certain)
+            known = frozenset(self._announced)
             await to_thread.run_sync(records.write_announced, self._host.state_dir, known, limiter=self._limiter)
         except OSError as error:  # the next first claim asks once more
             _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
@@ -201,27 +208,28 @@ class Inquiry:
             asked.answer(claim)
         if claim.is_probe or not senders:
             return
-        if members := [group for group, sender in senders.items() if sender is Sender.MEMBER]:
-            self._note(str(claim.address), is_certain=True)
-            for group in members:
-                if group not in self._heard_groups:  # others of its addresses may have been announced before, too
-                    self._heard_groups.add(group)
-                    self._wonder_about(group, self._standing_by.get(group, ()))
-        elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._is_certain:
-            self._note(str(claim.address), is_certain=False)
+        if Sender.MEMBER in senders.values():
+            self._note(claim.address, is_certain=True)
+        elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._announced:
+            self._note(claim.address, is_certain=False)
+        for group, sender in senders.items():
+            if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
+                self._holders[group] = sender  # others of its addresses may have been announced before, too
+                self._wonder_about(group, self._standing_by.get(group, ()))
 
     def _wonder_about(self, group: str, addresses: Iterable[IPAddress]) -> None:
         """Have the holder of a group asked for those addresses of which it is not certain who announced them last."""
-        new = [address for address in addresses if not self._is_certain.get(str(address), False)]
+        new = [address for address in addresses if address not in self._certain]
         if new:
             self._wondering |= {address: (group, self._standing_by[group][address]) for address in new}
             self._wonders.set()
 
-    def _note(self, address: str, *, is_certain: bool) -> None:
-        if address not in self._is_certain:
+    def _note(self, address: IPAddress, *, is_certain: bool) -> None:
+        if address not in self._certain and (text := str(address)) not in self._announced:
+            self._announced.add(text)
             self._is_recorded = False
             self._changed.set()
-        self._is_certain[address] = is_certain
+        (self._certain.add if is_certain else self._certain.discard)(address)
 
 
 def _named(vips: Sequence[VirtualIP]) -> str:

@@ -12,13 +12,14 @@ import logging
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, NamedTuple
 
-from anyio import CancelScope, CapacityLimiter, Lock, to_thread
+from anyio import CancelScope, CapacityLimiter, to_thread
 from attrs import define
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._fence.tables import instance_of, key_of, map_of
 from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._upkeep.batches import Batches
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
@@ -72,14 +73,6 @@ class _Wanted:
     refusal: AnnounceError | None = None
 
 
-@define(eq=False)
-class _Question:
-    """Which other instance has an address; "" for none, None while it is not known."""
-
-    address: IPAddress
-    instance: str | None = None
-
-
 class Occupants:
     """Refuses virtual IPs that something else on this machine has or gets. In the event-loop thread only.
 
@@ -94,10 +87,18 @@ class Occupants:
     ) -> None:
         self._devices, self._belongings, self._look = devices, belongings, look
         self._wanted: dict[IPAddress, list[_Wanted]] = {}
-        self._questions: list[_Question] = []
-        self._limiter, self._looking = CapacityLimiter(1), Lock()
+        self._limiter, self._looking = CapacityLimiter(1), Batches(self._find_instances)
         self.has_neighbours = False
         """Whether there was another instance on this machine when it was looked at last."""
+
+    async def run(self) -> None:
+        """Look for other instances whenever `refuse_of_instances` asks, until cancelled."""
+        await self._looking.run()
+
+    async def _find_instances(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, str]:
+        found = await to_thread.run_sync(self._look, addresses, limiter=self._limiter)
+        self.has_neighbours = bool(found.names)
+        return found.having
 
     def refuse_on_devices(self, vip: VirtualIP) -> None:
         """Refuse a virtual IP that is on a device of this machine, unless this instance put it there or it is parked.
@@ -121,24 +122,11 @@ class Occupants:
 
         :raises AnnounceError: naming the instance and the remedy.
         """
-        question = _Question(vip.address)
-        self._questions.append(question)
-        try:
-            async with self._looking:
-                if question.instance is None:  # else whoever was here before asked for all that waited
-                    asked = tuple(self._questions)
-                    addresses = {each.address for each in asked}
-                    found = await to_thread.run_sync(self._look, addresses, limiter=self._limiter)
-                    for each in asked:
-                        each.instance = found.having.get(each.address, "")
-                    self.has_neighbours = bool(found.names)
-        finally:
-            self._questions.remove(question)
-        if question.instance:
+        if instance := (await self._looking.submit(vip.address)).get(vip.address):
             raise AnnounceError(
-                f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {question.instance!r} on this "
+                f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
                 "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "
-                f"cleanup --instance {question.instance}`"
+                f"cleanup --instance {instance}`"
             )
 
     @asynccontextmanager

@@ -70,6 +70,8 @@ async def ask(questions: Collection[Question], segments: Segments, *, pauses: Co
             with move_on_after(seconds):
                 for each in questions:
                     await each.settled.wait()
+        for segment in set(asked.values()):
+            await segment.catch_up()
     finally:
         for each, segment in asked.items():
             segment.unwatch(each.vip.address)

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import logging
 import math
-from collections import Counter
 from contextlib import asynccontextmanager, closing
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, current_time, move_on_at, sleep
-from anyio.lowlevel import checkpoint
 from attrs import define
 
 from kubevip import Handover, Health, Level
 from kubevip.errors import AnnounceError
+from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
 from kubevip_announce_arp._arp.frames import announcement, show
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
@@ -41,8 +41,11 @@ _logger = logging.getLogger("kubevip.arp")
 # a tenure may still be about the end of the one before.
 _GONE_SECONDS = 0.1
 
-#: So many addresses are announced before others have their turn: each takes some ten microseconds.
-_ANNOUNCED_PER_TURN = 64
+_REPEATED_PER_TURN = 32
+_FEW = 4  # addresses, of which each is worth a line in the log
+
+#: Frames are built once, at best long before a takeover.
+_announcement = lru_cache(maxsize=10_000)(announcement)
 
 
 @define(eq=False)
@@ -109,9 +112,15 @@ class ArpAnnouncer:
         self._prepared: dict[IPAddress, int] = {}  # the index of the device that each is to be announced on
         self._timetable: Timetable[_Announced] = Timetable()
         self._changed = Event()
-        self._segments = Segments(tasks, lambda device: Segment(device, config.rate, self._heard, host.keep_open))
+        self._segments = Segments(
+            tasks,
+            lambda device: Segment(
+                device, config.rate, self._heard, host.keep_open, is_interested=lambda: bool(self._announced)
+            ),
+        )
         self._advice: dict[IPAddress, str] = {}  # what to change although an address can be announced
-        self._frames: dict[tuple[IPAddress, bytes, bool, tuple[bytes, ...]], tuple[bytes, ...]] = {}
+        self._bursts = Bursts(self._is_wanted)
+        tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._see)
         self._conflict_count = 0
 
@@ -138,8 +147,8 @@ class ArpAnnouncer:
             self._changed = Event()
             for number, announced in enumerate(self._timetable.take_due(current_time()), start=1):
                 await self._do_what_is_due(announced)
-                if number % _ANNOUNCED_PER_TURN == 0:
-                    await checkpoint()
+                if number % _REPEATED_PER_TURN == 0:
+                    await sleep(PAUSE_SECONDS)
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
@@ -152,8 +161,7 @@ class ArpAnnouncer:
             self._advice[vip.address] = misplaced(await self._devices.machine_with_routes(), vip, device.name)
         segment = self._segment(vip, device)
         try:
-            is_router = vip.address.version == 6 and _is_forwarding(device.name)
-            self._frames_for(vip, device.hardware_address, is_router=is_router)
+            self._frames_of(vip, segment)
             self._prepared[vip.address] = device.index
             yield
         finally:
@@ -163,46 +171,36 @@ class ArpAnnouncer:
             self._unclaimed.pop(vip.address, None)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`.
-
-        The first frame of each is enough for most neighbours, so those go first.
-        """
-        ready: list[tuple[VirtualIP, Tenure, Segment, tuple[bytes, ...]]] = []
+        """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`."""
+        segment_at, marks_of, is_forwarding = (
+            cache(self._working_segment),
+            cache(self._marks.own),
+            cache(_is_forwarding),
+        )
+        burst: list[Announcement] = []
         for vip, tenure in led:
-            device = self._devices.device(self._prepared.get(vip.address, 0))
-            segment = self._segments.get(device.index) if device is not None and not device.trouble else None
-            if segment is not None and segment.is_open:
-                ready.append((vip, tenure, segment, self._frames_of(vip, segment)))
-        refused = await self._burst([(vip, tenure, segment, frames[:1]) for vip, tenure, segment, frames in ready])
-        refused |= await self._burst([(vip, tenure, segment, frames[1:]) for vip, tenure, segment, frames in ready])
+            if (segment := segment_at(self._prepared.get(vip.address, 0))) is not None:
+                frames = _frames(vip.address, segment.device, marks_of(vip.group), is_forwarding)
+                burst.append(Announcement(vip, tenure, segment, frames))
+        refused = await self._bursts.send(burst)
         now = current_time()
-        raised = {vip.name: (vip, tenure) for vip, tenure, _, _ in ready if vip.name not in refused}
-        self._unclaimed.update((vip.address, (tenure, now)) for vip, tenure in raised.values())
-        return raised.keys()
+        raised = [each for each in burst if each.vip.name not in refused]
+        self._unclaimed.update({each.vip.address: (each.tenure, now) for each in raised})
+        return {each.vip.name for each in raised}
 
-    async def _burst(self, burst: Sequence[tuple[VirtualIP, Tenure, Segment, tuple[bytes, ...]]]) -> set[str]:
-        """Send frames for many addresses; return the names of those of which one could not be sent."""
-        refused: set[str] = set()
-        for start in range(0, len(burst), _ANNOUNCED_PER_TURN):
-            chunk = burst[start : start + _ANNOUNCED_PER_TURN]
-            frames = Counter[Segment]()
-            for _, _, segment, each in chunk:
-                frames[segment] += len(each)
-            await sleep(max(segment.delay(count) for segment, count in frames.items()))
-            for vip, tenure, segment, each in chunk:
-                try:
-                    for frame in each:
-                        if tenure.remaining_seconds > 0:
-                            segment.send(vip.address, frame)
-                except OSError as error:  # `announce` tries it again, and says so
-                    _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
-                    refused.add(vip.name)
-        return refused
+    def _working_segment(self, index: int) -> Segment | None:
+        device = self._devices.device(index)
+        segment = self._segments.get(index) if device is not None and not device.trouble else None
+        return segment if segment is not None and segment.is_open else None
+
+    def _is_wanted(self, waiting: Announcement) -> bool:
+        return waiting.vip.address in self._unclaimed or waiting.vip.address in self._announced
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Repeat no announcement of these tenures; see `kubevip.abc.SupportsBatches`."""
+        ended = set(tenures)
         for announced in self._announced.values():
-            if announced.tenure in tenures:
+            if announced.tenure in ended:
                 self._timetable.remove(announced)
         return True
 
@@ -215,6 +213,8 @@ class ArpAnnouncer:
         :raises AnnounceError: when its device cannot be used for that.
         """
         device, vip = await self._placed(vip)
+        if (segment := self._segments.get(device.index)) is not None:
+            await segment.catch_up()  # or the last announcements of the holder before would count as a conflict
         announced = _Announced(
             vip=vip,
             tenure=tenure,
@@ -261,7 +261,8 @@ class ArpAnnouncer:
             announced.rival = b""
         if now >= announced.tell_gone_at:
             announced.tell_gone_at = math.inf
-            _logger.info(
+            _logger.log(
+                logging.INFO if len(self._prepared) <= _FEW else logging.DEBUG,
                 "gone vip=%s: %s has left its device; it is announced again when it is back",
                 announced.vip.name,
                 announced.vip.address,
@@ -293,14 +294,7 @@ class ArpAnnouncer:
         announced.schedule.sent(current_time())
 
     def _frames_of(self, vip: VirtualIP, segment: Segment) -> tuple[bytes, ...]:
-        is_router = vip.address.version == 6 and _is_forwarding(segment.device.name)
-        return self._frames_for(vip, segment.device.hardware_address, is_router=is_router)
-
-    def _frames_for(self, vip: VirtualIP, hardware_address: bytes, *, is_router: bool) -> tuple[bytes, ...]:
-        key = vip.address, hardware_address, is_router, (marks := self._marks.own(vip.group))
-        if key not in self._frames:
-            self._frames[key] = announcement(vip.address, hardware_address, is_router=is_router, marks=marks)
-        return self._frames[key]
+        return _frames(vip.address, segment.device, self._marks.own(vip.group), _is_forwarding)
 
     def _segment(self, vip: VirtualIP, device: Device) -> Segment:
         """Return the segment that a device leads to, opened, with the address watched."""
@@ -417,6 +411,13 @@ class ArpAnnouncer:
         if health != announced.health:
             announced.health = health
             announced.report(health)
+
+
+def _frames(
+    address: IPAddress, device: Device, marks: tuple[bytes, ...], is_forwarding: Callable[[str], bool]
+) -> tuple[bytes, ...]:
+    is_router = address.version == 6 and is_forwarding(device.name)
+    return _announcement(address, device.hardware_address, is_router=is_router, marks=marks)
 
 
 def _is_forwarding(device: str) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import struct
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -47,6 +48,7 @@ class Claim(NamedTuple):
     marks: tuple[bytes, ...] = ()
 
 
+@lru_cache(maxsize=20_000)  # for thousands of groups and their members
 def mark_of(instance: str, group: str, member: str = "") -> bytes:
     """Return the mark of a group, or that of one member in it. It identifies the sender, and proves nothing."""
     name = f"{instance}/{group}/{member}" if member else f"{instance}/{group}"

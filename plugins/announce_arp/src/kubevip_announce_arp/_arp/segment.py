@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import logging
+import math
+import socket
 from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
@@ -22,7 +24,6 @@ from kubevip_announce_arp._arp.schedule import TokenBucket
 from kubevip_announce_arp._netlink.route import on_link
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Callable, Iterator
 
     from anyio.abc import TaskGroup
@@ -36,6 +37,12 @@ _logger = logging.getLogger("kubevip.arp")
 #: So many frames may leave at once, or a tenth of a second's: two for each of a thousand addresses at the default rate.
 _BURST_FRAMES, _BURST_SECONDS = 256, 0.1
 _READS = 64  # frames in a row before others get a turn
+#: More frames than _READS within this time are another node that takes many addresses over. They are left to wait for
+#: as long, since this node may have its own share to raise.
+_PATIENCE_SECONDS = 0.15
+_PAUSE_SECONDS = 0.002  # between two turns of them: in real time nothing else would get this processor
+_ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
+_MOST_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
 _FEW = 64  # addresses that the kernel's filter is compiled for at once
 _SETTLE_SECONDS = 0.1  # for how long nothing must change before it is compiled for more
 
@@ -46,6 +53,7 @@ class Segment:
     :param heard: called with every claim and every probe of a watched address by another hardware address.
     :param keep_open: as in `Host`, for the sockets: the kernel releases them slowly when a process was killed.
     :param with_marked: hear also all announcements of kubevip on other machines.
+    :param is_interested: while it returns False, frames are dropped unread.
     """
 
     def __init__(
@@ -56,15 +64,17 @@ class Segment:
         keep_open: Callable[[int], Callable[[], None]],
         *,
         with_marked: bool = False,
+        is_interested: Callable[[], bool] = lambda: True,
     ) -> None:
         self.device = device
-        self._with_marked = with_marked
+        self._with_marked, self._is_interested = with_marked, is_interested
         self._heard, self._keep_open = heard, keep_open
         self._let_go: list[Callable[[], None]] = []
         self._bucket = TokenBucket(rate, max(min(rate, _BURST_FRAMES), rate * _BURST_SECONDS), current_time())
         self._watched: dict[int, Counter[IPAddress]] = {ETHERTYPE_ARP: Counter(), ETHERTYPE_IPV6: Counter()}
         self._sockets: dict[int, socket.socket] = {}
         self._unsettled: set[int] = set()  # ethertypes of which more is heard than is watched
+        self._behind: set[socket.socket] = set()  # in which frames were left to wait
         self._changed = Event()
         self._scope = CancelScope()
 
@@ -149,24 +159,46 @@ class Segment:
             with CancelScope(shield=True):
                 await to_thread.run_sync(close_sockets, opened)
 
+    async def catch_up(self) -> None:
+        """Hear the claims that were left to wait."""
+        for opened in tuple(self._behind):
+            for _ in range(_MOST_WAITING // _READS):
+                if not self.is_open or self._hear_some(opened) < _READS:
+                    break
+                await sleep(_PAUSE_SECONDS)
+
     async def _listen(self, opened: socket.socket) -> None:
+        has_room = opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= _ROOMY_BYTES
+        count, since = 0, -math.inf
         while True:
             await wait_readable(opened)
-            for _ in range(_READS):
-                try:
-                    frame = opened.recv(256)
-                except BlockingIOError:
-                    break
-                except OSError as error:  # the device went down or away; there is news of it by netlink
-                    _logger.debug("device=%s: %s", self.device.name, error)
-                    break
-                claim = read_claim(frame)
-                if claim is None or claim.hardware_address == self.device.hardware_address:
-                    continue
+            if (now := current_time()) > since + _PATIENCE_SECONDS:
+                count, since = 0, now
+            count += self._hear_some(opened)
+            if count >= _READS:
+                self._behind.add(opened)
+                await sleep(_PATIENCE_SECONDS if has_room else 0)
+                await self.catch_up()
+                self._behind.discard(opened)
+
+    def _hear_some(self, opened: socket.socket) -> int:
+        """Hear a turn's worth of frames; return how many there were."""
+        for count in range(_READS):
+            try:
+                frame = opened.recv(256)
+            except BlockingIOError:
+                return count
+            except OSError as error:  # the device went down or away; there is news of it by netlink
+                _logger.debug("device=%s: %s", self.device.name, error)
+                return count
+            claim = read_claim(frame) if self._is_interested() else None
+            if claim is None or claim.hardware_address == self.device.hardware_address:
+                continue
+            if claim.address.version == 6:
                 claim = claim._replace(address=on_link(claim.address, self.device.index))
-                is_watched = claim.address in self._watched[ethertype_of(claim.address)]
-                if is_watched or (self._with_marked and claim.marks):
-                    self._heard(claim)
+            if (self._with_marked and claim.marks) or claim.address in self._watched[ethertype_of(claim.address)]:
+                self._heard(claim)
+        return _READS
 
     def _filter(self, ethertype: int) -> None:
         """Have the kernel pass claims of the watched addresses.

@@ -118,6 +118,15 @@ _RULES_OUT = {
 _BASE_CHAINS = {ARP: (("input", 0, _RULES_IN[ARP]), ("output", 1, _RULES_OUT[ARP]))}
 _BASE_CHAINS[INET] = (("prerouting", 0, _RULES_IN[INET]), ("output", 3, _RULES_OUT[INET]))
 
+# The parts of a group's rules that are the same for thousands of groups.
+_PASSES = nft.is_in("alive") + nft.is_in("active") + nft.verdict(nft.ACCEPT)
+_PASSES_BY_GATES = tuple(
+    nft.is_in(f"led{number}") + nft.constant(gate << 1 | slot) + _PASSES
+    for number, gate in enumerate(GATES)
+    for slot in (0, 1)
+)
+_DROPS = nft.verdict(nft.DROP)
+_DROPS_FOR_THIS_HOST = nft.is_for_this_host() + _DROPS
 
 _NAME = "kubevip_fence_"
 
@@ -191,26 +200,14 @@ class FenceTables:
 
     def add_group(self, group: int) -> list[Change]:
         """Add the chains of a group, closed."""
-        passes = tuple(
-            nft.constant(group << 1 | slot) + nft.is_in("alive") + nft.is_in("active") + nft.verdict(nft.ACCEPT)
-            for slot in (0, 1)
-        )
-        passes += tuple(
-            nft.constant(group)
-            + nft.is_in(f"led{number}")
-            + nft.constant(gate << 1 | slot)
-            + nft.is_in("alive")
-            + nft.is_in("active")
-            + nft.verdict(nft.ACCEPT)
-            for number, gate in enumerate(GATES)
-            for slot in (0, 1)
-        )
-        drops = nft.verdict(nft.DROP)
+        own = nft.constant(group)
+        passes = [nft.constant(group << 1 | slot) + _PASSES for slot in (0, 1)]
+        passes += [own + rest for rest in _PASSES_BY_GATES]
         return [
-            *self._chain(ARP, f"g{group}", (*passes, drops)),
+            *self._chain(ARP, f"g{group}", (*passes, _DROPS)),
             # without `fib` a follower that routes traffic for the address would drop it
-            *self._chain(INET, f"g{group}", (*passes, nft.is_for_this_host() + drops)),
-            *self._chain(INET, f"n{group}", (*passes, drops)),
+            *self._chain(INET, f"g{group}", (*passes, _DROPS_FOR_THIS_HOST)),
+            *self._chain(INET, f"n{group}", (*passes, _DROPS)),
         ]
 
     def add_addresses(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter, sleep, to_thread, wait_readable
 from attrs import evolve, frozen
 
-from kubevip import Interface, Machine
+from kubevip import Interface, Machine, in_turns
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.inventory import read_default_devices, read_devices
 from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent, events, on_link
@@ -78,7 +78,8 @@ def placed(vip: VirtualIP, device: Device) -> VirtualIP:
 _READS = 64  # messages in a row before others get a turn
 #: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
-_PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.02
+_PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.4
+_MOST_TURNS = 200  # before listeners are told, if events never stop coming
 
 _MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
 
@@ -118,22 +119,34 @@ class Devices:
     async def run(self) -> None:
         """Take in what the kernel tells, until cancelled."""
         assert self._told is not None, "open() comes first"
-        told: list[AddressEvent | LinkEvent] | None = []
         while True:
             await wait_readable(self._told)
-            await sleep(_MANY_PATIENCE_SECONDS if told and len(told) >= _READS else _PATIENCE_SECONDS)
-            told = self._receive(self._told)
-            if told is None:
+            await sleep(_PATIENCE_SECONDS)
+            news = await self._take_in(self._told)
+            if news is None:
                 known = set(self._all_addresses())
                 await self._read()  # more was told than the socket could hold
                 self._tell(None)
                 for entry in [entry for entry in self._all_addresses() if entry not in known]:
                     self._tell(entry)
                 continue
-            # all of them first: an older one is not to be judged by what a newer one has ended
-            news = [event for event in told if self.apply_event(event)]
-            for event in news:
+            async for event in in_turns(news, _READS):
                 self._tell(event)
+
+    async def _take_in(self, told: socket.socket) -> list[AddressEvent | LinkEvent] | None:
+        """Apply all events that wait, and return those that are news; None if some are lost.
+
+        All of them first: an older one is not to be judged by what a newer one has ended.
+        """
+        news: list[AddressEvent | LinkEvent] = []
+        for turn in range(_MOST_TURNS):
+            if (received := self._receive(told)) is None:
+                return None
+            news += filter(self.apply_event, received)
+            if len(received) < _READS:
+                break
+            await sleep(_MANY_PATIENCE_SECONDS if turn == 0 and len(news) >= _READS else _PATIENCE_SECONDS)
+        return news
 
     def listen(self, listener: Callable[[AddressEvent | LinkEvent | None], None]) -> Callable[[], None]:
         """Call `listener` for every event; return how to stop that."""

@@ -128,10 +128,8 @@ class AddressSocket:
 
 
 def encode_ahead(address: IPv4Address | IPv6Address, index: int, device: str, lifetime_seconds: int) -> None:
-    """Encode all messages that a takeover of an address needs, so that it finds them ready."""
-    for is_new in (True, False):
-        rt.set_address(address, index, device, lifetime_seconds=lifetime_seconds, is_new=is_new)
-    rt.delete_address(address, index)
+    """Encode the message that a takeover of an address needs, so that it finds it ready."""
+    rt.set_address(address, index, device, lifetime_seconds=lifetime_seconds, is_new=True)
 
 
 def open_event_socket() -> socket.socket:

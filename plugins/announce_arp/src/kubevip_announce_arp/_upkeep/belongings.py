@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, Lock, to_thread
+from anyio import CapacityLimiter, to_thread
 
 from kubevip_announce_arp._upkeep import will
+from kubevip_announce_arp._upkeep.batches import Batches
 from kubevip_announce_arp._upkeep.records import Ownership, write_owned
 
 if TYPE_CHECKING:
@@ -29,11 +30,11 @@ class Belongings:
 
     def __init__(self, host: Host, table: str) -> None:
         self._host, self._table = host, table
-        self._limiter, self._recording = CapacityLimiter(1), Lock()
+        self._limiter, self._recording = CapacityLimiter(1), Batches(self._write_record)
         self._owned: set[Ownership] = set()
         self._recorded: frozenset[Ownership] = frozenset()
-        self._willed: dict[IPAddress, int] = {}  # as the will has them
-        self._places: dict[IPAddress, frozenset[int]] = {}
+        self._willed: dict[str, int] = {}  # as the will has them
+        self._places: set[tuple[str, int]] = set()  # where this process has ever put an address, as `Place.key`
 
     def owns(self, entry: AddressEvent) -> bool:
         """Whether this process put an address where the kernel says that it is.
@@ -43,37 +44,42 @@ class Belongings:
         """
         if entry.prefix_length < entry.address.max_prefixlen:
             return False
-        if self._willed.get(entry.address) == entry.ifindex:
+        if self._willed.get(text := str(entry.address)) == entry.ifindex:
             return True
-        return not entry.is_permanent and entry.ifindex in self._places.get(entry.address, ())
+        return not entry.is_permanent and (text, entry.ifindex) in self._places
 
-    async def record(self, address: IPAddress, device: str) -> None:
+    async def run(self) -> None:
+        """Write what `record` asks for, until cancelled."""
+        await self._recording.run()
+
+    async def record(self, place: Place) -> None:
         """Record that this instance is to own an address.
 
         Several are recorded at once, and each record replaces the one before: one is written for all that wait.
 
         :raises OSError: when it cannot be written.
         """
-        new = Ownership(str(address), device)
-        self._owned.add(new)
+        new = Ownership(place.key[0], place.device)
+        if new not in self._recorded and (error := await self._recording.submit(new)) is not None:
+            raise OSError(error.errno, error.strerror, error.filename)
+
+    async def _write_record(self, new: Collection[Ownership]) -> OSError | None:
+        self._owned.update(new)
+        owned = frozenset(self._owned)
         try:
-            async with self._recording:
-                if new in self._recorded:
-                    return
-                owned = frozenset(self._owned)
-                await to_thread.run_sync(write_owned, self._host.state_dir, owned, limiter=self._limiter)
-                self._recorded = owned
-        except BaseException:
-            self._owned.discard(new)
-            raise
+            await to_thread.run_sync(write_owned, self._host.state_dir, owned, limiter=self._limiter)
+        except OSError as error:
+            self._owned -= set(new) - self._recorded
+            return error
+        self._recorded = owned
+        return None
 
     def add(self, places: Iterable[Place]) -> frozenset[Ownership] | None:
         """Take note of what is to be put up, in the will; return what has to be recorded before, None for nothing."""
-        placed = {place.address: place for place in places}
-        for address, place in placed.items():
-            self._places[address] = self._places.get(address, frozenset()) | {place.index}
-        self._leave_will({address: place.index for address, place in placed.items()})
-        new = {Ownership(str(place.address), place.device) for place in placed.values()} - self._recorded
+        devices = {place.key: place.device for place in places}
+        self._places.update(devices)
+        self._leave_will(dict(devices.keys()))
+        new = {Ownership(text, name) for (text, _), name in devices.items() if (text, name) not in self._recorded}
         if not new:
             return None
         self._owned |= new
@@ -82,10 +88,10 @@ class Belongings:
 
     def remove(self, lowered: Iterable[IPAddress], held: Collection[IPAddress]) -> None:
         """Take what the kernel took off out of the will, but for what is held again."""
-        gone = {address: None for address in lowered if address not in held}
+        gone = {str(address): None for address in lowered if address not in held}
         self._leave_will(gone)
 
-    def _leave_will(self, changes: Mapping[IPAddress, int | None]) -> None:
+    def _leave_will(self, changes: Mapping[str, int | None]) -> None:
         """Change the index of the device for some addresses; None: they are on none any more."""
         if all(self._willed.get(address) == index for address, index in changes.items()):
             return
@@ -94,8 +100,4 @@ class Belongings:
                 self._willed.pop(address, None)
             else:
                 self._willed[address] = index
-        self._host.will(
-            will.ORDER,
-            will.FUNCTION,
-            will.make(self._table, {str(address): index for address, index in self._willed.items()}),
-        )
+        self._host.will(will.ORDER, will.FUNCTION, will.make(self._table, self._willed))

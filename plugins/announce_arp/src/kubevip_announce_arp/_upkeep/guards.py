@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import Event
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Collection, Generator
 
     from kubevip_announce_arp._upkeep.kernel import Guarded, Outcome
 
@@ -28,6 +28,11 @@ class Guards:
         self._removing: list[Guarded] = []
         self._parked: dict[bytes, bool] = {}
         self._in_hand: list[tuple[Guarded, Event]] = []
+
+    @property
+    def count(self) -> int:
+        """How many addresses are to be fenced."""
+        return len(self._wanted)
 
     @contextmanager
     def guarding(self, guarded: Guarded) -> Generator[Event]:
@@ -55,9 +60,12 @@ class Guards:
         parked, self._parked = self._parked, {}
         return parked
 
-    def next_changes(self) -> tuple[tuple[Guarded, ...], tuple[Guarded, ...]]:
-        """Return what to fence and what no more; it is in hand until `done`."""
-        adding, self._adding = self._adding, []
+    def next_changes(self, most: int | None = None) -> tuple[tuple[Guarded, ...], tuple[Guarded, ...]]:
+        """Return what to fence, `most` at most, and what no more; it is in hand until `done`."""
+        adding = self._adding[:most]
+        del self._adding[:most]
+        if self._adding:
+            self._wake()
         removing, self._removing = self._removing, []
         self._in_hand += adding
         return (
@@ -79,6 +87,11 @@ class Guards:
 
 
 _logger = logging.getLogger("kubevip.address")
+
+
+def name_groups(names: Collection[str]) -> str:
+    """Name groups in one line of the log, however many they are."""
+    return min(names) if len(names) == 1 else f"{min(names)} (and {len(names) - 1} more)"
 
 
 class FenceState:
@@ -103,8 +116,10 @@ class FenceState:
 
     def note_outcome(self, outcome: Outcome, *, was_checked: bool) -> None:
         """Take note of what became of it. Somebody looked at the tables if it `was_checked`."""
-        for name in sorted(outcome.lapsed):
-            _logger.warning("fence: group=%s was silent for a moment, its renewal came late", name)
+        if outcome.lapsed:
+            _logger.warning(
+                "fence: group=%s was silent for a moment, its renewal came late", name_groups(outcome.lapsed)
+            )
         if outcome.was_removed:
             _logger.warning("fence: somebody removed the tables %s; they are back", self._table)
             self._passing = "somebody removed its tables, they were put back"

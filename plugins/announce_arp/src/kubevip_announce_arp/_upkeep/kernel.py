@@ -42,11 +42,18 @@ class Place:
     device: str
     subnet: IPv4Network | IPv6Network | None = None
     """The subnet that the machine reaches by the device only as long as the address is there; None: none."""
+    key: tuple[str, int] = field(init=False, eq=False)
+    """The address as text, and the index. A takeover looks each place up many times, and addresses hash slowly."""
+    guarded: Guarded = field(init=False, eq=False)
+
+    def __attrs_post_init__(self) -> None:
+        object.__setattr__(self, "key", (str(self.address), self.index))
+        object.__setattr__(self, "guarded", (self.group, key_of(self.address)))
 
     def describe(self) -> dict[str, object]:
         """Return it in the form that `described` reads, JSON-compatible."""
         subnet = None if self.subnet is None else str(self.subnet)
-        return {**asdict(self), "address": str(self.address), "subnet": subnet}
+        return {**asdict(self, filter=lambda it, _: it.init), "address": str(self.address), "subnet": subnet}
 
     @classmethod
     def described(cls, fields: Mapping[str, Any]) -> Place:
@@ -132,8 +139,8 @@ class Kernel:
 
     def __init__(self, addresses: AddressSocket, fence: Fence | None, lifetime_seconds: int, state_dir: Path) -> None:
         self._addresses, self._fence, self._lifetime, self._state_dir = addresses, fence, lifetime_seconds, state_dir
-        self._known: dict[tuple[IPAddress, int], Place] = {}  # put up by this process and not taken off since
-        self._lives_until: dict[tuple[IPAddress, int], float] = {}  # for those, by time.monotonic()
+        self._known: dict[tuple[str, int], Place] = {}  # put up by this process and not taken off since
+        self._lives_until: dict[tuple[str, int], float] = {}  # for those, by time.monotonic()
         self._guarded: set[Guarded] = set()  # fenced also while they are not up
         self._parked: set[bytes] = set()  # kept here by others, so fenced as long as they are
         self._next_check = 0.0  # of the fence, by time.monotonic()
@@ -230,7 +237,7 @@ class Kernel:
 
     def adopt(self, places: Iterable[Place]) -> None:
         """Take addresses for those of this process that the one before it put up."""
-        self._known |= {(place.address, place.index): place for place in places}
+        self._known |= {place.key: place for place in places}
 
     def clear(self) -> list[str]:
         """Take everything off that this process put up, and remove the fence; return what went wrong."""
@@ -253,19 +260,19 @@ class Kernel:
     def _lower(self, places: Iterable[Place]) -> dict[IPAddress, str]:
         """Take addresses off, but none that this process did not put up."""
         todo = list(places)  # one may be there twice: of two tenures that ended soon after each other
-        by_place = {(place.address, place.index): place for place in todo}
+        by_place = {place.key: place for place in todo}
         known = [place for key, place in by_place.items() if key in self._known]
         still_up: dict[IPAddress, str] = {}
         for place, error in zip(known, self._addresses.delete(known), strict=True):
             if error:
                 still_up[place.address] = f"it cannot be taken off {place.device}: {os.strerror(error)}"
             else:
-                del self._known[place.address, place.index]
-                self._lives_until.pop((place.address, place.index), None)
+                del self._known[place.key]
+                self._lives_until.pop(place.key, None)
         if led := {(it.subnet, it.index) for it in known if isinstance(it.subnet, IPv6Network)}:
             self._addresses.unlead(led - {(it.subnet, it.index) for it in self._known.values()})
         if self._fence is not None:
-            gone = {(place.group, key_of(place.address)) for place in todo if place.address not in still_up}
+            gone = {place.guarded for place in todo if place.address not in still_up}
             try:
                 self._discard(self._fence, gone)
             except OSError as error:  # they stay fenced, with nothing to fence
@@ -280,7 +287,9 @@ class Kernel:
             self._parked.update(key for key, is_parked in work.parked.items() if is_parked)
             self._parked.difference_update(key for key, is_parked in work.parked.items() if not is_parked)
         fence.add(work.guard)
-        up = {(place.group, key_of(place.address)) for place in self._known.values()}
+        if not work.unguard and not work.parked:
+            return
+        up = {place.guarded for place in self._known.values()}
         self._discard(fence, [guarded for guarded in (*work.unguard, *fence.members(work.parked)) if guarded not in up])
 
     def _discard(self, fence: Fence, members: Iterable[Guarded]) -> None:
@@ -289,7 +298,7 @@ class Kernel:
 
     def _open(self, fence: Fence, work: Work, installs: int) -> tuple[frozenset[str], frozenset[str]]:
         if work.put:
-            fence.add((place.group, key_of(place.address)) for place in work.put)
+            fence.add(place.guarded for place in work.put)
         if work.openers:
             fence.lead(work.openers)
         if work.check:
@@ -306,19 +315,19 @@ class Kernel:
 
         -inf: there is none. The kernel may need a second more. May be called from any thread.
         """
-        return self._lives_until.get((place.address, place.index), -math.inf)
+        return self._lives_until.get(place.key, -math.inf)
 
     def _put(self, places: list[Place], until: Mapping[str, float], opened: frozenset[str]) -> dict[IPAddress, str]:
         """Put addresses up; return why that failed for some."""
         failed: dict[IPAddress, str] = {}
-        again = [place for place in places if (place.address, place.index) in self._known]
-        new = [place for place in places if (place.address, place.index) not in self._known]
+        again = [place for place in places if place.key in self._known]
+        new = [place for place in places if place.key not in self._known]
         for chunk in self._in_time(new, until, opened, failed):
             # known before they are sent: should this be cut short, they are taken off all the same
-            self._known |= {(place.address, place.index): place for place in chunk}
+            self._known |= {place.key: place for place in chunk}
             for place, error in zip(chunk, self._addresses.add(chunk, self._lifetime), strict=True):
                 if error:
-                    del self._known[place.address, place.index]
+                    del self._known[place.key]
                     failed[place.address] = (
                         f"somebody else has just put it on {place.device}"
                         if error == errno.EEXIST
@@ -327,7 +336,9 @@ class Kernel:
             self._note_lifetime(chunk, self._lifetime)
         for place, error in self._renew(again, until, opened, failed):
             failed[place.address] = f"it cannot be put back on {place.device}: {os.strerror(error)}"
-        self._lead((place for place in places if place.address not in failed), self._lifetime)
+        self._lead(
+            (place for place in places if place.subnet is not None and place.address not in failed), self._lifetime
+        )
         return failed
 
     def _lead(self, places: Iterable[Place], seconds: int) -> None:
@@ -399,8 +410,8 @@ class Kernel:
         """Note until when addresses live that were put up or renewed just now; also if it is not known whether."""
         end = time.monotonic() + seconds
         for place in places:
-            if (place.address, place.index) in self._known:
-                self._lives_until[place.address, place.index] = end
+            if place.key in self._known:
+                self._lives_until[place.key] = end
 
 
 def due(places: Sequence[Place], ends_at: Callable[[Place], float], soon: float) -> tuple[Place, ...]:

@@ -110,21 +110,21 @@ class Leaders:
         if tenure.group in self.inherited:
             self.inherited.discard(tenure.group)
             self._moved.add(tenure.group)
-        if leader is not None and (tenure.remaining_seconds <= 0 or leader.users == 0):
+        if leader is not None and (leader.users == 0 or tenure.remaining_seconds <= 0):
             self._moved.add(tenure.group)
             if not leader.is_led:
                 leader.opener.open_until = -math.inf
 
     def plan(self, now: float, wanted: Iterable[str]) -> Turn:
         """Return what is to be done; `wanted` are groups to renew in any case, if they are led."""
-        live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.remaining_seconds > 0}
+        live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.valid_until > now}
         moved, self._moved = self._moved, set()
-        self._given &= live.keys()
+        self._given = {name for name in self._given & live.keys() if live[name].tenure.ends_at < math.inf}
         openers = {one.opener.name: one.opener for one in live.values()}
         for opener in openers.values():
             opener.limit = math.inf
         for leader in map(live.__getitem__, self._given):
-            leader.opener.limit = min(leader.opener.limit, self._until(leader.tenure))
+            leader.opener.limit = min(leader.opener.limit, leader.tenure.ends_at + self._offset)
         renew = {live[name].opener.name for name in (moved | set(wanted)) & live.keys()}
         renew.update(name for name, opener in openers.items() if self._needs_renewal(opener, now))
         close = moved - live.keys()

@@ -15,7 +15,7 @@ from attrs import evolve
 from kubevip import Latest
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.route import AddressEvent
-from kubevip_announce_arp._upkeep.guards import FenceState, Guards
+from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
 from kubevip_announce_arp._upkeep.held import CarrierFilter, Held
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Place, Work, due
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
@@ -32,7 +32,10 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-_COLLECT_SECONDS = 0.01
+#: For so long addresses are collected for the fence. The kernel checks all of it at each change, so a large one waits.
+_COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
+#: While the fence has to be renewed, its thread takes so many in at a time: each may bring the chains of a group.
+_FENCED_AT_ONCE = 100
 
 
 class Upkeep:
@@ -143,7 +146,7 @@ class Upkeep:
         while True:
             await self._guarding.wait()
             self._guarding = Event()
-            await sleep(_COLLECT_SECONDS)
+            await sleep(_COLLECT_SECONDS + _COLLECT_SECONDS_PER_ADDRESS * self.guards.count)
             self._wake.set()
 
     async def _check(self) -> None:
@@ -177,21 +180,23 @@ class Upkeep:
         device: Device,
         report: Callable[[Health], None],
         tried: Event | None = None,
+        place: Place | None = None,
     ) -> Held:
-        """Take an address among those that are to be up from now on; `tried` is set when it was tried."""
-        tried = tried or Event()
-        place = Place(
-            address=vip.address,
-            group=tenure.group,
-            index=device.index,
-            device=device.name,
-            subnet=self._subnet_to_lead(vip, device),
-        )
+        """Take an address among those that are to be up from now on; `tried` is set when it was tried.
+
+        :param place: made ahead of the takeover; used if it is still right.
+        """
+        tried, subnet = tried or Event(), self._subnet_to_lead(vip, device)
+        if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
+            place = Place(
+                address=vip.address, group=tenure.group, index=device.index, device=device.name, subnet=subnet
+            )
         held = self.held[vip.address] = Held(
             vip=vip, tenure=tenure, report=report, place=place, put=tried, lowered=tried
         )
         self.leaders.join(tenure)
-        self.carriers.setdefault(device.index, CarrierFilter(device.trouble))
+        if device.index not in self.carriers:
+            self.carriers[device.index] = CarrierFilter(device.trouble)
         return held
 
     def _subnet_to_lead(self, vip: VirtualIP, device: Device) -> IPv4Network | IPv6Network | None:
@@ -227,6 +232,8 @@ class Upkeep:
             self.work()
 
     def report(self, held: Held) -> None:
+        if not held.is_entered:
+            return
         carrier = self.carriers.get(held.place.index)
         held.tell(
             carrier.told if carrier is not None else "",
@@ -239,7 +246,8 @@ class Upkeep:
         if self._is_working:
             return
         now = current_time()
-        for held in [held for held in self.unclaimed if held.tenure.remaining_seconds <= 0]:
+        over = {tenure for tenure in {held.tenure for held in self.unclaimed} if tenure.valid_until <= now}
+        for held in [held for held in self.unclaimed if held.tenure in over] if over else ():
             self.lower_unclaimed(held)
         turns, self._turns = self._turns, []
         before = self._troubles()
@@ -281,8 +289,8 @@ class Upkeep:
 
     def _tell(self, before: tuple[dict[int, str], str, frozenset[str]], put: Iterable[Held]) -> None:
         """Report how those do that were put up; all, if that may have changed: renewals change nothing."""
-        for name in sorted(self.leaders.shut - before[2]):
-            _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name)
+        if shut := self.leaders.shut - before[2]:
+            _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
         for held in put if self._troubles() == before else self.held.values():
             self.report(held)
 
@@ -306,7 +314,7 @@ class Upkeep:
             refresh = tuple(held.place for held in self.held.values() if not held.problem)
             if not self.fence.unfenced:
                 refresh = due(refresh, self._kernel.lives_until, now + self.offset + 2 * self._renew_seconds)
-        guard, unguard = self.guards.next_changes()
+        guard, unguard = self.guards.next_changes(_FENCED_AT_ONCE if self.held else None)
         return Work(
             guard=guard,
             unguard=unguard,
@@ -374,7 +382,8 @@ class Upkeep:
         """Take note of what happened to addresses and devices."""
         if isinstance(event, AddressEvent):
             held = self.held.get(event.address)
-            if held is not None and held.is_entered and event.ifindex == held.place.index and event.is_gone:
+            is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
+            if held is not None and held.is_entered and event.ifindex == held.place.index and is_gone:
                 self._miss(held, "somebody removed it")
             return
         for held in self.held.values():

@@ -21,7 +21,7 @@ ORDER = 10  # before any election's, which lets another node take over
 
 _DELETED_AT_ONCE = 100  # their answers fit the smallest buffer, should the kernel refuse all
 #: Whoever takes over may share this machine's processors: what nobody waits for begins so much later.
-_QUIET_SECONDS = 0.05
+_QUIET_SECONDS, _QUIET_SECONDS_PER_ADDRESS = 0.05, 0.00015
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
@@ -48,7 +48,8 @@ def withdraw(payload: bytes) -> Iterator[None]:
     will = json.loads(payload)
     if will["table"] and _close(will["table"]):
         yield
-        time.sleep(_QUIET_SECONDS)  # noqa: TID251 -- in a process of its own
+        quiet_seconds = _QUIET_SECONDS + _QUIET_SECONDS_PER_ADDRESS * len(will["addresses"])
+        time.sleep(quiet_seconds)  # noqa: TID251 -- in a process of its own
     if will["addresses"]:
         _delete(will["addresses"])
 

@@ -1,0 +1,89 @@
+"""Sends the first announcements of many addresses that are taken over together."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import Event, current_time, sleep
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kubevip import Tenure, VirtualIP
+    from kubevip_announce_arp._arp.segment import Segment
+
+_logger = logging.getLogger("kubevip.arp")
+
+#: So many addresses are announced before others have their turn: each takes some ten microseconds.
+ANNOUNCED_PER_TURN = 64
+
+#: A takeover comes in parts. It counts as over when no part has come for so long.
+_OVER_SECONDS = 0.05
+
+#: After each turn of frames that no client waits for, the processor is left to others for so long.
+PAUSE_SECONDS = 0.01
+
+
+class Announcement(NamedTuple):
+    """The frames that announce an address, and the tenure in which they may be sent."""
+
+    vip: VirtualIP
+    tenure: Tenure
+    segment: Segment
+    frames: tuple[bytes, ...]
+
+
+class Bursts:
+    """Sends the first frame of every address before the second of any: the first is enough for most neighbours.
+
+    :param is_wanted: tells whether an announcement that had to wait is still true.
+    """
+
+    def __init__(self, is_wanted: Callable[[Announcement], bool]) -> None:
+        self._is_wanted = is_wanted
+        self._unfinished: list[Announcement] = []
+        self._has_more = Event()
+
+    async def send(self, burst: Sequence[Announcement]) -> set[str]:
+        """Announce addresses; return the names of those that failed. Of many, `run` sends the second frames."""
+        refused = await _send(burst, 0)
+        if len(burst) <= ANNOUNCED_PER_TURN:
+            return refused | await _send(burst, 1)
+        self._unfinished += burst
+        self._has_more.set()
+        return refused
+
+    async def run(self) -> None:
+        """Send the second frames after each takeover, until cancelled."""
+        while True:
+            await self._has_more.wait()
+            while self._has_more.is_set():
+                self._has_more = Event()
+                await sleep(_OVER_SECONDS)
+            while self._unfinished and not self._has_more.is_set():
+                some = self._unfinished[:ANNOUNCED_PER_TURN]
+                del self._unfinished[:ANNOUNCED_PER_TURN]
+                await _send([each for each in some if self._is_wanted(each)], 1)
+                await sleep(PAUSE_SECONDS)
+
+
+async def _send(burst: Sequence[Announcement], number: int) -> set[str]:
+    """Send the frame with this number of each announcement; return the names of the addresses for which that failed."""
+    refused: set[str] = set()
+    burst = [each for each in burst if number < len(each.frames)]
+    for start in range(0, len(burst), ANNOUNCED_PER_TURN):
+        some = burst[start : start + ANNOUNCED_PER_TURN]
+        await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in some).items()))
+        # The event loop's clock is slow to read. A stall between these two readings ends tenures early, never late.
+        offset = -time.monotonic() + current_time()
+        for vip, tenure, segment, frames in some:
+            try:
+                if tenure.valid_until > time.monotonic() + offset:
+                    segment.send(vip.address, frames[number])
+            except OSError as error:  # `announce` tries it again, and says so
+                _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)
+                refused.add(vip.name)
+    return refused

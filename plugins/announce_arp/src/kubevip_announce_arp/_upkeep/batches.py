@@ -1,0 +1,51 @@
+"""Does one piece of work for all tasks that ask for it at about the same time: at the start there are thousands."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from anyio import Event, sleep
+
+from kubevip import in_turns
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+ItemT = TypeVar("ItemT")
+ResultT = TypeVar("ResultT")
+
+#: After a batch of so many more are likely to come, and are collected for so long.
+_MANY, _COLLECT_SECONDS = 20, 0.05
+
+
+class Batches(Generic[ItemT, ResultT]):
+    """Collects items while `run` runs, and gives them to `work` together. `work` must not raise."""
+
+    def __init__(self, work: Callable[[Sequence[ItemT]], Awaitable[ResultT]]) -> None:
+        self._work = work
+        self._waiting: dict[Event, ItemT] = {}
+        self._result: list[ResultT] = []  # of the batch that is being collected, when it is done
+        self._has_waiting = Event()
+
+    async def submit(self, item: ItemT) -> ResultT:
+        """Return the result of a batch that has this item, and begins after this call."""
+        done, result = Event(), self._result
+        self._waiting[done] = item
+        self._has_waiting.set()
+        try:
+            await done.wait()
+        finally:
+            self._waiting.pop(done, None)
+        return result[0]
+
+    async def run(self) -> None:
+        """Work on one batch after the other, until cancelled."""
+        while True:
+            await self._has_waiting.wait()
+            waiting, result = self._waiting, self._result
+            self._waiting, self._result, self._has_waiting = {}, [], Event()
+            result.append(await self._work(tuple(waiting.values())))
+            async for done in in_turns(waiting):
+                done.set()
+            if len(waiting) >= _MANY:
+                await sleep(_COLLECT_SECONDS)
