@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+from attrs import evolve
+
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.timing import DEFAULT
@@ -96,3 +98,19 @@ def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
     assert not overload.note(0.0, LATE_TICKS + CALM_SECONDS)
     assert overload.note(0.0, LATE_TICKS + CALM_SECONDS + 0.1)
     assert overload.timing is DEFAULT
+
+
+def test_groups_keep_one_lease_while_a_voter_restarts() -> None:
+    """It refuses everything at first; each heartbeat would cost a look at every group."""
+    world = SlowNode(3, weather=evolve(CALM, groups=300))
+    world.begin()
+    world._play(1.0)
+    world._crash(world.machines["n3"])
+    world._play(1.6)
+    if world.machines["n3"].node is not None:
+        world._crash(world.machines["n3"])
+    world._start(world.machines["n3"])
+    for _ in range(10):
+        world._play(world.now + 0.02)
+        held = [holding for name in ("n1", "n2") for holding in world.node(name).state.holdings.values()]
+        assert [holding.lease.is_shared for holding in held] == [True] * 300

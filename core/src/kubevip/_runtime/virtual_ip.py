@@ -117,10 +117,10 @@ class VirtualIPTask:
         """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
 
         async def with_next(announcer: Announcer) -> None:
-            self._is_ready = False
+            self._is_ready, with_this = False, (*opened, announcer)
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
             async with ready:
-                await self._with_announcers(closed[1:], (*opened, announcer))
+                await self._with_announcers(closed[1:], with_this)
 
         if closed:
             await closed[0].while_filled(with_next)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from random import Random
@@ -21,7 +21,7 @@ from anyio.abc import TaskGroup
 
 from kubevip import Candidacy, Handover, Latest, Lease
 from kubevip.errors import ElectionError
-from kubevip_election_raft._candidate import Candidate
+from kubevip_election_raft._candidate import Backlog, Candidate
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -98,6 +98,7 @@ class RaftElection:
         self._offers_changed = Event()
         self._state: Latest[SoftState | None] = Latest(None)
         self._lease = Lease(-math.inf)  # of all groups that are held here
+        self._backlog = Backlog(self._tell_now)
         self._releases = Releases(self._wait_until_withdrawn)
         self._leader_requests = LeaderRequests(process.name, self._state, clock=clock, rng=rng)
         self._contact = Contact(self._state, self._longest_promise, self._tell_all)
@@ -132,6 +133,8 @@ class RaftElection:
             self._tasks = tg
             tg.start_soon(driver.run)
             tg.start_soon(self._tell_offers)
+            tg.start_soon(self._backlog.tell_rising)
+            tg.start_soon(self._backlog.tell_others)
             tg.start_soon(self._releases.run, driver)
             tg.start_soon(self._contact.run)
             await self._inheritance.run()
@@ -286,12 +289,11 @@ class RaftElection:
             (before.leaving, state.leaving),
             (before.agreed.placements, state.agreed.placements),
         )
-        changed = [(old, new) for old, new in pairs if old is not new]
-        return [
-            seat
-            for group, seat in self._candidates.items()
-            if any([old.get(group) is not new.get(group) for old, new in changed])
-        ]
+        changed: set[str] = set()
+        for old, new in pairs:
+            if old is not new:
+                changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
+        return [seat for group, seat in self._candidates.items() if group in changed]
 
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
         """Take what a peer said in one breath."""
@@ -332,11 +334,18 @@ class RaftElection:
     def _longest_promise(self) -> float:
         return self._driver.node.timing.promise_seconds if self._driver is not None else 0.0
 
-    def _tell(self, seats: Iterable[Candidate], state: SoftState) -> None:
+    def _tell(self, seats: Collection[Candidate], state: SoftState) -> None:
+        self._backlog.tell(seats, state.holdings)
+
+    def _tell_now(self, seats: Iterable[Candidate]) -> None:
+        state = self._state.value
+        assert state is not None  # nobody is told before there is one
         # The order of the two readings matters: a stall between them makes the tenure end earlier, never later.
         anyio_now = current_time()
         now = self._clock.now()
         for seat in seats:
+            if self._candidates.get(seat.candidacy.group) is not seat:  # it ended while it waited
+                continue
             holding = state.holdings.get(seat.candidacy.group)
             if holding is not None and holding.until <= now:
                 holding = None
@@ -418,7 +427,7 @@ class RaftElection:
         """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
         if self._driver is None or self._inheritance.may_be_up(group):  # then the promises of others end it
             return
-        await self._releases.release(group, Node.release)
+        await self._releases.release((group,), Node.release)
         if self._candidates:
             self._offers_changed.set()
             return

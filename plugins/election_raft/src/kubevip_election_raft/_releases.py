@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from anyio import Event, create_task_group
 from anyio.lowlevel import checkpoint
 
-from kubevip import in_turns
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._machine.driver import Driver
 
-#: So many tasks are started in one turn of the event loop: a few milliseconds, so that heartbeats come in between.
-GROUPS_PER_TURN = 100
+#: So many tasks wait for the groups of one decision. More groups share them: they fall silent together, and a task for
+#: each would take longer than that.
+MOST_TASKS = 20
 
 #: Releases groups: a method of the node.
 Release = Callable[[Node, Iterable[str], float], Ready]
@@ -42,8 +42,8 @@ class Releases:
                 await self._is_waiting.wait()
                 self._is_waiting = Event()
                 groups, self._waiting = self._waiting, []
-                async for group in in_turns(groups, GROUPS_PER_TURN):
-                    tg.start_soon(self._withdraw, group)
+                for first in range(min(len(groups), MOST_TASKS)):
+                    tg.start_soon(self._withdraw, groups[first::MOST_TASKS])
 
     def withdraw(self, groups: Iterable[str]) -> None:
         """Give back these groups, unless that is under way."""
@@ -53,20 +53,21 @@ class Releases:
             self._waiting += new
             self._is_waiting.set()
 
-    async def _withdraw(self, group: str) -> None:
+    async def _withdraw(self, groups: Sequence[str]) -> None:
         try:
-            await self._wait_until_withdrawn(group)
-            await self.release(group, Node.release_leaving)
+            for group in groups:
+                await self._wait_until_withdrawn(group)
+            await self.release(groups, Node.release_leaving)
         finally:
-            self._withdrawing.discard(group)
+            self._withdrawing.difference_update(groups)
 
-    async def release(self, group: str, release: Release) -> None:
-        """Release a group in one step with all others that are released in the same turn of the event loop."""
+    async def release(self, groups: Sequence[str], release: Release) -> None:
+        """Release groups in one step with all others that are released in the same turn of the event loop."""
         if (batch := self._batches.get(release)) is not None:
-            batch[0].append(group)
+            batch[0].extend(groups)
             await batch[1].wait()
             return
-        groups, is_released = self._batches[release] = [group], Event()
+        groups, is_released = self._batches[release] = [*groups], Event()
         try:
             await checkpoint()
         finally:

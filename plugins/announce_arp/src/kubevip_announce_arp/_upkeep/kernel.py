@@ -59,7 +59,8 @@ class Place:
     def described(cls, fields: Mapping[str, Any]) -> Place:
         """Return the place that `describe` described."""
         subnet = None if fields["subnet"] is None else ip_network(fields["subnet"])
-        return cls(**{**fields, "address": ip_address(fields["address"]), "subnet": subnet})
+        parsed: dict[str, Any] = {**fields, "address": ip_address(fields["address"]), "subnet": subnet}
+        return cls(**parsed)
 
 
 #: Why an address is not put up that may be the next time, if it is still to be: it took too long.

@@ -216,6 +216,7 @@ class Node(SelfOrganizing):
         :param request: not 0: the leader answers with an OffersResponse that repeats it.
         """
         self._expire_leases(now)
+        self._awake_since = now  # a first offer moves its turn to stand into the past, which is no lateness
         marked = tuple(self._mark_spent(offer) for offer in offers)
         new = evolve(self.offers, offers=marked, is_leaving=is_leaving)
         self._holder.ask_for_at_least(promise_seconds, now)

@@ -22,7 +22,7 @@ import anyio.lowlevel
 from anyio import CapacityLimiter, Event, create_task_group, to_thread
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.messages import Message, Process, Release
+from kubevip_election_raft._consensus.values.messages import AppendEntries, Message, Process, Release
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._wire.callbacks import Alarm
 
@@ -218,6 +218,9 @@ def _hear(sender: Process, messages: Iterable[Message], node: Node, now: float) 
 def _about(sender: Process, message: Message) -> Hashable:
     """Return what tells whether a newer message replaces this one, while it waits.
 
-    Of one kind the newest says everything, but for a release, which speaks of its claims only.
+    Of one kind the newest says everything, but for a release, which speaks of its claims only. A heartbeat does
+    not replace entries either, or a member that is busy would never catch up with the log.
     """
+    if isinstance(message, AppendEntries):
+        return sender.name, AppendEntries, bool(message.entries)
     return sender.name, type(message), message.claims if isinstance(message, Release) else ()

@@ -33,10 +33,12 @@ class Notices:
             return
         self._looked_at = sources
         if self._finds_itself:  # whoever waits does so for a moment, and there is no list to compare with
-            notices = frozenset(filter(None, (of_overload(node),)))
+            notices = frozenset[str]()
         else:
-            own_notices = (waits(node, own), of_configuration(node), of_overload(node))
+            own_notices = (waits(node, own), of_configuration(node))
             notices = frozenset(filter(None, (*own_notices, *of_others(node, now))))
+        if node.overload.is_there and not self._is_overloaded:  # once, although its figures change
+            logger.warning("%s", of_overload(node))
         if self._is_overloaded and not node.overload.is_there:
             logger.info("%s keeps up again: its promises are as short as before", node.process.name)
         self._is_overloaded = node.overload.is_there

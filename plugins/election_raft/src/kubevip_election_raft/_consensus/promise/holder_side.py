@@ -29,6 +29,9 @@ from kubevip_election_raft._consensus.values.messages import Claim, PromiseReque
 from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
+#: An answer that refuses more groups is used only if it is needed.
+FEW_REFUSALS = 64
+
 
 class Holder:
     """The groups that one process holds or asks for."""
@@ -237,6 +240,8 @@ class Holder:
             self._ahead[voter] = response
             return None
         (asked_at, until), newest = self._asked[response.round], self._answers.get(voter)
+        if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
+            return asked_at  # as if it were lost: each refused group would be looked at by itself, at each heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
         if newest is not None and response.round < newest.round:  # late: it says more of what was refused since only
             self._count_late(voter, response.round, until, newest.refused - refused)
@@ -249,6 +254,12 @@ class Holder:
             self._answers[voter] = Answer(response.round, until, refused)
         self._look(now)
         return asked_at
+
+    def _can_do_without(self, voter: str, round_: int) -> bool:
+        """Return whether a majority without that peer promised everything, in this round or the one before."""
+        others = (answer for name, answer in self._answers.items() if name != voter and name in self._voters)
+        willing = sum(not answer.refused and answer.round >= round_ - 1 for answer in others)
+        return voter != self._process.name and willing >= self._quorum
 
     def _count_late(self, voter: str, round_: int, until: float, groups: Collection[str]) -> None:
         for group in groups:

@@ -137,7 +137,8 @@ class Promises:
     ) -> PromiseResponse | None:
         """Give or refuse what `process` asks for; `now` is the time of receipt, `agreed` what is known of the log.
 
-        Returns None for a request that is older than one that was seen: an answer to it would be of no use.
+        Returns None for a request that is older than one that was seen, or whose many claims are all refused: an answer
+        to it would be of no use.
         """
         place = (process.incarnation, request.round)
         if place < self._newest.get(process.name, (0, 0)) or self.is_dead(process):
@@ -164,6 +165,8 @@ class Promises:
             self._waiting[process.name] = _Parked(
                 process=process, request=request, free_at=free_at, answer_at=answer_at
             )
+        if len(refused) == len(request.claims) > FEW_RECORDS:
+            return None
         return self._answer_to(process, request, tuple(refused))
 
     def _renew(self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float) -> bool:
