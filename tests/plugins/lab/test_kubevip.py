@@ -151,3 +151,12 @@ def test_keeper_releases_what_a_killed_holder_held(election: str, will: str, tmp
     assert [each["two_holders_ms"] for each in json.loads(done.stdout)["rounds"]] == [0]
     said = "".join(file.read_text() for file in logs.glob("n?.log"))
     assert f"the process is dead: done function={will}" in said
+
+
+def test_stress_reads_the_status_and_causes_no_fault(tmp_path: Path) -> None:
+    arguments = ("--addresses", "5", "--stress", "1", "--rest", "0")
+    done = lab("many", *arguments, "--json", directory=tmp_path)
+
+    (case,) = json.loads(done.stdout)["cases"]
+    assert (case["held"], case["moves"]) == (5, [])
+    assert [case["stress"][key] for key in ("statuses", "failed_statuses", "doubles")] == [1, 0, 0]

@@ -219,7 +219,9 @@ def run(args: argparse.Namespace, client: Client) -> int:
     if getattr(args, "ipv6", False) and args.against:
         raise KubevipError("--ipv6: the lab measures keepalived with IPv4 only; leave out --against")
     if args.lab_command == "many" and election == "k8s" and (args.ipv6 or args.against or args.groups == "own"):
-        raise KubevipError("--election k8s measures IPv4 Services of one Lease; leave out --ipv6, --against and --groups")
+        raise KubevipError(
+            "--election k8s measures IPv4 Services of one Lease; leave out --ipv6, --against and --groups"
+        )
     if not getattr(args, "json", False):  # before the imports, which take a moment
         print(INTRODUCTIONS[args.lab_command], flush=True)
 

@@ -38,9 +38,10 @@ _LAPSE = re.compile(r": gave up | silenced \d+ addresses| fence: .* silent")
 class Stress:
     """The outcome of `seconds` of stress.
 
-    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the questions without
-    one. `terms` counts elections, `lapses` the lines of log about addresses that fell silent, `moved` the addresses that
-    have another holder at the end, and `doubles` the questions that two nodes answered.
+    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the questions
+    without one. `terms` counts elections, `lapses` the lines of log about addresses that fell silent, `moved` the
+    addresses that have another holder at the end, and `doubles` the questions that two nodes answered.
+    `lost_pings` are of about a thousand a second.
     """
 
     seconds: float
@@ -51,6 +52,7 @@ class Stress:
     lapses: int
     moved: int
     doubles: int
+    lost_pings: int
 
     @property
     def is_good(self) -> bool:
@@ -61,7 +63,7 @@ class Stress:
         return (
             f"{self.seconds:.0f} s of stress, {self.changes} changed files, {self.statuses} statuses"
             f" ({self.failed_statuses} failed): {self.terms} elections, {self.lapses} lapsed leases,"
-            f" {self.moved} addresses moved, two holders {self.doubles} times"
+            f" {self.moved} addresses moved, {self.lost_pings} pings lost, two holders {self.doubles} times"
         )
 
 
@@ -98,6 +100,7 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: 
         lapses=_count_lines(nodes, _LAPSE) - lapses,
         moved=sum(before != after for before, after in zip(holders, crowd.holders, strict=True)),
         doubles=len(crowd.doubles),
+        lost_pings=max(crowd.open_questions, 0),
     )
 
 

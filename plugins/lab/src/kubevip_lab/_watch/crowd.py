@@ -105,6 +105,8 @@ class Crowd:
         """The longest time between two answers of each address; of use for the sample."""
         self.doubles: list[float] = []
         """When two nodes answered one question."""
+        self.open_questions = 0
+        """How many of the questions to all nodes have no answer."""
         self.late_seconds = 0.0
         """By how much this client was itself late."""
 
@@ -160,6 +162,7 @@ class Crowd:
             self._send(place)
         for place in islice(self._surveyed, min(SURVEYED, len(self.last))):
             self._sequence = (self._sequence + 1) % 0x4000
+            self.open_questions += 1
             head, base = self._heads[place]
             with suppress(OSError):
                 self._sockets[0].send(_BROADCAST + head + self._pings.question(_SURVEY, self._sequence, base))
@@ -187,6 +190,7 @@ class Crowd:
             at = monotonic() if stamp is None else stamp - ahead
             if heard.identifier == _SURVEY:
                 key = place, heard.number
+                self.open_questions -= key not in self._answered_by
                 if self._answered_by.setdefault(key, heard.holder) != heard.holder:
                     self.doubles.append(at)
                 if len(self._answered_by) > 1000:
