@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
 from ipaddress import IPv4Address
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, cast
@@ -19,7 +20,7 @@ from kubevip_announce_arp._upkeep import belongings
 from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import AsyncGenerator, Iterable
     from pathlib import Path
 
     from kubevip_announce_arp._netlink.devices import Devices
@@ -39,8 +40,9 @@ class OneDevice:
         return ()
 
 
-def announcer(state_dir: Path) -> AddressAnnouncer:
-    return AddressAnnouncer(
+@asynccontextmanager
+async def announcer(state_dir: Path) -> AsyncGenerator[AddressAnnouncer]:
+    address = AddressAnnouncer(
         host=make_host(state_dir),
         devices=cast("Devices", OneDevice()),
         kernel=cast("Kernel", SimpleNamespace(prepare=lambda address, device: None)),  # nothing is put up
@@ -50,6 +52,11 @@ def announcer(state_dir: Path) -> AddressAnnouncer:
         inquiry=None,
         look=lambda addresses: OtherInstances(frozenset(), {}),
     )
+    async with create_task_group() as tg:  # all of `run` that needs no kernel
+        tg.start_soon(address._occupants.run)
+        tg.start_soon(address._belongings.run)
+        yield address
+        tg.cancel_scope.cancel()
 
 
 def vip(number: int) -> VirtualIP:
@@ -72,7 +79,7 @@ async def test_addresses_prepared_at_once_are_recorded_in_few_writes(
 ) -> None:
     writes = Writes()
     monkeypatch.setattr(belongings, "write_owned", writes)
-    address, done, prepared = announcer(tmp_path), Event(), list[int]()
+    done, prepared = Event(), list[int]()
 
     async def prepare(number: int) -> None:
         async with address.prepare(vip(number)):
@@ -82,7 +89,7 @@ async def test_addresses_prepared_at_once_are_recorded_in_few_writes(
             await done.wait()
 
     with fail_after(10):
-        async with create_task_group() as tg:
+        async with announcer(tmp_path) as address, create_task_group() as tg:
             for number in range(COUNT):
                 tg.start_soon(prepare, number)
 
@@ -92,13 +99,13 @@ async def test_addresses_prepared_at_once_are_recorded_in_few_writes(
 
 async def test_address_is_recorded_later_when_the_disk_refused_it(tmp_path: Path) -> None:
     directory = tmp_path / "state"
-    address = announcer(directory)
 
-    with pytest.raises(AnnounceError, match=r"v1: .*No such file"):
+    async with announcer(directory) as address:
+        with pytest.raises(AnnounceError, match=r"v1: .*No such file"):
+            async with address.prepare(vip(1)):
+                pass
+        directory.mkdir()
         async with address.prepare(vip(1)):
             pass
-    directory.mkdir()
-    async with address.prepare(vip(1)):
-        pass
 
     assert read_owned(directory) == {Ownership(str(vip(1).address), "e0")}
