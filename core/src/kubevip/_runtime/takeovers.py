@@ -51,9 +51,9 @@ SECONDS_PER_ADDRESS = 0.00015
 #: Groups that are silent are released so many in a turn of the event loop.
 RELEASED_PER_TURN = 200
 
-#: The rest of the work takes half a millisecond for each address, and nobody waits for it. After each turn others have
-#: the processor for so long, first of all the election, which has to renew.
-PAUSE_SECONDS = 0.01
+#: The rest of the work takes half a millisecond for each address, and nobody waits for it. Turns are so far apart that
+#: others have the processor most of the time, first of all the election, which has to renew.
+PAUSE_SECONDS = 0.03
 
 
 @define(kw_only=True, eq=False)

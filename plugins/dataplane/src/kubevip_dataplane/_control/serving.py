@@ -65,7 +65,7 @@ class ServedListener:
         self._ill: Mapping[str, str] = {}
         self._check_problem = ""
         self._is_leaving = False
-        self._log_level = logging.DEBUG if listener.is_bound and pool.has_many_tenants else logging.INFO
+        self._log_level = logging.INFO
         self._all_closed = Event()
         self._patience = CancelScope(shield=True)
 
@@ -194,6 +194,8 @@ class ServedListener:
 
     def enter(self) -> None:
         """Have the workers serve it."""
+        if self._listener.is_bound and self._pool.has_many_tenants:
+            self._log_level = logging.DEBUG
         self._pool.admit(self)
         self._pool.names.add(self)
         self._report()
