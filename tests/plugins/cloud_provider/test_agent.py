@@ -116,7 +116,7 @@ async def test_address_is_released_when_the_service_is_deleted():
         assert not found["metadata"].get("annotations")
 
 
-async def test_service_deleted_while_nobody_was_there_frees_its_address():
+async def test_service_deleted_unseen_frees_its_address():
     """Scenarios 61 and 65."""
     cluster = cluster_with(cidr_shop="192.168.0.200/31")
     put_service(cluster, "shop/a")

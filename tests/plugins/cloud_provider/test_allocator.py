@@ -146,7 +146,7 @@ def test_requested_address_is_given_or_refused_with_the_reason(asked, why, where
     assert cluster.addresses("shop/web") == "10.0.0.9"  # and without a wish whatever is free
 
 
-def test_refused_request_waits_for_its_address_and_keeps_the_old_one():
+def test_refused_request_waits_and_keeps_its_old_address():
     cluster = Cluster(cidr_shop="10.0.0.8/29")
     cluster.put("shop/a")
     cluster.put("shop/b")
@@ -236,7 +236,7 @@ def test_key_for_sharing_is_heeded_when_it_is_added():
     assert cluster.addresses("shop/web", "shop/ssh", "blog/ssh") == ["10.0.0.8", "10.0.0.8", ""]
 
 
-def test_waiting_service_that_wants_nothing_any_more_is_passed_over():
+def test_waiting_service_that_wants_nothing_is_passed_over():
     cluster = Cluster(cidr_shop="10.0.0.8/32")
     for name in ("shop/a", "shop/b", "shop/c"):
         cluster.put(name)

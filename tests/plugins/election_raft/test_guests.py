@@ -96,7 +96,7 @@ def test_group_of_a_dead_guest_goes_elsewhere() -> None:
     assert len(group.holders) == 1
 
 
-def test_groups_of_a_dead_member_are_spread_over_voters_and_guests() -> None:
+def test_groups_of_a_dead_member_go_to_voters_and_guests() -> None:
     group = lead("n4", "n5", groups=tuple(f"g{number}" for number in range(12)))
     assert {name: held(group, name) for name in group.members} == {"n1": 4, "n2": 4, "n3": 4, "n4": 0, "n5": 0}
     group.crash("n3")
@@ -122,7 +122,7 @@ def held(group: Group, name: str) -> int:
     return sum(group.holders_of(it) == [name] for it in group.groups)
 
 
-def test_member_of_an_earlier_release_votes_in_no_group_with_guests() -> None:
+def test_earlier_release_votes_in_no_group_with_guests() -> None:
     """It would lose them from its log: the first guest waits for it, and later it is refused."""
     group = Group()
     group.elect()

@@ -218,7 +218,7 @@ async def remembering(cluster: FakeCluster, folder: Path) -> AsyncGenerator[Foll
         tg.cancel_scope.cancel()
 
 
-async def test_node_that_starts_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
+async def test_node_without_the_api_knows_whose_the_lease_is(cluster: FakeCluster, tmp_path: Path) -> None:
     async with remembering(cluster, tmp_path) as node:
         await until(lambda: SHARED in held(node))
         await sleep(SAVE_SECONDS + 1)

@@ -35,7 +35,7 @@ class ResolvedInstance:
 
 @frozen(kw_only=True)
 class Resolved:
-    """Everything that can be brought about. Whatever is named in it is in it.
+    """Everything that can be brought about. It contains all that it names.
 
     `instances` are those that something in it uses, and all sources and observers. A group's `election`, a virtual
     IP's `group` and `announcers`, a load balancer's `proxy` and `bind_to` name what is listed here; the `options` of

@@ -50,7 +50,7 @@ class Leading:
 class Following:
     """This node does not lead; `leader` is the name of the node that does, if it is known.
 
-    Whoever gives leadership away in good order says until when nobody else can have it, a reading of
+    An election that gives leadership away in good order says until when nobody else can have it, a reading of
     `anyio.current_time()`: what was held may answer until it is withdrawn, at once but one thing after the other.
     Without it everything falls silent first, and is withdrawn then.
     """

@@ -14,7 +14,7 @@ class MetricsConfig:
     """Where metrics are served, and under which names."""
 
     listen: str = field(default="127.0.0.1:2112", validator=check_listen)
-    """Address and port. Whoever reaches them reads all that `kubevip status` shows: nothing asks for a password."""
+    """Address and port. Anybody who reaches them reads all that `kubevip status` shows: nothing asks for a password."""
     kube_vip_names: bool = False
     """Whether metrics are also served under the names of kube-vip, for its dashboards."""
 

@@ -180,7 +180,7 @@ class Backends:
         :param among: says of a key whether that backend may be chosen; None: all may.
         :param rather: says of a key whether that backend is to be chosen if it is up.
         :param client: whoever has the same one gets the same backend while that is up; "": all take turns.
-        Whoever gets one says how it went: `answered` or `failed`, or `spared` when it gave up before knowing.
+        The caller says how it went: `answered` or `failed`, or `spared` when it gave up before knowing.
         """
         is_free = not tried and not self._down and among is None and rather is None
         if is_free and self._circle is not None and not client and not self._growing:

@@ -1,8 +1,8 @@
 """What this node does about one group. No input or output, no clock, no chance.
 
 Rules
-1. Who is first in line holds the group, while its lease is good. It need not ask anybody: nobody can come before it.
-2. Who waits and sees a better node behind it goes back to the end. So the best one is next when the holder is lost, and
+1. The first in line holds the group, while its lease is good. It need not ask anybody: nobody can come before it.
+2. A node that waits before a better one goes back to the end. So the best one is next when the holder is lost, and
    a takeover needs no agreement.
 3. A holder gives the group away only to the next in line, and only for a reason: somebody asked for it, that node can
    hold more of the group, or it is preferred and has been there for long enough.

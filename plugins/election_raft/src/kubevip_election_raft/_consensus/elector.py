@@ -34,7 +34,7 @@ class Elector(Newcomer):
         self._found(now)
         response = self._voter.pre_vote(request, self._wait_of(sender, now))
         if response.is_granted and self._role is Role.PRE_CANDIDATE:
-            # Who has a newer log would refuse this member for ever (3.6.1), so there is nothing to be first in.
+            # A peer with a newer log would refuse this member for ever (3.6.1), so there is nothing to be first in.
             is_behind = (request.last_term, request.last_index) > (self._log.last_term, self._log.last_index)
             if is_behind or self._election_timer.goes_after(request, position_of(sender.name, self.members)):
                 self._follow(None, now)
@@ -176,7 +176,7 @@ class Elector(Newcomer):
         """End a round that was not won; the next one begins after a random time."""
         members_index = self._log.members()[0]
         if members_index > self._log.commit or (self._asks and members_index == 0):
-            # Who met this member before its log named it as one that votes has no vote without its word.
+            # A peer that met this member before its log named it as one that votes has no vote without its word.
             self._send_early(self.other_voters, self.introduction)
         self._follow(None, now)
         self._election_timer.retry(now)

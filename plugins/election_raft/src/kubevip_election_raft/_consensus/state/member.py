@@ -256,11 +256,11 @@ class Member:
         # Guests have nothing to say to one another.
         self.peers.set_names((*self.other_voters, *self.guests) if self.is_member else self.other_voters)
         self._voter.promises.members_index = index
-        # Who begins anew in a later epoch votes for those that were kept: it has given no vote in that one.
+        # A member that begins anew in a later epoch votes for those that were kept: it has given no vote in that one.
         begins_anew = self.membership is Membership.STRANGER and not self._is_new and index == 0
         if not self._told:  # which says whom to hear, and not who has a vote
             self._voter.is_entitled = self.membership is Membership.MEMBER or begins_anew or self._is_named
-        # Who was told of newer members lacks what is agreed on, and can win no election (3.6.1).
+        # A member that was told of newer members lacks what is agreed on, and can win no election (3.6.1).
         self._election_timer.is_voter = self._voter.is_entitled and self.is_member and not self._told
         if self.is_member:
             self._election_timer.position = self.members.index(self.process.name)
