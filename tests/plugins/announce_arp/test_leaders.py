@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
-from anyio import current_time
+from anyio import current_time, sleep
 
 from kubevip import Lease, Tenure
 from kubevip.testing import make_tenure
@@ -218,3 +218,21 @@ async def test_gate_follows_the_lease_when_a_group_does_again(rig: Rig) -> None:
         rig.open()
     lease.renew(current_time() + 3)
     assert rig.thread.renewing[opener]() == pytest.approx(current_time() + 3 + OFFSET)
+
+
+async def test_gate_heeds_an_end_that_a_group_had_when_it_came(rig: Rig) -> None:
+    _, (tenure,) = sharing("g", seconds=3)
+    tenure._move(current_time() + 0.1)
+    rig.leaders.join(tenure)
+    (opener,) = rig.open()
+    assert rig.thread.renewing[opener]() == pytest.approx(current_time() + 0.1 + OFFSET)
+
+
+async def test_group_that_ran_out_leaves_its_gate_at_once(rig: Rig) -> None:
+    _, (given, kept) = sharing("given", "kept", seconds=3)
+    for tenure in (given, kept):
+        rig.leaders.join(tenure)
+    given._move(current_time() + 0.1)
+    rig.open()
+    await sleep(0.2)
+    assert rig.leaders.plan(current_time(), ()).close == {"given"}

@@ -199,6 +199,7 @@ class ArpAnnouncer:
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Repeat no announcement of these tenures; see `kubevip.abc.SupportsBatches`."""
         ended = set(tenures)
+        self._bursts.silenced.update(ended)
         for announced in self._announced.values():
             if announced.tenure in ended:
                 self._timetable.remove(announced)

@@ -6,11 +6,12 @@ import logging
 import time
 from collections import Counter
 from typing import TYPE_CHECKING, NamedTuple
+from weakref import WeakSet
 
 from anyio import Event, current_time, sleep
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Container, Sequence
 
     from kubevip import Tenure, VirtualIP
     from kubevip_announce_arp._arp.segment import Segment
@@ -46,12 +47,14 @@ class Bursts:
         self._is_wanted = is_wanted
         self._unfinished: list[Announcement] = []
         self._has_more = Event()
+        self.silenced: WeakSet[Tenure] = WeakSet()
+        """Tenures that were given away: their frames would draw clients away from the next holder."""
 
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
         """Announce addresses; return the names of those that failed. Of many, `run` sends the second frames."""
-        refused = await _send(burst, 0)
+        refused = await _send(burst, 0, self.silenced)
         if len(burst) <= ANNOUNCED_PER_TURN:
-            return refused | await _send(burst, 1)
+            return refused | await _send(burst, 1, self.silenced)
         self._unfinished += burst
         self._has_more.set()
         return refused
@@ -66,11 +69,11 @@ class Bursts:
             while self._unfinished and not self._has_more.is_set():
                 some = self._unfinished[:ANNOUNCED_PER_TURN]
                 del self._unfinished[:ANNOUNCED_PER_TURN]
-                await _send([each for each in some if self._is_wanted(each)], 1)
+                await _send([each for each in some if self._is_wanted(each)], 1, self.silenced)
                 await sleep(PAUSE_SECONDS)
 
 
-async def _send(burst: Sequence[Announcement], number: int) -> set[str]:
+async def _send(burst: Sequence[Announcement], number: int, silenced: Container[Tenure]) -> set[str]:
     """Send the frame with this number of each announcement; return the names of the addresses for which that failed."""
     refused: set[str] = set()
     burst = [each for each in burst if number < len(each.frames)]
@@ -81,7 +84,7 @@ async def _send(burst: Sequence[Announcement], number: int) -> set[str]:
         offset = -time.monotonic() + current_time()
         for vip, tenure, segment, frames in some:
             try:
-                if tenure.valid_until > time.monotonic() + offset:
+                if tenure not in silenced and tenure.valid_until > time.monotonic() + offset:
                     segment.send(vip.address, frames[number])
             except OSError as error:  # `announce` tries it again, and says so
                 _logger.debug("not announced vip=%s device=%s: %s", vip.name, segment.device.name, error)

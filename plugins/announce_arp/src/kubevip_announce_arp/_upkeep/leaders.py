@@ -97,6 +97,8 @@ class Leaders:
                 self._forget(leader)
             leader = self._leaders[tenure.group] = self._follow(tenure)
             self.inherited.discard(tenure.group)
+            if leader.is_led and tenure.ends_at < math.inf:
+                self._end(tenure.group)
         leader.users += 1
 
     def leave(self, tenure: Tenure) -> None:
@@ -119,6 +121,7 @@ class Leaders:
         """Return what is to be done; `wanted` are groups to renew in any case, if they are led."""
         live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.valid_until > now}
         moved, self._moved = self._moved, set()
+        moved |= self._given - live.keys()  # they ran out before anybody said so, and their gate is open still
         self._given = {name for name in self._given & live.keys() if live[name].tenure.ends_at < math.inf}
         openers = {one.opener.name: one.opener for one in live.values()}
         for opener in openers.values():
