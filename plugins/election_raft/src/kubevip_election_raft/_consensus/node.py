@@ -139,7 +139,7 @@ class Node(SelfOrganizing):
             self._rests_until = now + REST_SECONDS
             self._compact()
             self._hand_over(now)
-            self._organize(now)
+        self._organize(now)
         if self._holder.claims:  # both in one go, so that the machine wakes up once
             self._holder.beat_at = min(self._holder.beat_at, now)
 
