@@ -21,8 +21,8 @@ from attrs import frozen
 from report import Row, arguments, enter_network_namespace, publish, row
 
 from kubevip import Backend, Desired, Event, Group, Host, Instance, Kind, LoadBalancer, Provider, Section, VirtualIP
-from kubevip._daemon.garbage import GarbageCollection
 from kubevip._daemon.node import SWITCH_SECONDS
+from kubevip._daemon.scheduling.garbage import GarbageCollection
 from kubevip.abc import Election, Observer
 from kubevip.testing import ManualElection, running_app
 from kubevip_announce_arp.plugin import ADDRESS, ARP

@@ -15,7 +15,7 @@ from attrs import evolve
 from kubevip import Backend, Listener, ListenerHealth, Tenure
 from kubevip.errors import ProxyError
 from kubevip.testing import check_proxy
-from kubevip.testing._exchange import GONE
+from kubevip.testing._checks.exchange import GONE
 
 pytestmark = pytest.mark.anyio
 

@@ -10,7 +10,7 @@ from anyio import create_task_group, current_time, sleep
 from kubevip import Candidacy, Desired, Latest, Leadership, Leading, Placement
 from kubevip._plugins import builtin
 from kubevip._plugins.builtin import LEASE_SECONDS, SingleElection, StaticSource
-from kubevip._runtime.campaign import Campaign
+from kubevip._runtime.leadership.campaign import Campaign
 from kubevip.abc import SupportsFitness, SupportsLoad
 from kubevip.testing import check_plugin
 

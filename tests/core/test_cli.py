@@ -25,7 +25,7 @@ from kubevip.errors import (
     NotPermittedError,
     PluginError,
 )
-from kubevip_keeper._lock import Lock
+from kubevip_keeper._state.lock import Lock
 
 if TYPE_CHECKING:
     import argparse

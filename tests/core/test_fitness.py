@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kubevip import Health, Level
-from kubevip._runtime.fitness import LONGEST_RISE_SECONDS, PARTLY_FIT, RISE_SECONDS, STEADY_SECONDS, Fitness
+from kubevip._runtime.leadership.fitness import LONGEST_RISE_SECONDS, PARTLY_FIT, RISE_SECONDS, STEADY_SECONDS, Fitness
 
 pytestmark = pytest.mark.anyio
 

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from kubevip._daemon.garbage import GarbageCollection, resident_bytes
+from kubevip._daemon.scheduling.garbage import GarbageCollection, resident_bytes
 
 
 class Node:

@@ -12,7 +12,7 @@ from anyio import create_task_group, sleep
 
 from kubevip import Candidacy, Event, Group, Health, Leading, Level
 from kubevip._runtime.board import Board, Context, Observers
-from kubevip._runtime.group import ASIDE_SECONDS, GroupTask, Standing
+from kubevip._runtime.leadership.group import ASIDE_SECONDS, GroupTask, Standing
 from kubevip._runtime.slot import Slot
 from kubevip.abc import Announcer, Election
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder

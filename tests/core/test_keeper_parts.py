@@ -22,14 +22,21 @@ from hypothesis import strategies as st
 from kubevip_keeper import _processes
 from kubevip_keeper.__main__ import keep
 from kubevip_keeper._backoff import Backoff
-from kubevip_keeper._incarnation import IncarnationError, next_incarnation
 from kubevip_keeper._keeper import pause_after
-from kubevip_keeper._lock import Lock
-from kubevip_keeper._log import Log
-from kubevip_keeper._notify import Notify
-from kubevip_keeper._place import PlaceError, describe_trouble, instance_name, make_state_dir, option, state_dir_path
+from kubevip_keeper._output.log import Log
+from kubevip_keeper._output.notify import Notify
 from kubevip_keeper._processes import end_children
 from kubevip_keeper._protocol import PAYLOAD_LIMIT, read_will, will_message
+from kubevip_keeper._state.incarnation import IncarnationError, next_incarnation
+from kubevip_keeper._state.lock import Lock
+from kubevip_keeper._state.place import (
+    PlaceError,
+    describe_trouble,
+    instance_name,
+    make_state_dir,
+    option,
+    state_dir_path,
+)
 from kubevip_keeper._wills import COUNT_LIMIT, FIRST_STATEMENT, TOTAL_LIMIT, Wills
 
 if TYPE_CHECKING:
@@ -83,7 +90,7 @@ def test_command_line_comes_before_the_environment() -> None:
 
 
 def test_instance_in_a_container_is_named_by_its_namespace(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    monkeypatch.setattr("kubevip_keeper._place.NAMESPACE_FILE", str(tmp_path / "namespace"))
+    monkeypatch.setattr("kubevip_keeper._state.place.NAMESPACE_FILE", str(tmp_path / "namespace"))
     assert instance_name(None, {"vip_interface": "eth0"}) == "default"
     (tmp_path / "namespace").write_text("shop\n")
     assert instance_name(None, {"vip_interface": "eth0"}) == "shop"
@@ -162,7 +169,7 @@ def test_read_only_disk_ends_with_not_permitted(tmp_path: Path, monkeypatch: pyt
     def refuse(path: str) -> None:
         raise OSError(errno.EROFS, "Read-only file system")
 
-    monkeypatch.setattr("kubevip_keeper._place.make_state_dir", refuse)
+    monkeypatch.setattr("kubevip_keeper._state.place.make_state_dir", refuse)
     assert keep(["/bin/true"], ["run", "--state-dir", str(tmp_path / "state")]) == 77
 
 
@@ -351,9 +358,9 @@ while True:
 KEEPER = """
 import os, sys
 from kubevip_keeper._keeper import Keeper
-from kubevip_keeper._lock import Lock
-from kubevip_keeper._log import Log
-from kubevip_keeper._notify import Notify
+from kubevip_keeper._state.lock import Lock
+from kubevip_keeper._output.log import Log
+from kubevip_keeper._output.notify import Notify
 environment = dict(os.environ)
 notify = Notify.taken_from(environment)
 state_dir, code, seconds = sys.argv[1:]
@@ -437,8 +444,8 @@ def test_keeper_finds_children_without_the_kernels_list(monkeypatch: pytest.Monk
 
 def test_keeper_imports_nothing_heavy_to_run() -> None:
     code = (
-        "import sys; import kubevip_keeper.__main__, kubevip_keeper._keeper, kubevip_keeper._lock, kubevip_keeper._log,"
-        " kubevip_keeper._notify, kubevip_keeper._place; print(*sys.modules)"
+        "import sys, kubevip_keeper.__main__, kubevip_keeper._keeper; from kubevip_keeper._state import lock, place;"
+        " from kubevip_keeper._output import log, notify; print(*sys.modules)"
     )
     modules = set(
         subprocess.run(

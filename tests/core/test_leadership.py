@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 
 from kubevip import Latest, Leading, Placement
 from kubevip._contract.tenure import Tenure
-from kubevip._runtime.campaign import Campaign
+from kubevip._runtime.leadership.campaign import Campaign
 from kubevip.errors import ElectionError
 from kubevip.testing import ManualElection, Recorder
 
@@ -131,7 +131,7 @@ async def test_late_renewal_does_not_revive_a_tenure(
         over, late = rig.campaign.tenure.value, current_time() + 0.2
         assert over is not None
         with monkeypatch.context() as stalled:  # nothing ran for 0.2 s, the timer neither
-            for module in ("kubevip._contract.tenure", "kubevip._runtime.campaign"):
+            for module in ("kubevip._contract.tenure", "kubevip._runtime.leadership.campaign"):
                 stalled.setattr(f"{module}.current_time", lambda: late)
             assert over.remaining_seconds < 0
             rig.election.lead("api", 10.0, term=1)

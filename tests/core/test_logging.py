@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from kubevip._daemon.log import JsonFormatter, TextFormatter, configure_logging
-from kubevip_keeper import _log as keeper_log
+from kubevip_keeper._output import log as keeper_log
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

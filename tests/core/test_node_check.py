@@ -13,8 +13,8 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import CheckResult, Event, Group, Leading, NodeCheck, Target
 from kubevip._runtime.board import Board, Context, Observers
-from kubevip._runtime.fitness import HERE, RISE_SECONDS, Fitness, NodeCheckTask, Tally
-from kubevip._runtime.group import GroupTask, Standing
+from kubevip._runtime.leadership.fitness import HERE, RISE_SECONDS, Fitness, NodeCheckTask, Tally
+from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.slot import Slot
 from kubevip.abc import Check, Election
 from kubevip.testing import ManualElection

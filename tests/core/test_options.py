@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from kubevip._config.options import Options, options_from, split_names
-from kubevip_keeper._place import PlaceError
+from kubevip_keeper._state.place import PlaceError
 
 
 def test_options_have_defaults_when_nothing_is_given() -> None:

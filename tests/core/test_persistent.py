@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip._contract.persistent_map import PersistentMap
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 STEPS = st.lists(st.tuples(st.integers(0, 30), st.none() | st.integers(0, 3)))
 

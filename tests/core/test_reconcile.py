@@ -37,7 +37,7 @@ from kubevip import (
 )
 from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._runtime.board import Board, Context, Observers
-from kubevip._runtime.fitness import PARTLY_FIT, RISE_SECONDS
+from kubevip._runtime.leadership.fitness import PARTLY_FIT, RISE_SECONDS
 from kubevip._runtime.reconciler import QUIET_SECONDS, RELIEF_SECONDS, STOP_DRAIN_SECONDS, Reconciler
 from kubevip.errors import AnnounceError, ElectionError, Permanent, ProxyError
 from kubevip.testing import FakeAnnouncer, FakeProxy, ManualElection, Recorder, make_host

@@ -17,8 +17,8 @@ from kubevip import Desired, Group, Instance, Kind, LoadBalancer, Member, Sectio
 from kubevip._config import parts as resolution
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve, resolve_frame, resolve_part
-from kubevip._contract.persistent_map import PersistentMap
-from kubevip._contract.turns import PER_TURN
+from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._contract.toolbox.turns import PER_TURN
 from kubevip._plugins.plugin import Origin, Plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.plan import Units

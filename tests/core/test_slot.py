@@ -8,7 +8,7 @@ import pytest
 from anyio import CancelScope, create_task_group, current_time, move_on_after, sleep, sleep_forever
 from anyio.lowlevel import checkpoint
 
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.slot import USERS_PER_TURN, Slot
 from kubevip.testing import Recorder
 

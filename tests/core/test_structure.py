@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kubevip import Duration, IPAddress, Place, Places, Port, Problem, Section
-from kubevip._config.structure import structure
+from kubevip._config.structuring.structure import structure
 from kubevip.errors import ConfigError
 
 

@@ -14,8 +14,8 @@ from anyio import create_task_group, current_time, sleep
 
 from kubevip import Latest, Placement, Tenure, VirtualIP
 from kubevip._runtime.board import Board, Context, Observers
-from kubevip._runtime.campaign import Campaign
-from kubevip._runtime.fitness import Fitness
+from kubevip._runtime.leadership.campaign import Campaign
+from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, SupportsBatches

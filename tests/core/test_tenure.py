@@ -9,7 +9,7 @@ import pytest
 from anyio import create_task_group, current_time, sleep
 
 from kubevip import Candidacy, Following, Latest, Leading, Lease, Placement, Tenure
-from kubevip._runtime.campaign import Campaign
+from kubevip._runtime.leadership.campaign import Campaign
 
 pytestmark = pytest.mark.anyio
 

@@ -17,8 +17,8 @@ print(policy == os.SCHED_FIFO, os.getpriority(os.PRIO_PROCESS, 0))
 BEGIN = f"""
 import logging, os, signal, subprocess, sys, threading
 import anyio
-from kubevip._daemon import realtime
-from kubevip._daemon.realtime import Urgency
+from kubevip._daemon.scheduling import realtime
+from kubevip._daemon.scheduling.realtime import Urgency
 
 TELL = {TELL!r}
 
@@ -200,7 +200,7 @@ async with Urgency().held(1), anyio.create_task_group() as tg:
 def test_large_start_is_ordinary_until_its_work_is_done() -> None:
     said = run("""
 import gc
-from kubevip._daemon import large_start
+from kubevip._daemon.scheduling import large_start
 realtime.LOOK_SECONDS, large_start._CALM_SECONDS = 0.01, 100
 urgency = Urgency()
 async with anyio.create_task_group() as tg:

@@ -14,11 +14,11 @@ from anyio.lowlevel import checkpoint
 from attrs import evolve
 
 from kubevip import Health, Latest, Leading, Level, LoadBalancer, Placement, Tenure, VirtualIP
-from kubevip._contract.persistent_map import PersistentMap
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 from kubevip._runtime.board import Board, Context, Observers
 from kubevip._runtime.bound_listeners import LISTEN_SECONDS, BoundListener
-from kubevip._runtime.campaign import Campaign
-from kubevip._runtime.fitness import Fitness
+from kubevip._runtime.leadership.campaign import Campaign
+from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Proxy

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kubevip import __version__
-from kubevip_control_plane._pod import CAPABILITIES
+from kubevip_control_plane._manifest.pod import CAPABILITIES
 
 ROOT = Path(__file__).parents[2]
 

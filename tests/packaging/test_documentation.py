@@ -13,7 +13,7 @@ import attrs
 import pytest
 
 from kubevip import Desired, hookspecs
-from kubevip._config.conversion import key_of
+from kubevip._config.structuring.conversion import key_of
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import environment

@@ -14,7 +14,7 @@ from cattrs import BaseValidationError
 from kubevip import BackendCheck, Kind
 from kubevip._cli.grammar import Syntax, syntaxes
 from kubevip._cli.main import _add_plugin_commands, _add_plugin_options, _make_parser
-from kubevip._config.conversion import key_of, new_converter
+from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_metrics._observer import Metrics

@@ -11,8 +11,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip._config.structure import structure
-    from kubevip._contract.background import in_background
+    from kubevip._config.structuring.structure import structure
     from kubevip._contract.calls import (
         CheckResult,
         Description,
@@ -49,13 +48,14 @@ if TYPE_CHECKING:
     from kubevip._contract.election import Candidacy, Cause, Following, Leadership, Leading
     from kubevip._contract.handover import Handover
     from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth
-    from kubevip._contract.latest import Latest
     from kubevip._contract.machine import Interface, Machine
-    from kubevip._contract.persistent_map import PersistentMap
     from kubevip._contract.places import Place, Places, Problem, Severity
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Lease, Tenure
-    from kubevip._contract.turns import in_turns
+    from kubevip._contract.toolbox.background import in_background
+    from kubevip._contract.toolbox.latest import Latest
+    from kubevip._contract.toolbox.persistent_map import PersistentMap
+    from kubevip._contract.toolbox.turns import in_turns
     from kubevip._contract.usable import why_unusable
     from kubevip._plugins.builtin import StaticSource
     from kubevip._version import __version__
@@ -147,7 +147,7 @@ __all__ = [
 _HOMES = {
     name: module
     for module, names in {
-        "kubevip._config.structure": "structure",
+        "kubevip._config.structuring.structure": "structure",
         "kubevip._contract.calls": (
             "CheckResult Description Event Feed Finding Host Listener Outlook Serving Socket Standby Target Will"
         ),
@@ -158,14 +158,14 @@ _HOMES = {
         "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
         "kubevip._contract.handover": "Handover",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth",
-        "kubevip._contract.latest": "Latest",
+        "kubevip._contract.toolbox.latest": "Latest",
         "kubevip._contract.machine": "Interface Machine",
-        "kubevip._contract.persistent_map": "PersistentMap",
+        "kubevip._contract.toolbox.persistent_map": "PersistentMap",
         "kubevip._contract.places": "Place Places Problem Severity",
         "kubevip._contract.snapshot": "Snapshot",
         "kubevip._contract.tenure": "Lease Tenure",
-        "kubevip._contract.background": "in_background",
-        "kubevip._contract.turns": "in_turns",
+        "kubevip._contract.toolbox.background": "in_background",
+        "kubevip._contract.toolbox.turns": "in_turns",
         "kubevip._contract.usable": "why_unusable",
         "kubevip._plugins.builtin": "StaticSource",
         "kubevip._version": "__version__",

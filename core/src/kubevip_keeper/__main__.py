@@ -28,12 +28,13 @@ def keep(command: Sequence[str], arguments: Sequence[str]) -> int:
     :param arguments: the command line, from which instance, state directory and the form of the log are taken.
     """
     from kubevip_keeper._exit_status import BAD_RESULT, NOT_PERMITTED
-    from kubevip_keeper._incarnation import IncarnationError
     from kubevip_keeper._keeper import Keeper
-    from kubevip_keeper._lock import Lock, LockHeldError
-    from kubevip_keeper._log import Log
-    from kubevip_keeper._notify import Notify
-    from kubevip_keeper._place import (
+    from kubevip_keeper._output.log import Log
+    from kubevip_keeper._output.notify import Notify
+    from kubevip_keeper._renewal import read_state
+    from kubevip_keeper._state.incarnation import IncarnationError
+    from kubevip_keeper._state.lock import Lock, LockHeldError
+    from kubevip_keeper._state.place import (
         PlaceError,
         describe_trouble,
         instance_name,
@@ -41,7 +42,6 @@ def keep(command: Sequence[str], arguments: Sequence[str]) -> int:
         option,
         state_dir_path,
     )
-    from kubevip_keeper._renewal import read_state
 
     environment = dict(os.environ)
     before = read_state(environment)

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
-    from kubevip_keeper._log import Log
+    from kubevip_keeper._output.log import Log
 
 _UNTOLD = "the control process died, and peers are not told of it"
 

@@ -18,20 +18,20 @@ import time
 from kubevip_keeper import _protocol as protocol
 from kubevip_keeper._backoff import Backoff
 from kubevip_keeper._child import Child
-from kubevip_keeper._incarnation import next_incarnation
-from kubevip_keeper._place import describe_trouble
 from kubevip_keeper._processes import become_subreaper, end_children
 from kubevip_keeper._renewal import become
 from kubevip_keeper._signals import STOPPING, Signals
+from kubevip_keeper._state.incarnation import next_incarnation
+from kubevip_keeper._state.place import describe_trouble
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from typing import Any
 
-    from kubevip_keeper._lock import Lock
-    from kubevip_keeper._log import Log
-    from kubevip_keeper._notify import Notify
+    from kubevip_keeper._output.log import Log
+    from kubevip_keeper._output.notify import Notify
+    from kubevip_keeper._state.lock import Lock
 
 FINAL_STATUSES = (2, 77, 78)  # usage, machine, configuration: the next start would end in the same way
 LONG_RUN_SECONDS = 10.0  # after one the next process is started at once

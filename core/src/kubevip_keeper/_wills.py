@@ -29,7 +29,7 @@ TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
     from typing import Any
 
-    from kubevip_keeper._log import Log
+    from kubevip_keeper._output.log import Log
 
 FIRST_STATEMENT = 100
 

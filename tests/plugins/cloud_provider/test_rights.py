@@ -4,7 +4,7 @@ import pytest
 from anyio import sleep
 from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_service, service
 
-from kubevip_control_plane._rights import SERVICE_RIGHTS, pool_rights, rules
+from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, pool_rights, rules
 from kubevip_k8s import CONFIG_MAPS, EVENTS, NODES, SERVICES
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
 

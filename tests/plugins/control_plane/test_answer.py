@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.plugins.control_plane.api_servers import ILL, WELL
 
-from kubevip_control_plane._answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
+from kubevip_control_plane._check.answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
 
 
 def test_question_is_one_request_that_ends_the_connection() -> None:

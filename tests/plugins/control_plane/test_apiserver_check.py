@@ -15,7 +15,7 @@ from kubevip import Place, Places, Port, Section, Target, structure
 from kubevip.abc import Check
 from kubevip.errors import ConfigError
 from kubevip.testing import check_health_check, make_host
-from kubevip_control_plane._apiserver_check import ApiServerCheck, url_of
+from kubevip_control_plane._check.apiserver import ApiServerCheck, url_of
 from kubevip_control_plane._config import ApiServerConfig
 from kubevip_control_plane.plugin import APISERVER
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from tests.plugins.control_plane.api_servers import Authority
 
+from kubevip_control_plane._check.credentials import Credentials, CredentialsError, TlsFiles, candidates
 from kubevip_control_plane._config import ApiServerConfig
-from kubevip_control_plane._credentials import Credentials, CredentialsError, TlsFiles, candidates
 
 
 def test_files_of_kubeadm_come_first() -> None:

@@ -16,14 +16,14 @@ from kubevip import Desired, Kind, NodeCheck, structure
 from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
-from kubevip_control_plane import _credentials
-from kubevip_control_plane._installers import INSTALLERS
-from kubevip_control_plane._manifest_command import _wanted, configure
-from kubevip_control_plane._pod import CAPABILITIES
-from kubevip_control_plane._rights import SERVICE_RIGHTS, config_map_rights, election_rights
+from kubevip_control_plane._check import credentials as _credentials
+from kubevip_control_plane._manifest.command import _wanted, configure
+from kubevip_control_plane._manifest.installers import INSTALLERS
+from kubevip_control_plane._manifest.pod import CAPABILITIES
+from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, config_map_rights, election_rights
 from kubevip_election_k8s._config import LeaseConfig
 from kubevip_election_raft._config import RaftConfig
-from kubevip_keeper._place import instance_name
+from kubevip_keeper._state.place import instance_name
 from kubevip_metrics._config import MetricsConfig
 from kubevip_source_file._reading import read_configuration
 from kubevip_source_k8s._config import K8sSourceConfig, Mode
@@ -65,7 +65,7 @@ def manifest(*arguments: str) -> dict[str, Any]:
     parser = argparse.ArgumentParser()
     configure(parser)
     args = parser.parse_args(arguments)
-    from kubevip_control_plane import _objects
+    from kubevip_control_plane._manifest import objects as _objects
 
     made: list[dict[str, Any]] = getattr(_objects, args.kind)(_wanted(args))
     found = {it["kind"]: it for it in made}

@@ -9,9 +9,9 @@ from kubevip import Kind
 from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
-from kubevip_control_plane import _objects
-from kubevip_control_plane._manifest_command import _wanted, configure
-from kubevip_control_plane._rights import pool_rights, rules
+from kubevip_control_plane._manifest import objects as _objects
+from kubevip_control_plane._manifest.command import _wanted, configure
+from kubevip_control_plane._manifest.rights import pool_rights, rules
 from kubevip_k8s.pools import read_pools
 from kubevip_source_file._reading import read_configuration
 

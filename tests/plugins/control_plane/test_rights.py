@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from attrs import evolve, field, frozen
 
-from kubevip_control_plane import _objects
-from kubevip_control_plane._wanted import Wanted, Ways
+from kubevip_control_plane._manifest import objects as _objects
+from kubevip_control_plane._manifest.wanted import Wanted, Ways
 from kubevip_k8s import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_dataplane._worker.proxy_protocol import Origin, decode_header, encode_header
+from kubevip_dataplane._worker.admission.proxy_protocol import Origin, decode_header, encode_header
 
 V4, V6 = ("192.0.2.7", 40000), ("2001:db8::7", 40000)
 TARGET = ("192.0.2.1", 443)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_dataplane._worker.source_ranges import SourceRanges
+from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 
 RANGES = SourceRanges(["192.168.0.0/24", "10.1.2.3/32", "2001:db8::/64"])
 

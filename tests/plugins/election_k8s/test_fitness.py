@@ -19,7 +19,7 @@ from tests.plugins.election_k8s.nodes import Node, opened
 from kubevip import Group, Health, Latest, Level, Tenure, VirtualIP
 from kubevip._runtime.board import Board, Context, Observers
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.group import GroupTask, Standing
+from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Election

@@ -9,7 +9,7 @@ import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
 
-from kubevip_election_raft._wire.callbacks import Alarm, call_when_readable
+from kubevip_election_raft._wire.tcp.callbacks import Alarm, call_when_readable
 
 pytestmark = pytest.mark.anyio
 

@@ -27,7 +27,7 @@ from kubevip_election_raft._wire import goodbye
 from kubevip_election_raft._wire.codec import Ping
 from kubevip_election_raft._wire.commitments import GOODBYE_BYTES, Commitments, commitment_of
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft.plugin import RAFT
 from kubevip_keeper._protocol import will_message
 from kubevip_keeper._wills import FIRST_STATEMENT

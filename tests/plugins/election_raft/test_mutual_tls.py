@@ -19,8 +19,9 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._tls.key_store import KeyStore, Step
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import load_keys
-from kubevip_election_raft._wire import admission, transport
+from kubevip_election_raft._wire import transport
 from kubevip_election_raft._wire.codec import VERSIONS, Decoder, Hello, Welcome
+from kubevip_election_raft._wire.tcp import admission
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import NAMES, make_keys

@@ -40,7 +40,7 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices, of_others, waits
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 from .group import NoChance
 

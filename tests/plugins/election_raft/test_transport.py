@@ -28,7 +28,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._tls.channel import PlainChannel
 from kubevip_election_raft._tls.keyring import Keyring
-from kubevip_election_raft._wire import admission, transport
+from kubevip_election_raft._wire import transport
 from kubevip_election_raft._wire.codec import (
     LARGEST_FRAME_BYTES,
     VERSIONS,
@@ -43,7 +43,8 @@ from kubevip_election_raft._wire.codec import (
 from kubevip_election_raft._wire.connection import Connection
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
-from kubevip_election_raft._wire.sockets import Endpoint, listening
+from kubevip_election_raft._wire.tcp import admission
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
 
 pytestmark = pytest.mark.anyio

@@ -614,7 +614,7 @@ async def test_workers_end_when_the_control_process_is_killed(server: Server) ->
 
 
 async def test_pool_tries_again_when_a_worker_cannot_start(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("kubevip_dataplane._control.pool.FIRST_PAUSE_SECONDS", 0.01)
+    monkeypatch.setattr("kubevip_dataplane._control.workers.pool.FIRST_PAUSE_SECONDS", 0.01)
     async with _open() as proxy:
         pool = cast("Any", proxy)._pool
         await until(lambda: _pids(proxy)[0] is not None)

@@ -12,7 +12,7 @@ from attrs import evolve
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip_control_plane._rights import SERVICE_RIGHTS, Right, config_map_rights, rules
+from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, Right, config_map_rights, rules
 from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, NAMESPACES, SERVICES, Forbidden
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, FakeCluster
 from kubevip_source_k8s._config import Balance, EndpointsFrom, Mode

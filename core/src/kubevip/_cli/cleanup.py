@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kubevip._contract.desired import Kind
 from kubevip.errors import ControlError, NotPermittedError
-from kubevip_keeper._lock import Lock, LockHeldError
+from kubevip_keeper._state.lock import Lock, LockHeldError
 
 if TYPE_CHECKING:
     from kubevip._config.options import Options

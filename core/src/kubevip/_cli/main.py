@@ -18,7 +18,7 @@ from kubevip._cli import commands
 from kubevip._config.options import LOG_FORMATS, LOG_LEVELS, options_from
 from kubevip.errors import ConfigError, KubevipError, NoDaemonError, NotPermittedError, PluginError
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
-from kubevip_keeper._place import PlaceError
+from kubevip_keeper._state.place import PlaceError
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Sequence

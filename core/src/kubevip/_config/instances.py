@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve, frozen
 
 from kubevip._config.resolved import ResolvedInstance
-from kubevip._config.structure import structure
+from kubevip._config.structuring.structure import structure
 from kubevip._contract.desired import Instance, Kind, Section
 from kubevip._contract.places import Places
 from kubevip._plugins.spelling import Guesses

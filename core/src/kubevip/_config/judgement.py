@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 
 from kubevip._config.resolve import NO_ELECTION, resolve
 from kubevip._config.resolved import Resolved
-from kubevip._config.structure import in_file_order
+from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.desired import Kind
 from kubevip._contract.places import Severity
 

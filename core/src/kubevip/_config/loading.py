@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
-from kubevip._config.structure import structure
+from kubevip._config.structuring.structure import structure
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Desired, Instance, Kind, Section
 from kubevip._contract.places import Place, Places, Problem

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_keeper._place import DEFAULT_INSTANCE, instance_name, state_dir_path
+from kubevip_keeper._state.place import DEFAULT_INSTANCE, instance_name, state_dir_path
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -42,7 +42,7 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     """Merge what the command line gave (None or absent = not given) with the environment and the defaults.
 
     :raises ValueError: when a value is malformed; the message names the option or variable.
-    :raises kubevip_keeper._place.PlaceError: when the instance is.
+    :raises kubevip_keeper._state.place.PlaceError: when the instance is.
     """
 
     def pick(option: str, *variables: str) -> tuple[str | None, str]:

@@ -15,11 +15,11 @@ from attrs import evolve
 
 from kubevip._config.conflicts import transport_of
 from kubevip._config.resolve import resolve_frame, resolve_part
-from kubevip._config.structure import in_file_order
-from kubevip._contract.background import in_background
+from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.desired import Desired
-from kubevip._contract.persistent_map import PersistentMap
-from kubevip._contract.turns import in_turns
+from kubevip._contract.toolbox.background import in_background
+from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._contract.toolbox.turns import in_turns
 
 if TYPE_CHECKING:
     from collections.abc import Hashable, Iterator, Mapping

@@ -15,7 +15,7 @@ from attrs import evolve, field, frozen
 from kubevip._config.conflicts import Listeners, merge
 from kubevip._config.instances import InstanceKey, Instances
 from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._config.structure import in_file_order, structure
+from kubevip._config.structuring.structure import in_file_order, structure
 from kubevip._contract.desired import BackendCheck, Desired, Group, Kind, Section
 from kubevip._contract.places import Places, Severity
 from kubevip._plugins.spelling import Guesses

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from kubevip._contract.desired import Kind
-from kubevip._contract.persistent_map import PersistentMap
 from kubevip._contract.places import Places, Severity
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
     from kubevip._contract.desired import AgentItem, Group, LoadBalancer, Member, VirtualIP

@@ -17,8 +17,8 @@ from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
 from kubevip._contract.calls import Feed
 from kubevip._contract.desired import Desired, Kind
-from kubevip._contract.latest import Latest
 from kubevip._contract.places import Severity
+from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence

@@ -12,7 +12,7 @@ from attrs import define, evolve, field, frozen
 
 from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import Loaded, load_now, node_name
-from kubevip._config.structure import in_file_order
+from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.machine import read_machine

@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import Backend, BackendCheck, Desired, IPAddress, LoadBalancer, Port, VirtualIP
     from kubevip._contract.handover import Handover
-    from kubevip._contract.latest import Latest
     from kubevip._contract.machine import Machine
     from kubevip._contract.places import Problem
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Tenure
+    from kubevip._contract.toolbox.latest import Latest
 
 
 @frozen(kw_only=True, eq=False)

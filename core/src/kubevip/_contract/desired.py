@@ -15,8 +15,8 @@ from typing import Literal, NewType
 
 from attrs import field, frozen
 
-from kubevip._contract.persistent_map import PersistentMap
 from kubevip._contract.places import Places, Problem
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 IPAddress = IPv4Address | IPv6Address
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

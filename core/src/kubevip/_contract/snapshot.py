@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from attrs import evolve, field, frozen
 
 from kubevip._contract.health import Health, ListenerHealth
-from kubevip._contract.persistent_map import PersistentMap
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping

@@ -23,7 +23,7 @@ from typing import TYPE_CHECKING, cast
 from anyio import CapacityLimiter, create_task_group, fail_after, move_on_after, sleep, wait_readable, wait_writable
 from attrs import field, frozen
 
-from kubevip._contract.turns import in_turns
+from kubevip._contract.toolbox.turns import in_turns
 from kubevip.control import REQUEST_LIMIT, reachable
 from kubevip.errors import ControlError, KubevipError
 from kubevip_keeper._lines import LineBuffer, LineError, decode

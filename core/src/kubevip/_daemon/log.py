@@ -19,7 +19,7 @@ import sys
 import threading  # noqa: TID251 -- it is there before the event loop and after it
 from typing import TYPE_CHECKING
 
-from kubevip_keeper._log import PRIORITIES, STDERR, is_journal, time_stamp
+from kubevip_keeper._output.log import PRIORITIES, STDERR, is_journal, time_stamp
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -21,18 +21,18 @@ from kubevip._config.judgement import judge
 from kubevip._config.loading import FILE_SOURCE, load, load_plugins, node_name
 from kubevip._config.sources import Sources
 from kubevip._config.survey import ChangeJudge
-from kubevip._contract.background import in_background
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
+from kubevip._contract.toolbox.background import in_background
 from kubevip._daemon import control_socket as control
-from kubevip._daemon.garbage import GarbageCollection
 from kubevip._daemon.handover import read_handed_over, rehearsal
 from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
-from kubevip._daemon.large_start import MANY_ADDRESSES, ease_large_start
-from kubevip._daemon.realtime import Urgency
 from kubevip._daemon.requests import Requests
+from kubevip._daemon.scheduling.garbage import GarbageCollection
+from kubevip._daemon.scheduling.large_start import MANY_ADDRESSES, ease_large_start
+from kubevip._daemon.scheduling.realtime import Urgency
 from kubevip._daemon.status import status_of
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._runtime.board import Board, Context, Observers

@@ -15,9 +15,9 @@ from anyio import sleep, sleep_forever
 from attrs import Factory, field, frozen
 
 from kubevip._contract.calls import Event
-from kubevip._contract.latest import Latest
-from kubevip._contract.persistent_map import PersistentMap
 from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
+from kubevip._contract.toolbox.latest import Latest
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.vacancies import VacancyLog
 

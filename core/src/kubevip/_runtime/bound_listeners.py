@@ -20,8 +20,8 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import LoadBalancer, VirtualIP
     from kubevip._contract.health import Health
-    from kubevip._contract.latest import Latest
     from kubevip._contract.tenure import Tenure
+    from kubevip._contract.toolbox.latest import Latest
     from kubevip._runtime.board import Context
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Proxy

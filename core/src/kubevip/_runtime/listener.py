@@ -16,8 +16,8 @@ from anyio import CancelScope, Event, current_time
 from kubevip._contract.calls import Listener
 from kubevip._contract.desired import BackendCheck
 from kubevip._contract.health import Health, Level, ListenerHealth
-from kubevip._contract.latest import Latest
 from kubevip._contract.snapshot import ListenerStatus
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.supervise import describe_error, supervise

@@ -17,7 +17,7 @@ from attrs import evolve, field, frozen
 
 from kubevip._config.resolved import Resolved
 from kubevip._contract.desired import AgentItem, Group, Kind, LoadBalancer, NodeCheck, VirtualIP
-from kubevip._contract.persistent_map import PersistentMap
+from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

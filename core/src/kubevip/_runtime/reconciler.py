@@ -16,12 +16,12 @@ from attrs import define, field
 
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
-from kubevip._contract.latest import Latest
-from kubevip._contract.turns import in_turns
+from kubevip._contract.toolbox.latest import Latest
+from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.fitness import NodeCheckTask
-from kubevip._runtime.group import GroupTask, Standing
+from kubevip._runtime.leadership.fitness import NodeCheckTask
+from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.listener import ListenerTask
 from kubevip._runtime.plan import (
     AgentUnit,

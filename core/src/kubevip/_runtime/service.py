@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from kubevip._contract.desired import AgentItem
     from kubevip._contract.tenure import Tenure
     from kubevip._runtime.board import Context
-    from kubevip._runtime.campaign import Campaign
+    from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Agent
 

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 from anyio import CancelScope, Event, sleep
 from anyio.lowlevel import checkpoint
 
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, Lock, create_task_group, current_time, sleep
 from attrs import define, field, frozen
 
-from kubevip._contract.turns import in_turns
+from kubevip._contract.toolbox.turns import in_turns
 from kubevip._runtime.slot import USERS_PER_TURN
 
 if TYPE_CHECKING:

@@ -31,12 +31,12 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from kubevip._contract.desired import VirtualIP
-    from kubevip._contract.latest import Latest
     from kubevip._contract.tenure import Tenure
+    from kubevip._contract.toolbox.latest import Latest
     from kubevip._runtime.board import Context
     from kubevip._runtime.bound_listeners import BoundListener
-    from kubevip._runtime.campaign import Campaign
-    from kubevip._runtime.fitness import Fitness
+    from kubevip._runtime.leadership.campaign import Campaign
+    from kubevip._runtime.leadership.fitness import Fitness
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Announcer
 

@@ -4,10 +4,13 @@ Nothing here needs pytest. The `check_...` functions raise AssertionError with t
 that is broken.
 """
 
-from kubevip.testing._announcers import Wire, check_announcer
+from kubevip.testing._checks.announcers import Wire, check_announcer
+from kubevip.testing._checks.config_sources import Edits, check_source
+from kubevip.testing._checks.elections import check_election, check_handover
+from kubevip.testing._checks.health_checks import check_health_check
+from kubevip.testing._checks.plugins import check_plugin, check_provider, undocumented_fields
+from kubevip.testing._checks.proxies import check_proxy
 from kubevip.testing._clock import VirtualTimeLoop
-from kubevip.testing._config_sources import Edits, check_source
-from kubevip.testing._elections import check_election, check_handover
 from kubevip.testing._fakes import (
     FakeAnnouncer,
     FakeProxy,
@@ -16,10 +19,7 @@ from kubevip.testing._fakes import (
     Recorder,
     make_host,
 )
-from kubevip.testing._health_checks import check_health_check
-from kubevip.testing._plugins import check_plugin, check_provider, undocumented_fields
 from kubevip.testing._ports import free_port
-from kubevip.testing._proxies import check_proxy
 from kubevip.testing._running import RunningApp, running_app
 from kubevip.testing._tenures import ManualTenure, make_tenure
 

@@ -11,7 +11,7 @@ from attrs import evolve, field, frozen
 
 from kubevip._config.sources import Sources
 from kubevip._contract.desired import Desired, Instance, Kind, Section
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._daemon.status import status_of
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry

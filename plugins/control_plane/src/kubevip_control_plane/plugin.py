@@ -20,28 +20,28 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_apiserver(config: ApiServerConfig, host: Host) -> AsyncGenerator[Check]:
     """Make the check; it holds nothing between two questions."""
-    from kubevip_control_plane._apiserver_check import ApiServerCheck
+    from kubevip_control_plane._check.apiserver import ApiServerCheck
 
     yield ApiServerCheck(config)
 
 
 def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description:
     """Say what would be asked here."""
-    from kubevip_control_plane._apiserver_check import url_of
+    from kubevip_control_plane._check.apiserver import url_of
 
     return Description(lines=(f"{url_of(config)} (as {config.server_name})",))
 
 
 def configure_manifest(parser: argparse.ArgumentParser) -> None:
     """Add the options of `kubevip manifest`."""
-    from kubevip_control_plane._manifest_command import configure
+    from kubevip_control_plane._manifest.command import configure
 
     configure(parser)
 
 
 def run_manifest(args: argparse.Namespace, client: Client) -> int:
     """Print the objects."""
-    from kubevip_control_plane._manifest_command import run
+    from kubevip_control_plane._manifest.command import run
 
     return run(args, client)
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._backends.health import HealthTeller, Traffic
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
-from kubevip_dataplane._control.pool import WorkerPool, open_pool, usable_cpus
 from kubevip_dataplane._control.proxy import WorkerProxy
 from kubevip_dataplane._control.serving import serve
-from kubevip_dataplane._control.spawn import WorkerProcess, show_status
 from kubevip_dataplane._control.standby import stand_by
 from kubevip_dataplane._control.watching import BackendWatch
+from kubevip_dataplane._control.workers.pool import WorkerPool, open_pool, usable_cpus
+from kubevip_dataplane._control.workers.spawn import WorkerProcess, show_status
 from kubevip_dataplane._messages import Message
 
 __all__ = [

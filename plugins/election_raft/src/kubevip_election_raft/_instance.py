@@ -35,7 +35,7 @@ from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.roll_call import RollCall
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
-from kubevip_election_raft._wire.sockets import Endpoint, listening
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
 
 logger = logging.getLogger("kubevip.raft")

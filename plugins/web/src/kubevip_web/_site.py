@@ -151,7 +151,7 @@ class Site:
         return _html(200, body, *((("Content-Encoding", "gzip"),) if is_packed else ()))
 
     def _render(self, look: Look, others: Sequence[Report], wish: Wish, *, can_leave: bool, is_packed: bool) -> bytes:
-        """Make the page, in a thread, with pauses: see `kubevip._daemon.realtime` for what too long a turn costs."""
+        """Make the page, in a thread, with pauses: a long turn would cost the process its real-time priority."""
         seen = overview(look.status, look.own, others, look.past.led, look.past.takeovers, wish)
         pages, pieces = self._peers.pages(look.status), list[bytes]()
         for piece in page(seen, pages, self._assets, can_leave=can_leave):

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
 
     from kubevip import Handover, Listener, ListenerHealth, Serving, Standby
-    from kubevip_dataplane._control.pool import WorkerPool
+    from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
 OptionsT = TypeVar("OptionsT")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Iterator
 
     from kubevip import Backend, BackendCheck, Listener, ListenerHealth
-    from kubevip_dataplane._control.pool import WorkerPool
+    from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
 logger = logging.getLogger("kubevip.dataplane")

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Tenure
-    from kubevip_dataplane._control.pool import WorkerPool
+    from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
 

@@ -12,8 +12,8 @@ import socket
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
-from kubevip_dataplane._worker.greeting import Greeting
-from kubevip_dataplane._worker.queue import BackendQueue
+from kubevip_dataplane._worker.admission.greeting import Greeting
+from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
 from kubevip_dataplane._worker.sockets import LINGER_ZERO, acceptor, count_waiting, new_socket, set_keepalive
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from kubevip_dataplane._backends.backends import Target
     from kubevip_dataplane._messages import Message
-    from kubevip_dataplane._worker.queue import Seeker
+    from kubevip_dataplane._worker.admission.queue import Seeker
     from kubevip_dataplane._worker.relayed import Attempt, Relayed
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket

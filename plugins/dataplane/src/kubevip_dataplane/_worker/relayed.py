@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from kubevip_dataplane._worker.queue import Seeker
-from kubevip_dataplane._worker.source_ranges import SourceRanges
+from kubevip_dataplane._worker.admission.queue import Seeker
+from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 
 if TYPE_CHECKING:
     from kubevip_dataplane._backends.backends import Target

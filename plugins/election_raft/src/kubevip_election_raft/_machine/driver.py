@@ -24,7 +24,7 @@ from anyio import CapacityLimiter, Event, create_task_group, to_thread
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.messages import AppendEntries, Message, Process, Release
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
-from kubevip_election_raft._wire.callbacks import Alarm
+from kubevip_election_raft._wire.tcp.callbacks import Alarm
 
 logger = logging.getLogger("kubevip.raft")
 

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from kubevip import Will
 from kubevip_election_raft._wire import goodbye
 from kubevip_election_raft._wire.commitments import commitment_of
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
 class LastWill:

@@ -22,7 +22,7 @@ from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
 from kubevip_election_raft._membership.search import search_group
 from kubevip_election_raft._wire.identity import Identity
-from kubevip_election_raft._wire.sockets import Endpoint, NoAddressError
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
 
 #: What a member draws when its state file is made; large enough that no two are alike.
 BIRTH_BITS = 48

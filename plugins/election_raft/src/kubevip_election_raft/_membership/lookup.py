@@ -12,7 +12,7 @@ from kubevip_election_raft._wire.codec import LARGEST_FRAME_BYTES, Decoder, Fram
 from kubevip_election_raft._wire.connection import Connection, read_first_frames
 from kubevip_election_raft._wire.greeting import ANYBODY
 from kubevip_election_raft._wire.identity import Identity
-from kubevip_election_raft._wire.sockets import Endpoint, connect, new_connection
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_connection
 
 #: How long the holder may take to answer. One that is not there does not answer at all.
 ANSWER_SECONDS = 0.5

@@ -14,7 +14,7 @@ from kubevip import IPAddress
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._plain import ShapeError, parse
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: A program that starts at the same time has so long to write the file before anything is said; and how often to look.
 FILE_SECONDS, LOOK_SECONDS = 10.0, 0.1

@@ -19,7 +19,7 @@ from kubevip_election_raft._membership.departure import Departure, is_needless
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.identity import Identity
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 

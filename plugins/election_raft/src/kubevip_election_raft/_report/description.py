@@ -11,7 +11,7 @@ from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import no_keys
 from kubevip_election_raft._tls.keys import HiddenKeysError, KeysError, load_keys
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: A graceful hand-over, as the lab measures it at most.
 STOP_MS = 15

@@ -16,7 +16,7 @@ from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._machine.pace import best_of, measure_late_seconds
 from kubevip_election_raft._report.roll_call import count_heard
-from kubevip_election_raft._wire.sockets import Endpoint, connect, listening, new_connection
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, listening, new_connection
 
 #: So often a block is written and synced; the slowest counts.
 SYNCS, BLOCK_BYTES = 10, 4096

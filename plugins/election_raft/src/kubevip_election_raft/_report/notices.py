@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership, Met
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 

@@ -12,7 +12,7 @@ from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._report.notices import of_configuration, of_others, of_overload, waits
 from kubevip_election_raft._report.roll_call import count_heard
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
 
 #: A member that was not heard for so long does not answer: three pings were missed.

@@ -9,7 +9,7 @@ from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._wire.codec import FIRST_WITH_CHANGES, VERSIONS, Envelope, Payload
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
 @frozen(kw_only=True)

@@ -11,7 +11,7 @@ from attrs import Factory, define, field
 
 from kubevip_election_raft._wire.codec import VERSIONS, Payload, Ping
 from kubevip_election_raft._wire.connection import Connection
-from kubevip_election_raft._wire.sockets import Endpoint
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: Kinds of messages are few; more waiting frames than this means that the peer does not read.
 LONGEST_QUEUE = 32

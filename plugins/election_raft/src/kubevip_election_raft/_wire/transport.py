@@ -34,8 +34,6 @@ from anyio.abc import TaskGroup
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
 from kubevip_election_raft._tls.channel import ChannelError
 from kubevip_election_raft._tls.keyring import Keyring
-from kubevip_election_raft._wire.admission import Admission
-from kubevip_election_raft._wire.callbacks import call_when_readable
 from kubevip_election_raft._wire.codec import (
     LARGEST_FRAME_BYTES,
     LARGEST_GREETING_BYTES,
@@ -52,7 +50,9 @@ from kubevip_election_raft._wire.death_notices import DeathNotices
 from kubevip_election_raft._wire.greeting import Greeting, is_question
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
-from kubevip_election_raft._wire.sockets import Endpoint, connect, new_connection, tune
+from kubevip_election_raft._wire.tcp.admission import Admission
+from kubevip_election_raft._wire.tcp.callbacks import call_when_readable
+from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, new_connection, tune
 
 logger = logging.getLogger("kubevip.raft.transport")
 

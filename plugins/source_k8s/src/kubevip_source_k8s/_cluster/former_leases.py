@@ -12,7 +12,7 @@ from anyio import Event, create_task_group, current_time, move_on_at
 from kubevip_k8s import LEASES, MERGE_PATCH, AlreadyExists, ApiError, Conflict, NotFound, Reflector, as_mapping
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
 from kubevip_source_k8s._cluster.memory import remembering_reflector
-from kubevip_source_k8s._objects.former_lease import FormerLease, kept_lease
+from kubevip_source_k8s._objects.quorum.former_lease import FormerLease, kept_lease
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence

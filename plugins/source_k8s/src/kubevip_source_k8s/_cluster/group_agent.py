@@ -17,7 +17,7 @@ from anyio import CapacityLimiter, current_time, sleep, to_thread
 from kubevip import Backoff, Health, Level
 from kubevip_k8s import NODES, SECRETS, AlreadyExists, ApiError, NotFound, as_mapping
 from kubevip_source_k8s._objects.fields import text
-from kubevip_source_k8s._objects.group import (
+from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     Founding,
     GroupError,

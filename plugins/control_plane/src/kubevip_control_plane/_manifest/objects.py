@@ -4,14 +4,22 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_control_plane._configuration import (
+from kubevip_control_plane._manifest.configuration import (
     CONTROL_PLANE_LEASE,
     GROUP_SECRET,
     SERVICES_LEASE,
     configuration,
 )
-from kubevip_control_plane._parts import ACCOUNT, CONFIG_MAP, CONTROL_PLANE, NAMESPACE_LEASE, SERVICES, STATIC_POD, Part
-from kubevip_control_plane._pod import (
+from kubevip_control_plane._manifest.parts import (
+    ACCOUNT,
+    CONFIG_MAP,
+    CONTROL_PLANE,
+    NAMESPACE_LEASE,
+    SERVICES,
+    STATIC_POD,
+    Part,
+)
+from kubevip_control_plane._manifest.pod import (
     CONFIGURATION,
     Json,
     config_map_spec,
@@ -19,9 +27,9 @@ from kubevip_control_plane._pod import (
     services_spec,
     static_spec,
 )
-from kubevip_control_plane._pools import CONFIG_MAP as POOLS
-from kubevip_control_plane._pools import pool_data
-from kubevip_control_plane._rights import (
+from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
+from kubevip_control_plane._manifest.pools import pool_data
+from kubevip_control_plane._manifest.rights import (
     NODE_RIGHTS,
     SERVICE_RIGHTS,
     Right,
@@ -32,8 +40,8 @@ from kubevip_control_plane._rights import (
     pool_rights,
     rules,
 )
-from kubevip_control_plane._text import render
-from kubevip_control_plane._wanted import Wanted, Ways
+from kubevip_control_plane._manifest.text import render
+from kubevip_control_plane._manifest.wanted import Wanted, Ways
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

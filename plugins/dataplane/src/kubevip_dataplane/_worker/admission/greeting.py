@@ -6,7 +6,7 @@ import select
 import socket
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._worker.proxy_protocol import MOST_BYTES, decode_header
+from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from anyio import move_on_after, sleep
 
 if TYPE_CHECKING:
-    from kubevip._daemon.realtime import Urgency
+    from kubevip._daemon.scheduling.realtime import Urgency
 
 MANY_ADDRESSES = 200
 

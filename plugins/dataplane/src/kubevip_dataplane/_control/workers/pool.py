@@ -11,12 +11,12 @@ from anyio import CancelScope, Event, create_task_group, current_time, move_on_a
 
 from kubevip import Backoff, Handover, Latest
 from kubevip.errors import ProxyError
-from kubevip_dataplane._control.link import Link, LinkError
-from kubevip_dataplane._control.liveness import ASK_SECONDS, REST_SECONDS, Liveness
 from kubevip_dataplane._control.names import Names
-from kubevip_dataplane._control.predecessors import Predecessors
-from kubevip_dataplane._control.spawn import WorkerProcess, show_status
 from kubevip_dataplane._control.troubles import TroubleLog
+from kubevip_dataplane._control.workers.link import Link, LinkError
+from kubevip_dataplane._control.workers.liveness import ASK_SECONDS, REST_SECONDS, Liveness
+from kubevip_dataplane._control.workers.predecessors import Predecessors
+from kubevip_dataplane._control.workers.spawn import WorkerProcess, show_status
 
 if TYPE_CHECKING:
     import socket

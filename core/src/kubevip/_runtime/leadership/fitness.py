@@ -21,7 +21,7 @@ from attrs import frozen
 
 from kubevip._contract.calls import CheckResult, Target
 from kubevip._contract.health import Health, Level
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.supervise import describe_error, supervise
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from anyio import CancelScope, create_task_group, move_on_after, sleep
 from kubevip._contract.election import Following, Leading
 from kubevip._contract.snapshot import GroupStatus
 from kubevip._plugins.abilities import supports
-from kubevip._runtime.campaign import Campaign
-from kubevip._runtime.fitness import Fitness
+from kubevip._runtime.leadership.campaign import Campaign
+from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip._runtime.takeovers import FEW
 from kubevip.abc import SupportsFitness, SupportsReasons

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, create_task_group, current_time, sleep
 
 from kubevip._contract.election import Candidacy, Following, Leading
-from kubevip._contract.latest import Latest
 from kubevip._contract.tenure import Tenure
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.takeovers import PAUSE_SECONDS, RESET_SECONDS, Takeovers
 from kubevip.errors import ElectionError

@@ -10,8 +10,8 @@ from anyio import BrokenResourceError, CapacityLimiter, EndOfStream, connect_tcp
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult
-from kubevip_control_plane._answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
-from kubevip_control_plane._credentials import Credentials, CredentialsError, candidates
+from kubevip_control_plane._check.answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
+from kubevip_control_plane._check.credentials import Credentials, CredentialsError, candidates
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream

@@ -9,9 +9,9 @@ from ipaddress import ip_address
 from attrs import field, frozen
 
 from kubevip import IPAddress
-from kubevip_control_plane._installers import INSTALLERS, Installer
-from kubevip_control_plane._parts import INSTANCES
-from kubevip_control_plane._pools import Network, Pool
+from kubevip_control_plane._manifest.installers import INSTALLERS, Installer
+from kubevip_control_plane._manifest.parts import INSTANCES
+from kubevip_control_plane._manifest.pools import Network, Pool
 
 #: The load balancers for Services.
 BALANCES = ("kube-proxy", "kubevip")

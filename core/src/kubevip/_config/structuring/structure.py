@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 import attrs
 from cattrs import AttributeValidationNote, BaseValidationError, ForbiddenExtraKeysError, IterableValidationNote
 
-from kubevip._config.conversion import key_of, new_converter
+from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.spelling import did_you_mean, nearest
 from kubevip.errors import ConfigError
 

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING
 from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import define, field
 
-from kubevip_dataplane._control.link import Link, LinkError
 from kubevip_dataplane._control.listening import stop_listening
+from kubevip_dataplane._control.workers.link import Link, LinkError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

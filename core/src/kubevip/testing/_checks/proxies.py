@@ -13,8 +13,8 @@ from attrs import evolve, frozen
 from kubevip._contract.calls import Listener
 from kubevip.abc import SupportsStandby
 from kubevip.errors import ProxyError
+from kubevip.testing._checks.exchange import ask, connected, echo_backend, slow_request
 from kubevip.testing._duty import plain_failures, require
-from kubevip.testing._exchange import ask, connected, echo_backend, slow_request
 from kubevip.testing._ports import free_port
 from kubevip.testing._tenures import make_tenure
 
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import ListenerHealth
     from kubevip._contract.tenure import Tenure
     from kubevip.abc import Proxy
-    from kubevip.testing._exchange import Client, EchoBackend
+    from kubevip.testing._checks.exchange import Client, EchoBackend
 
 ENTERED = "Proxy duty 1 (enters when the socket listens, also before its address is there)"
 LEFT = "Proxy duty 2 (leaves when nothing listens and nothing is relayed; connections are reset, or drain)"

@@ -6,8 +6,8 @@ import json
 import os
 import time
 
-from kubevip_keeper._outlet import Outlet
-from kubevip_keeper._place import option
+from kubevip_keeper._output.outlet import Outlet
+from kubevip_keeper._state.place import option
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:

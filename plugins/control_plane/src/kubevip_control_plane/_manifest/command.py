@@ -9,10 +9,10 @@ from importlib import metadata
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING
 
-from kubevip_control_plane._installers import INSTALLERS
-from kubevip_control_plane._parts import NAMESPACE_LEASE
-from kubevip_control_plane._pools import Network, read_pool
-from kubevip_control_plane._wanted import BALANCES, METRICS, Wanted, Ways
+from kubevip_control_plane._manifest.installers import INSTALLERS
+from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
+from kubevip_control_plane._manifest.pools import Network, read_pool
+from kubevip_control_plane._manifest.wanted import BALANCES, METRICS, Wanted, Ways
 
 if TYPE_CHECKING:
     from kubevip import IPAddress
@@ -142,14 +142,14 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
 
 def run(args: argparse.Namespace, client: Client) -> int:
     """Print the objects."""
-    from kubevip_control_plane import _objects
-    from kubevip_control_plane._text import render
+    from kubevip_control_plane._manifest import objects
+    from kubevip_control_plane._manifest.text import render
 
     make: Mapping[str, Callable[[Wanted], list[dict[str, object]]]] = {
-        "pod": _objects.pod,
-        "daemonset": _objects.daemonset,
-        "deployment": _objects.deployment,
-        "rbac": _objects.rbac,
+        "pod": objects.pod,
+        "daemonset": objects.daemonset,
+        "deployment": objects.deployment,
+        "rbac": objects.rbac,
     }
     try:
         wanted = _wanted(args)

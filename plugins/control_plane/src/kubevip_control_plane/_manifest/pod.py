@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from kubevip_control_plane._parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Part
-from kubevip_control_plane._wanted import Wanted, Ways
+from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Part
+from kubevip_control_plane._manifest.wanted import Wanted, Ways
 
 #: The same as in the systemd unit; root without any other capability can do what the files of root allow.
 CAPABILITIES = ("NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE")

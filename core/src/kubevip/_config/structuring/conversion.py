@@ -14,7 +14,7 @@ import attrs
 from cattrs import BaseValidationError, Converter, cols
 from cattrs.gen import make_dict_structure_fn, override
 
-from kubevip._config.scalars import (
+from kubevip._config.structuring.scalars import (
     Unexpected,
     is_class,
     is_enum,

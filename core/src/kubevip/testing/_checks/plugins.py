@@ -13,7 +13,7 @@ from types import ModuleType
 
 import attrs
 
-from kubevip._config.structure import structure
+from kubevip._config.structuring.structure import structure
 from kubevip._contract.desired import Kind, Section
 from kubevip._contract.places import Places
 from kubevip._plugins.plugin import Origin, Plugin, load_plugin

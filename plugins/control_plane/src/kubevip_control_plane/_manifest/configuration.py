@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kubevip_control_plane._pod import OWN_KEYS, STATE_FOLDER, Json
-from kubevip_control_plane._wanted import Wanted, Ways
+from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_FOLDER, Json
+from kubevip_control_plane._manifest.wanted import Wanted, Ways
 
 #: kube-vip's names of the Leases, so that whoever replaces it does not get a second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"

@@ -10,9 +10,9 @@ from attrs import frozen
 
 from kubevip._contract.calls import Feed
 from kubevip._contract.desired import Desired
-from kubevip._contract.latest import Latest
 from kubevip._contract.places import Problem
 from kubevip._contract.snapshot import Snapshot
+from kubevip._contract.toolbox.latest import Latest
 from kubevip.abc import SupportsLoad
 from kubevip.errors import ConfigError
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require

@@ -16,7 +16,7 @@ from attrs import frozen
 
 from kubevip._contract.desired import Placement
 from kubevip._contract.election import Candidacy, Leading
-from kubevip._contract.latest import Latest
+from kubevip._contract.toolbox.latest import Latest
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
 if TYPE_CHECKING:

@@ -1,0 +1,1 @@
+"""Turns plain values, as YAML and JSON have them, into configuration classes, strictly."""

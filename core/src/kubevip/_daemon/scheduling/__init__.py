@@ -1,0 +1,1 @@
+"""Keeps the heartbeat on time: the priority of this process, and when it collects garbage."""

@@ -1,0 +1,1 @@
+"""The keeper writes its log, and reports to the service manager."""

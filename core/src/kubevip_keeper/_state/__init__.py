@@ -1,0 +1,1 @@
+"""The state directory: where it is, its lock, and the count of starts."""

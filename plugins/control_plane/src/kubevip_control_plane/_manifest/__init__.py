@@ -1,0 +1,1 @@
+"""`kubevip manifest`: from its options to the objects that run kubevip in a cluster."""

@@ -1,0 +1,1 @@
+"""Sockets between members, below the frames: opening them, waiting for them, limiting strangers."""
