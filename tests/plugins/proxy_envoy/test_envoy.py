@@ -26,7 +26,9 @@ from kubevip import Backend, BackendCheck, Duration, Listener, ListenerHealth
 from kubevip.errors import ProxyError
 from kubevip.testing import free_port, make_host
 from kubevip_dataplane.options import BackendTls, Certificate, FrontTls
+from kubevip_proxy_envoy._admin import Admin
 from kubevip_proxy_envoy._config import EnvoyConfig, EnvoyOptions
+from kubevip_proxy_envoy._files import Files
 from kubevip_proxy_envoy.plugin import ENVOY
 
 from . import http3
@@ -224,3 +226,26 @@ async def test_envoy_tells_when_the_port_for_http3_is_taken(tmp_path: Path) -> N
 def test_http3_needs_tls():
     with pytest.raises(ValueError, match="http3: needs tls as well"):
         EnvoyOptions(http3=True)
+
+
+async def test_envoy_may_read_a_listener_before_its_cluster(tmp_path: Path, monkeypatch) -> None:
+    write, ports, held_back = Files.write, Admin.ports, []
+
+    def write_clusters_late(files, name, content) -> None:
+        if name == "clusters.json" and content["resources"]:
+            held_back.append((files, name, content))
+        else:
+            write(files, name, content)
+
+    def ask_and_write(admin):
+        found = ports(admin)
+        if held_back and (found or admin.refusals()):
+            write(*held_back.pop())
+        return found
+
+    monkeypatch.setattr(Files, "write", write_clusters_late)
+    monkeypatch.setattr(Admin, "ports", ask_and_write)
+    async with ENVOY.open(EnvoyConfig(), make_host(tmp_path)) as proxy, grpc_server(b"a") as (a, _):
+        listener = Listener(name="x", protocol="http", address=None, port=free_port(), backends=(a,), options=OPTIONS)
+        async with proxy.serve(listener, lambda _: None):
+            assert await say(listener.port) == b"a"

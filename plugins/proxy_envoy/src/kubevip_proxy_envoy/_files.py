@@ -77,7 +77,7 @@ class Files:
         if is_same and self._is_written:
             return
         self._made, self._is_written = made, True
-        # A listener is taken over when its cluster is there, and a cluster goes when nobody sends to it any more.
+        # Envoy reads them in any order. A load balancer gets clients once Envoy has its listener and its cluster.
         self.write("clusters.json", {"resources": [cluster for _, (_, cluster) in made.values()]})
         self.write("listeners.json", {"resources": [one for _, (some, _) in made.values() for one in some]})
 

@@ -99,6 +99,7 @@ def _connection_manager(name: str, options: EnvoyOptions, **fields: Any) -> Reso
         upgrade_configs=[{"upgrade_type": protocol} for protocol in _UPGRADES],
         route_config={
             "name": name,
+            "validate_clusters": False,  # Envoy may read the listener before its cluster, and would refuse it for good
             "virtual_hosts": [{"name": name, "domains": ["*"], "routes": [{"match": {"prefix": "/"}, "route": route}]}],
         },
         http_filters=[extension("router", "filters.http.router.v3.Router")],
