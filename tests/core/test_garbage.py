@@ -53,10 +53,21 @@ def test_collector_finds_young_garbage() -> None:
     assert node() is None
 
 
+def test_collector_finds_a_survivor_that_dies_later() -> None:
+    garbage = GarbageCollection(Memory())
+    garbage.collect_all()
+    old = [Node()]
+    node = weakref.ref(old[0])
+    garbage.settle()
+    old.clear()
+    garbage.settle()
+    assert node() is None
+
+
 def test_collector_looks_at_old_objects_when_memory_doubles() -> None:
     memory = Memory()
     garbage = GarbageCollection(memory)
-    old: list[Node] = [Node()]
+    old = [Node() for _ in range(20_000)]
     node = weakref.ref(old[0])
     garbage.settle()
     old.clear()
@@ -73,7 +84,7 @@ def test_collector_measures_from_its_last_full_look() -> None:
     garbage = GarbageCollection(memory)
     memory.megabytes = 150
     garbage.settle()
-    old: list[Node] = [Node()]
+    old = [Node() for _ in range(20_000)]
     node = weakref.ref(old[0])
     garbage.settle()
     old.clear()

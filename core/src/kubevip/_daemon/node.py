@@ -200,7 +200,7 @@ class _Node:
                 self._status_code = NOT_PERMITTED if isinstance(task.refused, NotPermittedError) else REFUSED
                 self._stopping.set()
                 return
-        self._garbage.settle()  # what exists now lives as long as the process
+        self._garbage.settle()
         self._link.ready()
 
     def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:

@@ -1,9 +1,8 @@
-"""When a node looks for garbage in cycles: never through all that lives while it may have to take addresses over.
+"""Collects garbage in cycles, a few thousand objects at a time.
 
-Python does that by itself whenever what lives has grown by a quarter, and so in the midst of a takeover of many
-addresses: 0.1 s for 500 of them, in which nothing else has a turn, the election that has to renew included. Nearly all
-garbage is gone without being looked for; what lies in cycles is mostly young. So only the young is looked through, and
-what has survived that is left alone until so much memory is used that there may be a leak.
+Python looks through all objects whenever their number has grown by a quarter, and so in the midst of a takeover of many
+addresses. That takes 0.1 s for 500 of them, in which the election cannot renew. Here the survivors are looked through
+once a minute, as long as they are few. Many survivors are frozen: left alone until memory has doubled.
 """
 
 from __future__ import annotations
@@ -25,6 +24,8 @@ _logger = logging.getLogger("kubevip.app")
 #: survivors once more, with the next lot: ten lots at once, as by its own rule, would stop a takeover for 50 ms.
 _YOUNG = 10_000
 _MIDDLE, _NEVER = 1, 1_000_000_000
+#: When more lots have survived, even counting their objects takes too long.
+_FEW_LOTS = 5
 _SETTLE_SECONDS = 60.0
 _GROWTH, _SPARE_BYTES = 2, 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
@@ -58,13 +59,16 @@ class GarbageCollection:
         self._limit = self._next_limit()
 
     def settle(self) -> None:
-        """Leave alone what has lived for a while; look through everything if twice as much memory is used as before."""
+        """Look through the survivors, or freeze them if they are many; look through all if memory has doubled."""
         if self._resident() > self._limit + _GROWTH * _ITEM_BYTES * self._items():
             _logger.info("looking for garbage: %d MB are used", self._resident() // 1_000_000)
             self.collect_all()
         elif gc.isenabled():  # else a large start is under way, and all that it made is young
             gc.collect(1)
-            gc.freeze()
+            if gc.get_count()[2] > _FEW_LOTS or len(gc.get_objects()) > _YOUNG:  # frozen objects do not count
+                gc.freeze()
+            else:
+                gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
 
     async def keep_settling(self) -> None:
         """Do so again and again, until cancelled."""
