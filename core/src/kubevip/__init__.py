@@ -53,6 +53,7 @@ if TYPE_CHECKING:
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Lease, Tenure
     from kubevip._contract.toolbox.background import in_background
+    from kubevip._contract.toolbox.latencies import Latencies
     from kubevip._contract.toolbox.latest import Latest
     from kubevip._contract.toolbox.persistent_map import PersistentMap
     from kubevip._contract.toolbox.turns import in_turns
@@ -102,6 +103,7 @@ __all__ = [
     "Instance",
     "Interface",
     "Kind",
+    "Latencies",
     "Latest",
     "Leadership",
     "Leading",
@@ -158,6 +160,7 @@ _HOMES = {
         "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
         "kubevip._contract.handover": "Handover",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth",
+        "kubevip._contract.toolbox.latencies": "Latencies",
         "kubevip._contract.toolbox.latest": "Latest",
         "kubevip._contract.machine": "Interface Machine",
         "kubevip._contract.toolbox.persistent_map": "PersistentMap",

@@ -11,7 +11,7 @@ import yaml
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse
 
-from kubevip import Event
+from kubevip import Event, Latencies
 from kubevip_metrics._causes import kind_of
 from kubevip_metrics._observer import Metrics
 from kubevip_metrics._readiness import unready
@@ -102,6 +102,16 @@ def samples(metrics: Metrics, status: dict[str, Any]) -> dict[str, float]:
         for family in parse(text)
         for sample in family.samples
     }
+
+
+def test_renewals_of_an_election_are_a_histogram() -> None:
+    renewals, name = Latencies(), "kubevip_election_renewal_duration_seconds"
+    for seconds in (0.001, 0.002, 7.0):
+        renewals.add(seconds)
+    found = samples(Metrics(), {"elections": [{"name": "raft", "renewals": renewals.status()}, {"name": "single"}]})
+    assert [found[f"{name}_bucket raft {bound}"] for bound in ("0.001", "0.0025", "5.0", "+Inf")] == [1, 2, 2, 3]
+    assert (found[f"{name}_count raft"], found[f"{name}_sum raft"]) == (3, 7.003)
+    assert f"{name}_count single" not in found
 
 
 def test_metrics_say_what_the_status_says() -> None:

@@ -7,7 +7,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
     config                      {digest, since, refused: null | {at, problems: [text]}}
     fence                       "nft", "unfenced: reason", or null where no announcer says
     elections[]                 {name, provider, state, problem, leader, term, quorum, lease_seconds_left, waiting,
-                                warnings: [text],
+                                warnings: [text], renewals: {count, sum_seconds, within_seconds},
                                 members: [{name, address, state, is_witness, problem, heard_ms, rtt_ms, version,
                                            config}]}
     groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
+from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
 from kubevip_observing.reading import items, number, part, rows, text
 
@@ -26,6 +26,7 @@ def state_metrics(status: Row) -> Iterator[Metric]:
     """Yield all of them; what the status leaves open has no sample."""
     yield from _node(status)
     yield from _elections(rows(status, "elections"))
+    yield _renewals(rows(status, "elections"))
     yield from _members(rows(status, "elections"))
     yield from _groups(rows(status, "groups"))
     yield from _vips(rows(status, "vips"))
@@ -176,6 +177,22 @@ def _elections(elections: Sequence[Row]) -> Iterator[Metric]:
         ("election",),
         zip(names, (number(it, "refused") for it in elections), strict=True),
     )
+
+
+def _renewals(elections: Sequence[Row]) -> Metric:
+    """Return the histograms that elections keep in `kubevip.Latencies`."""
+    family = HistogramMetricFamily(
+        "kubevip_election_renewal_duration_seconds",
+        "How long this node waited for each renewal of its lease.",
+        labels=("election",),
+    )
+    for election in elections:
+        renewals = part(election, "renewals")
+        if (count := number(renewals, "count")) is not None:
+            within = part(renewals, "within_seconds")
+            buckets = [(it, number(within, it) or 0) for it in within if it.replace(".", "", 1).isdecimal()]
+            family.add_metric([text(election, "name")], [*buckets, ("+Inf", count)], number(renewals, "sum_seconds"))
+    return family
 
 
 def _members(elections: Sequence[Row]) -> Iterator[Metric]:

@@ -150,6 +150,7 @@ class EtcdElection:
             "endpoint": self._link.endpoint.url,
             "lease": f"{keeper.id:x}" if keeper.id else None,
             "lease_seconds_left": round(left, 3) if left > 0 else None,
+            "renewals": keeper.renewals.status(),
             "members": [self._describe_endpoint(url, now) for url in (it.url for it in self._link.endpoints)],
         }
         if self._groups.stands and (left <= 0 or not self._follower.has_begun):

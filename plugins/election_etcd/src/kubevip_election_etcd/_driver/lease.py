@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from anyio import sleep
 
-from kubevip import Lease
+from kubevip import Latencies, Lease
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Grant
@@ -31,6 +31,7 @@ class LeaseKeeper:
         """
         self.id, self.lease = 0, Lease(-math.inf)
         self.answered_at, self.answer_seconds = -math.inf, 0.0
+        self.renewals = Latencies()
         self._timing, self._changed, self._renewed = timing, changed, renewed
 
     async def run(self, connection: Connection) -> None:
@@ -74,6 +75,7 @@ class LeaseKeeper:
     def _note(self, grant: Grant, sent_at: float) -> None:
         self.answered_at = clock.now()
         self.answer_seconds = self.answered_at - sent_at
+        self.renewals.add(self.answer_seconds)
         # What the server says counts, and from before it was asked: the answer may have been long in coming.
         until = clock.in_loop_time(sent_at + Timing(ttl_seconds=grant.ttl_seconds).hold_seconds)
         if not self.lease.renew(until):

@@ -190,6 +190,7 @@ class LeaseElection:
         if isinstance(self._api, CountsAnswers):
             described["answers"] = dict(self._api.answers)
             described["renewal_ms"] = round(1000 * self._pace.answer_seconds, 1) or None
+            described["renewals"] = self._pace.writes.status()
         if self._scope is Scope.SERVICE:
             described["held"] = sum(elector.candidate.holds(now) for elector in electors)
             described["bearable"] = self._pace.most_leases

@@ -15,7 +15,7 @@ from itertools import count
 from anyio import Event, move_on_after
 from attrs import define
 
-from kubevip import Latest
+from kubevip import Latencies, Latest
 from kubevip_election_k8s._election.groups import Clock
 from kubevip_k8s.leases import LeaseName
 
@@ -62,6 +62,7 @@ class Pace:
         self._numbers = count()
         self._answered = Event()
         self._answer_seconds = 0.0
+        self.writes = Latencies()
         self._admitted: set[LeaseName] = set()
         self._allowance, self._allowed_at = float(BURST), clock.now()
         self.refused = Latest(False)
@@ -113,6 +114,7 @@ class Pace:
             # a read is answered from memory, and a refusal at once: neither says how fast Leases are renewed
             if turn.is_write and (not turn.has_failed or took > self._answer_seconds):
                 self._answer_seconds += (took - self._answer_seconds) / (SAMPLES if self._answer_seconds else 1)
+                self.writes.add(took)
             if not turn.has_failed:
                 self._answered.set()
                 self._answered = Event()
