@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports wheels site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports wheels reference site simulate constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -48,7 +48,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy $(wildcard benchmarks/*.py) tools/scenarios # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 
@@ -59,6 +59,9 @@ build/checked/pyright: $(TYPED)
 
 wheels: setup    ## Build the distributions into dist/
 	@tools/wheels dist
+
+reference: setup ## Write docs/metrics.md from the code
+	$(BIN)/python tools/reference.py metrics >docs/metrics.md
 
 site: setup      ## Build the documentation as a site into build/site; a broken link is an error
 	@tools/site

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import runpy
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,6 @@ from kubevip._cli.main import _add_plugin_commands, _add_plugin_options, _make_p
 from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
-from kubevip_metrics._observer import Metrics
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import shape as original
 from kubevip_source_file._original.reader import PACKET_KEYS
@@ -150,14 +150,5 @@ def test_sections_have_the_options_of_their_commands() -> None:
 
 
 def test_every_metric_is_listed_as_it_explains_itself() -> None:
-    served = set()
-    for family in Metrics(kube_vip_names=True).collect({}):
-        name = family.name + "_total" * (family.type == "counter")
-        # what is read from the status knows its labels; what is counted has samples from the start
-        labels = getattr(family, "_labelnames", None) or sorted(
-            {it for one in family.samples for it in one.labels} - {"le"}
-        )
-        if not name.startswith("process_"):
-            served.add((f"`{name}`", family.type, ", ".join(f"`{label}`" for label in labels), family.documentation))
-    listed = re.findall(r"^\| (`.*?) \| (.*?) \| (.*?) ?\| (.*) \|$", (DOCS / "metrics.md").read_text(), re.MULTILINE)
-    assert set(listed) == served
+    page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["metrics_page"]
+    assert (DOCS / "metrics.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"

@@ -21,7 +21,7 @@ def checkout(tmp_path: Path) -> Path:
     for name in ("docs", "examples"):
         shutil.copytree(ROOT / name, tmp_path / name)
     (tmp_path / "tools").mkdir()
-    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "LICENSE", "tools/site"):
+    for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "LICENSE", "tools/site", "tools/reference.py"):
         shutil.copy(ROOT / name, tmp_path / name)
     (tmp_path / ".venv").symlink_to(ROOT / ".venv")
     return tmp_path
@@ -46,6 +46,8 @@ def test_site_holds_every_page_and_what_pages_link_to(checkout: Path) -> None:
         if not urlsplit(target).scheme and not (page.parent / unquote(urlsplit(target).path)).exists()
     ]
     assert broken == []
+    assert "backends[].weight" in (site / "docs" / "all-keys.html").read_text()
+    assert "--state-dir DIR" in (site / "docs" / "all-options.html").read_text()
 
 
 def test_site_is_refused_for_a_broken_anchor(checkout: Path) -> None:

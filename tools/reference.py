@@ -1,0 +1,176 @@
+"""Write the pages of the reference that are made from the code: `python tools/reference.py PAGE` prints one.
+
+`make site` adds "keys" and "options" to the site. `make reference` writes "metrics" to docs/metrics.md.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from enum import Enum
+from types import NoneType, UnionType
+from typing import Any, Literal, Union, get_args, get_origin
+
+import attrs
+
+from kubevip import BackendCheck, Duration, Kind
+from kubevip._cli.grammar import syntaxes
+from kubevip._cli.main import _add_plugin_commands, _add_plugin_options, _make_parser
+from kubevip._config.structuring.conversion import key_of
+from kubevip._plugins.builtin import StaticConfig
+from kubevip._plugins.registry import PluginRegistry
+from kubevip_metrics._observer import Metrics
+from kubevip_source_file._native.shape import KINDS, NativeFile, NativeGroup, NativeLoadBalancer, NativeVirtualIP
+from kubevip_source_file.plugin import FileConfig
+
+TYPE_NAMES = {
+    "str": "text",
+    "int": "whole number",
+    "float": "number",
+    "bool": "`true` or `false`",
+    "object": "see its section",
+    "IPv4Address": "IPv4 address",
+    "IPv6Address": "IPv6 address",
+    "IPv4Network": "IPv4 network",
+    "IPv6Network": "IPv6 network",
+}
+
+
+def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
+    """Return a table in Markdown."""
+    first, *others = ("| " + " | ".join(cell.replace("|", r"\|") for cell in row) + " |" for row in (head, *rows))
+    return "\n".join((first, "|---" * len(head) + "|", *others))
+
+
+def keys_page() -> Iterator[str]:
+    """Yield the paragraphs of the page that lists the keys of the native format."""
+    yield "# All keys"
+    yield "Every key of the native format. [Configuration](configuration.md) explains them, and the other defaults."
+    for title, cls in sections():
+        if rows := list(keys_of(cls)):
+            yield f"## {title}"
+            yield table(("key", "type", "default"), rows)
+
+
+def sections() -> Iterator[tuple[str, Any]]:
+    """Yield each part of a file, and the class that it is read into."""
+    registry = PluginRegistry.load()
+    yield "The file", NativeFile
+    yield "`groups.NAME`", NativeGroup
+    yield "`virtualIPs[]`", NativeVirtualIP
+    yield "`loadBalancers[]`", NativeLoadBalancer
+    yield "`loadBalancers[].healthCheck`", BackendCheck
+    for name, provider in registry.providers(Kind.CHECK).items():
+        yield f"`groups.NAME.healthCheck` with `type: {name}`", provider.config
+    for section, kind in KINDS.items():
+        for name, provider in registry.providers(kind).items():
+            if provider.config not in (FileConfig, StaticConfig):  # no file names these
+                yield f"`{section}.{name}`", provider.config
+            if provider.options is not None:
+                yield f"`loadBalancers[].{name}`", provider.options
+
+
+def keys_of(cls: Any, prefix: str = "") -> Iterator[tuple[str, str, str]]:
+    """Yield the name, type and default of each key of a class, and of the classes within it."""
+    for field in attrs.fields(attrs.resolve_types(cls)):
+        if field.init:
+            key = prefix + key_of(field)
+            yield f"`{key}`", show_type(field.type), show_default(field)
+            yield from keys_within(field.type, key)
+
+
+def keys_within(kind: Any, key: str) -> Iterator[tuple[str, str, str]]:
+    """Yield the keys below `key`, whose value has the type `kind`."""
+    if isinstance(kind, type) and attrs.has(kind):
+        yield from keys_of(kind, f"{key}.")
+    steps: dict[object, str] = {tuple: "[]", Mapping: ".NAME", dict: ".NAME"}
+    for inner in get_args(kind):
+        yield from keys_within(inner, key + steps.get(get_origin(kind), ""))
+
+
+def show_type(kind: Any) -> str:
+    """Say in words what a file may have for a type."""
+    origin, inner = get_origin(kind), get_args(kind)
+    if origin in (Union, UnionType):
+        return " or ".join(show_type(it) for it in inner if it is not NoneType)
+    if origin is Literal:
+        return ", ".join(f"`{it}`" for it in inner)
+    if origin is tuple:
+        return f"list ({show_type(inner[0])})"
+    if origin in (Mapping, dict) or attrs.has(kind):
+        return "mapping"
+    if isinstance(kind, type) and issubclass(kind, Enum):
+        return ", ".join(f"`{it.value}`" for it in kind)
+    name: str = kind.__name__
+    return TYPE_NAMES.get(name, name.lower())
+
+
+def show_default(field: attrs.Attribute[Any]) -> str:
+    """Return the default of a key as a file would have it."""
+    value: Any = field.default
+    if value is attrs.NOTHING:
+        return "required"
+    if value in (None, "", (), {}) or attrs.has(type(value)) or hasattr(value, "factory"):
+        return ""
+    if isinstance(value, int | float) and Duration in (field.type, *get_args(field.type)):
+        return f"`{value:g}s`"
+    return f"`{json.dumps(value.value if isinstance(value, Enum) else value, default=str)}`"
+
+
+def options_page() -> Iterator[str]:
+    """Yield the paragraphs of the page that lists all commands with their options."""
+    parser = _make_parser()
+    _add_plugin_commands(parser)
+    _add_plugin_options(parser.of("run"))
+    yield "# All options"
+    yield "Every command, as `--help` describes it. [Commands](commands.md) has examples and exit codes."
+    for syntax in syntaxes(parser.whole, ("kubevip",)):
+        yield f"## {' '.join(syntax.path)}"
+        yield plain(syntax.summary)
+        lines = [f"- `{name}`: {plain(summary)}" for name, summary in syntax.commands.items()]
+        for it in syntax.arguments:
+            if "--help" not in it.names:
+                usage = f"{', '.join(it.names)} {it.value}".strip()
+                lines.append(f"- `{usage}`: {plain(it.summary)}".removesuffix(": "))
+        yield "\n".join(lines)
+
+
+def plain(text: str) -> str:
+    """Keep Markdown from reading links or tags into a help text; code in backticks stays."""
+    parts = text.split("`")
+    parts[::2] = [part.replace("[", r"\[").replace("<", "&lt;") for part in parts[::2]]
+    return "`".join(parts)
+
+
+def metrics_page() -> Iterator[str]:
+    """Yield the paragraphs of docs/metrics.md."""
+    rows = list[tuple[str, ...]]()
+    for family in Metrics(kube_vip_names=True).collect({}):
+        name = family.name + "_total" * (family.type == "counter")
+        # A metric of the status knows its labels; a counted one has samples from the start.
+        sampled = sorted({label for sample in family.samples for label in sample.labels} - {"le"})
+        labels = ", ".join(f"`{label}`" for label in getattr(family, "_labelnames", None) or sampled)
+        rows.append((f"`{name}`", family.type, labels, family.documentation))
+    head = ("metric", "type", "labels", "meaning")
+    yield "# Metrics"
+    yield "<!-- Written by `make reference`. -->"
+    yield (
+        "The extra `metrics` serves these to Prometheus; [operations.md](operations.md#metrics) says how to switch it\n"
+        "on. Those whose names begin with `process_` are about the control process, and are not listed here."
+    )
+    yield table(head, sorted(row for row in rows if row[0].startswith("`kubevip_")))
+    yield "With `kubeVipNames` also these, which dashboards of kube-vip read:"
+    yield table(head, sorted(row for row in rows if row[0].startswith("`kube_vip_")))
+
+
+def main() -> None:
+    """Print the page that the command line names."""
+    pages = {"keys": keys_page, "options": options_page, "metrics": metrics_page}
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("page", choices=pages)
+    print(*filter(None, pages[parser.parse_args().page]()), sep="\n\n")
+
+
+if __name__ == "__main__":
+    main()
