@@ -118,6 +118,10 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
             )
             seen["news"] = len(eventually(partial(holders, OTHER_VIP), "the address of a new Service"))
             seen["one holder"] = len(holders())
+
+            kubectl.delete(NODES, "", holder)
+            subject.daemons[holder].kill()
+            eventually(lambda: len(election(successor)["members"]) == 2, "the deleted node to leave the group")
         return seen
 
     assert sandbox.call(body) == {

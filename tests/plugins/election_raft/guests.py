@@ -47,7 +47,7 @@ def draw_guests(rng: Random) -> GuestWeather:
     """Draw how bad a schedule is to be."""
     founders, most_voters = rng.choice(((1, 3), (1, 5), (3, 3), (3, 5), (3, 0)))
     harms = tuple(harm for harm in HARMS if harm != "reshape")
-    by_people = () if most_voters else ("appoint", "appoint", "appoint", "appoint")
+    by_people = ("delete", "delete") if most_voters else ("appoint", "appoint", "appoint", "appoint")
     options: dict[str, Any] = asdict(draw_weather(rng), recurse=False)
     options |= {
         "members": rng.choice((3, 4, 5, 7)),
@@ -135,6 +135,13 @@ class WithGuests(World):
     def _exclude(self, machine: Machine) -> None:
         """Remove a member, as somebody does whose node was deleted; where the group organizes itself it comes again."""
         self._ask_leaders(partial(_remove, machine.name))
+
+    def _delete(self, machine: Machine) -> None:
+        """Tell most members that a machine was deleted from the cluster, until the faults end."""
+        for other in self.machines.values():
+            if other.node is not None and self.rng.random() < 0.8:
+                other.node.deleted |= {machine.name}
+                self.at(max(self.now, self.weather.seconds), partial(setattr, other.node, "deleted", frozenset()))
 
     def _appoint(self, machine: Machine) -> None:
         """Have a stranger be a guest, a guest vote, and a voter be a guest."""

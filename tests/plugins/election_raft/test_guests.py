@@ -273,3 +273,14 @@ def _promote(group: Group, name: str) -> str:
 
     group.do("n1", promote)
     return refusals[0]
+
+
+def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
+    """It alone stands for a group, so nobody else wanted to lead: it was elected again each time that it resigned."""
+    group = lead(most_voters=3)
+    for name in group.names:
+        group.offer(name, 100 if name == "n1" else None)
+        group[name].deleted = frozenset({"n1"})
+    group.advance(4)
+    assert group["n1"].is_guest
+    assert group.holders == ["n1"]

@@ -31,9 +31,9 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._membership.departure import is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
-from kubevip_election_raft._membership.meeting import AwaitedFileError, meeting_of
+from kubevip_election_raft._membership.meeting import AwaitedFileError, meeting_of, read_deleted
 from kubevip_election_raft._membership.own_address import own_address
-from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_lost_disks
+from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted, find_lost_disks
 from kubevip_election_raft._membership.search import NoGroupError, search_group
 from kubevip_election_raft._tls.authority import new_authority
 from kubevip_election_raft._tls.derived_keys import derive_authority, write_keys
@@ -43,6 +43,7 @@ from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_own
 from .group import Group
+from .test_guests import lead
 from .test_transport import NAMES, Peer, port
 
 __all__ = ["port"]  # a fixture
@@ -337,3 +338,39 @@ def test_removed_guest_is_one_again_when_it_comes_back() -> None:
     group.meet("n1", "n4")
     group.advance(1)
     assert "n4" in group["n1"].guests
+
+
+@pytest.mark.parametrize("name", ["n1", "n3"])
+def test_deleted_node_loses_its_vote_and_then_its_place(name):
+    group = lead("n4", most_voters=3)
+    for each in group.members:
+        group[each].deleted = frozenset({name})
+    group.advance(4)
+    leader = group[group.leaders[0]]
+    assert {*leader.members} == {*group.members} - {name}
+    assert find_deleted(leader, group.now) == []
+    group.crash(name)
+    group.advance(4)
+    assert find_deleted(leader, group.now) == [name]
+    assert len(group.holders) == 1
+
+
+def test_only_the_majority_removes_deleted_nodes():
+    """Each side of a partition is told that the other one was deleted."""
+    group = lead(most_voters=3)
+    group.cut_off("n1")
+    group["n1"].deleted = frozenset({"n2", "n3"})
+    group["n2"].deleted = group["n3"].deleted = frozenset({"n1"})
+    group.advance(5)
+    assert group["n1"].state.agreed.members_index == 0
+    assert group["n2"].members == ("n2",)
+    assert group.holders == ["n2"]
+
+
+@pytest.mark.parametrize(
+    ("text", "names"),
+    [('{"deleted": ["n2"], "first": true}', {"n2"}), ("{}", set()), ('{"deleted": 1}', set()), ("", set())],
+)
+def test_group_file_names_deleted_nodes(tmp_path, text, names):
+    (tmp_path / "group.json").write_text(text)
+    assert read_deleted(tmp_path / "group.json") == names

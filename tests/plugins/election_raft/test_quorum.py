@@ -20,6 +20,7 @@ def member(text: str) -> Member:
         votes="votes" in said,
         zone=next((word for word in said if word.startswith("z")), ""),
         is_control_plane="control" in said,
+        is_deleted="deleted" in said,
         here_seconds=0.0 if {"lost", "silent"} & {*said} else 2.0 if "new" in said else LONG,
         away_seconds=PATIENCE.lost_seconds if "lost" in said else 5.0 if "silent" in said else 0.0,
     )
@@ -52,6 +53,14 @@ def play(members: list[Member], most: int) -> tuple[list[str], list[Member]]:
         ("a votes, b votes, c votes, d votes lost, e votes", "-d -e"),
         ("a votes, b votes lost, c votes, d votes lost, e votes", "-b -d"),
         # one that was deleted
+        ("a votes, b votes, c votes deleted, d new", "+d -c"),
+        ("a votes, b votes, c votes deleted silent, d new", "-c +d"),
+        ("a votes, b votes, c votes deleted", "-c -b"),
+        ("a votes, b votes silent, c votes deleted", "-b -c"),
+        ("a votes silent, b votes, c votes deleted", "-a -c"),
+        ("a votes deleted, b", "+b -a"),
+        ("a votes deleted", ""),
+        ("a votes, b, c deleted", ""),
         ("a votes, c votes, d", "+d"),
         ("a votes, b votes", "-b"),
         # the control plane first, then one in each zone

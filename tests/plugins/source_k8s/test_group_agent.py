@@ -135,3 +135,28 @@ async def test_node_says_what_is_wrong_in_the_cluster(
     async with running(node):
         assert complaint in node.reports[-1].reason
     assert not (node.folder / "group.json").exists()
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+async def test_file_calls_a_node_deleted_until_it_is_back(tmp_path, name):
+    cluster = cluster_of("n1", "n2")
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        assert node.file["deleted"] == []
+        cluster.delete(NODES, "", name)
+        await until(lambda: node.file["deleted"])
+    async with running(Node(cluster, tmp_path, "n1")):
+        assert (node.file["deleted"], node.file["address"]) == ([name], ADDRESSES["n1"])
+        cluster.put(NODES, cluster_of(name).get(NODES, "", name))
+        await until(lambda: not node.file["deleted"])
+
+
+async def test_agent_lists_nodes_when_it_may_not_watch(tmp_path):
+    cluster = cluster_of("n1", "n2")
+    cluster.fail(Fail(status=403), when=lambda request: "watch" in request.query, times=1000)
+    node = Node(cluster, tmp_path, "n1")
+    async with running(node):
+        await sleep(1)
+        cluster.delete(NODES, "", "n2")
+        await until(lambda: node.file["deleted"] == ["n2"])
+        assert node.reports[-1] == Health()

@@ -30,7 +30,7 @@ from kubevip_election_raft._membership.beginning import begin, endpoint_of, own_
 from kubevip_election_raft._membership.departure import Departure, is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.meeting import await_meeting
 from kubevip_election_raft._membership.own_keys import find_keys
-from kubevip_election_raft._membership.removals import remove_lost
+from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
 from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.roll_call import RollCall
@@ -201,6 +201,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 tg.start_soon(transport.run, *listeners)
                 tg.start_soon(RollCall(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
             tg.start_soon(election.run, driver)
+            if config.group_file is not None:
+                tg.start_soon(follow_deleted, node, config.group_file)
             if meeting is not None:
                 tg.start_soon(remove_lost, node, election, clock.now)
                 places = meeting.endpoints(config.port)

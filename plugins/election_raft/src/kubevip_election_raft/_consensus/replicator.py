@@ -150,7 +150,7 @@ class Replicator(Elector):
 
     def _successors(self, now: float) -> tuple[str, ...]:
         since = now - self.timing.promise_seconds
-        return self.peers.order_successors(self._possible_heirs, since, has_guests=bool(self.guests))
+        return self.peers.order_successors(self._possible_heirs, since, for_others=self._leads_for_others)
 
     def _successors_by_log(self, leader: Leader, now: float) -> tuple[str, ...]:
         """Return the heirs as they are to be asked to stand at once: who lacks nothing first, as it is elected (3.10).
@@ -216,7 +216,7 @@ class Replicator(Elector):
 
         Among guests it leads whatever it stands for: it is elected to place groups on others.
         """
-        stands = (self.offers.offers or self.guests) and self.process.name not in self._witnesses
+        stands = (self.offers.offers or self._leads_for_others) and self.process.name not in self._witnesses
         if stands or self._leader is None or self._log.commit < self._log.last_index:
             return
         followers = self._leader.followers

@@ -20,6 +20,8 @@ class SelfOrganizing(MemberChanges):
     """A member of a group that may organize itself."""
 
     patience = quorum.PATIENCE
+    deleted: frozenset[str] = frozenset()
+    """The machines that were deleted from their cluster; the owner keeps it up to date."""
     _review_at = -math.inf
     _admitted_count = -1  # of the introductions, when it was looked last who asks to be let in
 
@@ -79,4 +81,5 @@ class SelfOrganizing(MemberChanges):
             here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
             away_seconds=away_seconds,
             is_stopping=offers is not None and offers.is_leaving,
+            is_deleted=record.name in self.deleted,
         )

@@ -56,6 +56,21 @@ class _GroupFile:
     control_plane: bool = False
 
 
+@frozen(kw_only=True)
+class _Deletions:
+    """The part of `groupFile` that a running member follows."""
+
+    deleted: tuple[str, ...] = ()
+
+
+def read_deleted(file: Path) -> frozenset[str]:
+    """Return the machines that a `groupFile` calls deleted; an unreadable file names none. May block."""
+    try:
+        return frozenset(parse(_Deletions, json.loads(file.read_text())).deleted)
+    except (OSError, ShapeError, ValueError):
+        return frozenset()
+
+
 async def await_meeting(config: RaftConfig) -> Meeting | None:
     """Return how to find the group; a file that is not there yet is awaited for some time.
 

@@ -1,23 +1,26 @@
 """Removes, as leader, members that are none any more, where nobody lists the members and no human would do it.
 
-Machines that were deleted do not say so, and every voter goes on looking for them: guests that stay away are removed.
-A machine that comes back without its disk has forgotten its votes: the voter that it was is removed. Both may come
-back, as guests at first.
+Every voter goes on looking for a guest that stays away, so it is removed: after an hour, or within seconds if its
+cluster has deleted it. A machine that comes back without its disk has forgotten its votes: the voter that it was is
+removed. All of them may come back, as guests at first.
 """
 
 from __future__ import annotations
 
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
 
-from anyio import sleep
+from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._election import RaftElection
+from kubevip_election_raft._membership.meeting import read_deleted
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -67,6 +70,20 @@ def find_lost_disks(voters: Sequence[MemberRecord], met: Iterable[Met], heard_at
     ]
 
 
+def find_deleted(node: Node, now: float) -> list[str]:
+    """Return the guests of a leader that are deleted and silent. One that still runs would only ask to come back."""
+    since = now - GUEST_SILENCE_SECONDS
+    return [name for name in node.guests if name in node.deleted and node.peers[name].alive_at < since]
+
+
+async def follow_deleted(node: Node, file: Path) -> None:
+    """Tell the node which machines its `groupFile` calls deleted, until cancelled. Any member may lead next."""
+    limiter = CapacityLimiter(1)
+    while True:
+        node.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
+        await sleep(LOOK_SECONDS)
+
+
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:
     """Remove those that are no members any more, while this member leads, until cancelled."""
     absences = Absences()
@@ -78,6 +95,7 @@ async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], fl
         now = clock()
         guests = {name: node.peers[name].heard_at for name in node.guests if name in node.peers}
         reasons = dict.fromkeys(absences.look(guests, now), "it stays away")
+        reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
         met = node.introductions.newest(now)
         lost = find_lost_disks(node.records, met, lambda name: node.peers[name].heard_at)
         for name, why in (reasons | dict.fromkeys(lost, "it has lost its disk, and joins anew")).items():

@@ -12,10 +12,10 @@ import os
 import secrets
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, current_time, sleep, to_thread
+from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, to_thread
 
 from kubevip import Backoff, Health, Level
-from kubevip_k8s import NODES, SECRETS, AlreadyExists, ApiError, NotFound, as_mapping
+from kubevip_k8s import NODES, SECRETS, AlreadyExists, ApiError, ChangeKind, NotFound, Reflector, as_mapping
 from kubevip_source_k8s._objects.fields import text
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
@@ -28,11 +28,11 @@ from kubevip_source_k8s._objects.quorum.group import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from pathlib import Path
     from random import Random
 
-    from kubevip_k8s import Api, JsonObject
+    from kubevip_k8s import Api, Change, JsonObject
     from kubevip_source_k8s._group_config import K8sGroupConfig
 
 log = logging.getLogger("kubevip.k8s")
@@ -46,7 +46,7 @@ RETRY_SECONDS = 2.0
 #: The Secret is read so often. A watch would take more rights to Secrets than released manifests grant.
 SECRET_SECONDS = 15.0
 
-#: The other nodes matter only while this one looks for its group, so they are read more and more seldom.
+#: Without the right to watch Nodes they are listed, more and more seldom.
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 15.0, 3600.0
 
 
@@ -56,18 +56,29 @@ class GroupAgent:
     def __init__(self, api: Api, config: K8sGroupConfig, *, node: str, rng: Random) -> None:
         self._api, self._config, self._node, self._rng = api, config, node, rng
         self._limiter = CapacityLimiter(1)
+        self._nodes = Reflector(api, NODES, keep=kept_node, rng=rng)
+        self._nodes_changed = Event()
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Write the file, and keep it up to date, until cancelled."""
+        async with create_task_group() as tg:
+            tg.start_soon(self._nodes.run, self._on_nodes)
+            await self._keep_file(report)
+
+    def _on_nodes(self, changes: Sequence[Change[JsonObject]]) -> None:
+        if any(change.kind in (ChangeKind.ADDED, ChangeKind.DELETED) for change in changes):
+            self._nodes_changed.set()
+
+    async def _keep_file(self, report: Callable[[Health], None]) -> None:
         backoff, told = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), ""
         written: Founding | None = None
         list_at = current_time()
         while True:
             try:
                 founding = await self._find_founding()
-                if founding != written or current_time() >= list_at:
-                    file = group_file(founding, await self._list_nodes(), self._node, str(self._key_file))
-                    await to_thread.run_sync(self._write, founding, file, limiter=self._limiter)
+                if founding != written or current_time() >= list_at or self._nodes_changed.is_set():
+                    written, self._nodes_changed = None, Event()
+                    await to_thread.run_sync(self._write, founding, await self._list_nodes(), limiter=self._limiter)
                     written, list_at = founding, current_time() + backoff.next(self._rng.random())
             except (ApiError, GroupError, OSError) as error:
                 if str(error) != told:
@@ -78,7 +89,8 @@ class GroupAgent:
                 continue
             told = ""
             report(Health())
-            await sleep(SECRET_SECONDS)
+            with move_on_after(SECRET_SECONDS):
+                await self._nodes_changed.wait()
 
     async def _find_founding(self) -> Founding:
         """Return what the Secret says; make it if there is none."""
@@ -98,6 +110,8 @@ class GroupAgent:
             return founding_of(made)
 
     async def _list_nodes(self) -> list[JsonObject]:
+        if self._nodes.synced.value and not self._nodes.problem:
+            return list(self._nodes.objects.values())
         nodes: list[JsonObject] = []
         query = {"limit": str(PAGE_OBJECTS)}
         while True:
@@ -116,12 +130,14 @@ class GroupAgent:
     def _key_file(self) -> Path:
         return self._config.file.with_name("group.key")
 
-    def _write(self, founding: Founding, file: str) -> None:
+    def _write(self, founding: Founding, nodes: Sequence[JsonObject]) -> None:
         """Write what is new.
 
         The first key comes before the file that names it. A later one comes last: the election begins anew when it
         sees that, and has to find the new founder in the file.
         """
+        before = self._config.file.read_text() if self._config.file.exists() else ""
+        file = group_file(founding, nodes, self._node, str(self._key_file), before)
         files = [(self._key_file, founding.key), (self._config.file, file)]
         for path, content in reversed(files) if self._key_file.exists() else files:
             if path.exists() and path.read_text() == content:

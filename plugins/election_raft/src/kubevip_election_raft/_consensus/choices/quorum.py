@@ -9,6 +9,8 @@ first, and then another one comes: meanwhile those that are there are enough. To
 good one, the better one comes first.
 
 The only voter passes its vote to a guest when it is stopped: the group could not go on without it.
+
+A machine that was deleted from its cluster loses its vote, also where no guest can take it.
 """
 
 from __future__ import annotations
@@ -51,6 +53,7 @@ class Member:
     here_seconds: float = 0.0
     away_seconds: float = 0.0
     is_stopping: bool = False
+    is_deleted: bool = False
 
 
 @frozen(kw_only=True)
@@ -68,21 +71,26 @@ def next_change(members: Sequence[Member], most: int, patience: Patience = PATIE
     :param most: how many may vote at most; odd.
     """
     voters = [member for member in members if member.votes]
-    lost = {voter.name for voter in voters if voter.away_seconds >= patience.lost_seconds}
+    deleted = {voter.name for voter in voters if voter.is_deleted}
+    silent = {voter.name for voter in voters if voter.away_seconds >= patience.ready_seconds}
+    lost = {voter.name for voter in voters if voter.away_seconds >= patience.lost_seconds} | (deleted & silent)
     ready = [member for member in members if not member.votes and member.here_seconds >= patience.ready_seconds]
-    ready = [guest for guest in ready if not guest.is_stopping]
-    going = lost | {voter.name for voter in voters if voter.is_stopping and len(voters) < FEW}
-    size = _size(len(ready) + len(voters) - len(going), len(voters), most)
+    ready = [guest for guest in ready if not guest.is_stopping and not guest.is_deleted]
+    going = lost | deleted | {voter.name for voter in voters if voter.is_stopping and len(voters) < FEW}
+    size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), most)
     if len(voters) > size:
         ready = []
     elif len(voters) == size and not going:
         ready = [guest for guest in ready if guest.here_seconds >= patience.settled_seconds]
     places = {member.name: place for place, member in enumerate(members)}
-    chosen = _choose([*voters, *ready], going, size, places)
+    # Fewer voters bear fewer failures, so those that are silent now must not be the ones that stay.
+    doubts = {name: (len(voters) > size and name in silent, name in lost, name in going) for name in places}
+    chosen = _choose([*voters, *ready], doubts, size, places)
     new = next((member for member in chosen if not member.votes), None)
-    needless = sorted((voter for voter in voters if voter not in chosen), key=lambda voter: voter.name not in lost)
-    if needless and (needless[0].name in lost or new is None):
-        return Change(name=needless[0].name, votes=False)
+    needless = [voter.name for voter in voters if voter not in chosen]
+    first = max(needless, key=doubts.__getitem__, default=None)
+    if first is not None and (first in lost or new is None):
+        return Change(name=first, votes=False)
     return Change(name=new.name, votes=True) if new is not None else None
 
 
@@ -92,13 +100,15 @@ def _size(there: int, voting: int, most: int) -> int:
     return max(size - (size + 1) % 2, min(FEW, most) if voting >= FEW else 1)
 
 
-def _choose(members: Collection[Member], lost: Collection[str], size: int, places: Mapping[str, int]) -> list[Member]:
+def _choose(
+    members: Collection[Member], doubts: Mapping[str, tuple[bool, ...]], size: int, places: Mapping[str, int]
+) -> list[Member]:
     """Return the best of `members`: there, of the control plane, in another zone than the others, voting already."""
     left, chosen, zones = list(members), list[Member](), Counter[str]()
     while left and len(chosen) < size:
         best = min(
             left,
-            key=lambda it: (it.name in lost, not it.is_control_plane, zones[it.zone], not it.votes, places[it.name]),
+            key=lambda it: (doubts[it.name], not it.is_control_plane, zones[it.zone], not it.votes, places[it.name]),
         )
         left.remove(best)
         chosen.append(best)

@@ -221,10 +221,15 @@ class Member:
         return Membership.REPLACED if own.birth else Membership.DISK_UNKNOWN
 
     @property
+    def _leads_for_others(self) -> bool:
+        """Whether voters lead although they hold nothing: those that hold are guests, or may have to become some."""
+        return bool(self.guests or self.most_voters)
+
+    @property
     def _own_fitness(self) -> int:
         """The fitness of this member to lead and to hold. A witness has none, whatever its own file says."""
         is_able = self.is_member and self.process.name not in self._witnesses
-        return fitness_of(self.offers, has_guests=bool(self.guests)) if is_able else NOT_STANDING
+        return fitness_of(self.offers, for_others=self._leads_for_others) if is_able else NOT_STANDING
 
     @property
     def _own_record(self) -> MemberRecord | None:

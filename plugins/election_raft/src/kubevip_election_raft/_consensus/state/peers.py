@@ -58,20 +58,20 @@ class Peer:
         if self.offers is not None and offers.version <= self.offers.version:
             return False
         self.offers, self.offers_version = offers, max(offers.version, self.offers_version)
-        self.fitness, self.fitness_among_guests = fitness_of(offers), fitness_of(offers, has_guests=True)
+        self.fitness, self.fitness_among_guests = fitness_of(offers), fitness_of(offers, for_others=True)
         return True
 
 
-def fitness_of(offers: Offers | None, *, has_guests: bool = False) -> int:
+def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
     """Return how fit a member is for the least of what it stands for; NOT_STANDING if it is to lead nothing.
 
-    :param has_guests: there are members that hold and cannot lead. So whoever votes leads, also without anything to
+    :param for_others: some members may hold and cannot lead. So every voter leads, also without anything to
         hold, and is unfit only when it could hold nothing of what it stands for.
     """
     if offers is None or offers.is_leaving:
         return NOT_STANDING
     fitness = [offer.fitness for offer in offers.offers]
-    return max(fitness, default=100) if has_guests else min(fitness, default=NOT_STANDING)
+    return max(fitness, default=100) if for_others else min(fitness, default=NOT_STANDING)
 
 
 class Peers(dict[str, Peer]):
@@ -86,15 +86,15 @@ class Peers(dict[str, Peer]):
         self.clear()
         self.update(kept)
 
-    def order_successors(self, names: Iterable[str], heard_since: float, *, has_guests: bool) -> tuple[str, ...]:
+    def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
         """Return those of `names` that can succeed, best first: fitter before less fit, then in their order.
 
-        Those that stand for nothing, unless there are guests, and those that were not heard since are none.
+        Those that stand for nothing, unless they lead `for_others`, and those that were not heard since are none.
         """
         heirs = list[tuple[int, int, str]]()
         for place, name in enumerate(names):
             peer = self[name]
-            fitness = peer.fitness_among_guests if has_guests else peer.fitness
+            fitness = peer.fitness_among_guests if for_others else peer.fitness
             if fitness >= 0 and peer.heard_at >= heard_since:
                 heirs.append((-fitness, place, name))
         return tuple([name for _, _, name in sorted(heirs)])

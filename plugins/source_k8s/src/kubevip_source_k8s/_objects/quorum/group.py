@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from kubevip_k8s import as_mapping, as_sequence
 from kubevip_source_k8s._objects.fields import inner, objects, text
 
 if TYPE_CHECKING:
@@ -26,6 +27,9 @@ ZONE, CONTROL_PLANE = "topology.kubernetes.io/zone", "node-role.kubernetes.io/co
 #: An Ed25519 private key, PKCS #8, up to its 32 bytes (RFC 8410 7).
 _BEFORE_SEED = bytes.fromhex("302e020100300506032b657004220420")
 SEED_BYTES = 32
+
+#: A node remembers so many deleted Nodes, the newest ones.
+MOST_DELETED = 256
 
 
 class GroupError(ValueError):
@@ -72,19 +76,27 @@ def founding_of(secret: JsonObject) -> Founding:
     return Founding(key=found[KEY], founder=found[FOUNDER])
 
 
-def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_file: str) -> str:
+def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_file: str, before: str = "") -> str:
     """Return the file by which the election of `node` finds its group.
 
+    It calls a Node deleted only if it has known it: an old list lacks the newest Nodes, too.
+
+    :param before: the file until now.
     :raises GroupError: when the cluster does not know the address of this node.
     """
     by_name = {text(it, "metadata", "name"): it for it in nodes}
     addresses = {name: _address_of(it) for name, it in by_name.items()}
+    known = _parse_file(before)
+    deleted = [name for name in (*_names(known, "deleted"), *_names(known, "nodes")) if name not in by_name]
     own = addresses.pop(node, "")
-    if not own:
-        raise GroupError(f"node {node} has no InternalIP in the cluster yet")
-    version = ip_address(own).version
+    if node in deleted:  # it may lead, and has to give its vote away
+        own = text(known, "address")
+    try:
+        version = ip_address(own).version
+    except ValueError:
+        raise GroupError(f"node {node} has no InternalIP in the cluster yet") from None
     others = sorted(it for it in addresses.values() if it and ip_address(it).version == version)
-    labels = inner(by_name[node], "metadata", "labels")
+    labels = inner(by_name.get(node, {}), "metadata", "labels")
     data = {
         "address": own,
         "join": others,
@@ -92,8 +104,21 @@ def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_f
         "ca_key": key_file,
         "zone": text(labels, ZONE),
         "control_plane": CONTROL_PLANE in labels,
+        "nodes": sorted(by_name),
+        "deleted": deleted[-MOST_DELETED:],
     }
     return json.dumps(data, indent=1) + "\n"
+
+
+def _parse_file(file: str) -> JsonObject:
+    try:
+        return as_mapping(json.loads(file))
+    except ValueError:
+        return {}
+
+
+def _names(file: JsonObject, key: str) -> list[str]:
+    return [name for name in as_sequence(file.get(key)) if isinstance(name, str)]
 
 
 def kept_node(value: JsonObject) -> JsonObject:
