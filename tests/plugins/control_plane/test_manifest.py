@@ -441,3 +441,9 @@ def test_command_refuses_wrong_options_by_name(
     said = capsys.readouterr()
     assert said.out == ""
     assert problem in said.err
+
+
+@pytest.mark.parametrize(("more", "expected"), [((), False), (("--last-resort",), None), (RAFT[1:], None)])
+def test_manifest_keeps_services_off_drained_nodes(more, expected):
+    text = manifest("daemonset", "--services", *more)["ConfigMap"]["data"]["config.yaml"]
+    assert yaml.safe_load(text)["sources"]["k8s"].get("lastResort") is expected

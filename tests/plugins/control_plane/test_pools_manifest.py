@@ -119,6 +119,7 @@ def test_each_right_is_narrow_and_says_why():
         (("--services", "--pool", "shop=10.0.0.0/29,fe80::/64"), "--pool: shop contains fe80::, which no load"),
         (("--services", "--pool", "shop=0.0.0.0/0"), "--pool: shop contains 0.0.0.0, which no load balancer can have"),
         (("--pool", "shop=10.0.0.0/24"), "--pool: use it together with --services"),
+        (("--last-resort",), "--last-resort: use it together with --services"),
         (("--balance", "kubevip"), "--balance: use it together with --services"),
         (
             ("--services", *RAFT, "--pool", "shop=192.168.0.64/27"),

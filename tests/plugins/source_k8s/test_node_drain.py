@@ -6,9 +6,10 @@ import pytest
 from anyio import sleep
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
+from tests.plugins.source_k8s.test_former_leases import TAKES_PART
 
-from kubevip_k8s import ENDPOINT_SLICES, NODES, SERVICES
-from kubevip_k8s.testing import Fail, FakeCluster
+from kubevip_k8s import ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES
+from kubevip_k8s.testing import Delay, Fail, FakeCluster
 from kubevip_source_k8s._cluster.node_drain import EXCLUDED
 from kubevip_source_k8s._config import K8sSourceConfig, Mode, NodeState
 
@@ -25,6 +26,7 @@ def anyio_backend(virtual_time):
 @pytest.fixture
 def cluster():
     cluster = FakeCluster()
+    cluster.put(NAMESPACES, {"metadata": {"name": "shop"}})
     cluster.put(SERVICES, service("web"))
     cluster.put(SERVICES, service("www", ip="192.168.0.81", policy="Local"))
     cluster.put(ENDPOINT_SLICES, endpoint_slice("www", "10.0.0.1"))
@@ -75,3 +77,61 @@ async def test_source_serves_on_when_nodes_cannot_be_read(cluster):
 def test_source_drains_only_its_own_groups_of_services(more):
     with pytest.raises(ValueError, match="drainWhen: "):
         K8sSourceConfig(drain_when=BOTH, **more)
+
+
+STRICT = {"election": "raft", "drain_when": BOTH, "last_resort": False}
+
+
+async def test_node_moves_its_addresses_before_it_drops_them(cluster):
+    cluster.put(NODES, node("n1"))
+    async with following(cluster, **STRICT) as source:
+        assert await drained(source) == [False, False]
+        cluster.put(NODES, node("n1", "cordoned"))
+        assert await drained(source) == [True, True]
+        await source.until_addresses(seconds=2)
+        cluster.put(NODES, node("n1"))
+        assert await drained(source) == [False, False]
+        assert (len(source.addresses), source.source.status()["problems"]) == (2, [])
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "dark", "remedy"),
+    [
+        ("cordoned", "", {"www"}, "kubectl uncordon n1"),
+        ("excluded", "cordoned", {"web", "www"}, f"kubectl label node n1 {EXCLUDED}-"),
+        ("excluded", "excluded", {"web", "www"}, "--last-resort"),
+    ],
+)
+async def test_service_is_told_when_no_node_may_hold_it(cluster, own, other, dark, remedy):
+    """The node never stands, although it hears of the Services first."""
+    cluster.put(NODES, node("n1", own))
+    cluster.put(NODES, node("n2", other))
+    cluster.fail(Delay(seconds=1), when=lambda request: request.path == NODES.path())
+    async with following(cluster, **STRICT) as source:
+        await sleep(5)
+        assert {len(desired.parts) for desired in source.published.value} == {0}
+        assert {it["regarding"]["name"] for it in cluster.list(EVENTS) if remedy in it["note"]} == dark
+        assert len(source.source.status()["problems"]) == len(dark)
+
+
+async def test_node_stays_drained_when_it_is_deleted(cluster):
+    cluster.put(NODES, node("n1", "cordoned"))
+    async with following(cluster, election="raft", drain_when=BOTH) as source:
+        await sleep(1)
+        cluster.delete(NODES, "", "n1")
+        assert await drained(source) == [True, True]
+
+
+async def test_excluded_node_leaves_the_lease_to_older_pods(cluster):
+    cluster.put(NODES, node("n1", "excluded"))
+    async with following(cluster, former_lease="kube-system/plndr-svcs-lock", **STRICT) as source:
+        source.status.set(TAKES_PART)
+        await sleep(60)
+        assert not cluster.list(LEASES)
+        cluster.put(NODES, node("n1"))
+        await source.until(lambda: len(source.addresses) == 2)
+
+
+def test_last_resort_is_refused_without_states():
+    with pytest.raises(ValueError, match="lastResort: also set drainWhen"):
+        K8sSourceConfig(last_resort=False)

@@ -114,8 +114,10 @@ class K8sSourceConfig(ApiOptions):
     """Whether Services of the policy Local had Leases of their own, named after that one. It takes rights to all Leases
     of the namespace."""
     drain_when: tuple[NodeState, ...] = ()
-    """In these states this node holds only addresses that no other node can hold. cordoned: by `kubectl cordon` or
+    """In these states this node gives its addresses to other nodes. cordoned: by `kubectl cordon` or
     `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""
+    last_resort: bool = True
+    """Whether a node in such a state holds the addresses that no other node can hold; else they are silent."""
     endpoints: EndpointsFrom = EndpointsFrom.SLICES
     """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects."""
     write_status: bool = True
@@ -140,6 +142,8 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("formerLocalLeases: also set formerLease")
         if self.drain_when and (self.group is not None or self.mode is Mode.CONFIG_MAP):
             raise ValueError("drainWhen: use it with mode services, and with election in the place of group")
+        if not self.last_resort and not self.drain_when:
+            raise ValueError("lastResort: also set drainWhen, which names the nodes that are to hold nothing")
         if not self.announce:
             raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
 

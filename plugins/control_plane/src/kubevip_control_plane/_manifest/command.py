@@ -124,6 +124,11 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
         choices=BALANCES,
         help="with --services: what balances over the endpoints (default: kube-proxy; with --pool: kubevip)",
     )
+    parser.add_argument(
+        "--last-resort",
+        action="store_true",
+        help="with --services: cordoned and excluded nodes hold the addresses that no other node can hold",
+    )
     _add_policy(parser, "; with raft, which always does, take them over from Pods that elect by Leases")
 
 
@@ -196,6 +201,7 @@ def _wanted(args: argparse.Namespace) -> Wanted:
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),
+        is_last_resort=getattr(args, "last_resort", False),
         metrics=getattr(args, "metrics", None),
     )
 

@@ -94,6 +94,8 @@ def _services(wanted: Wanted) -> Json:
         source |= {"election": "raft", "formerLease": lease}
         # with virtual IPs the Pods run on the control plane alone, and kubeadm excludes all of its nodes
         source["drainWhen"] = ["cordoned"] if wanted.vips else ["cordoned", "excluded"]
+        if wanted.finds_nodes and not wanted.is_last_resort:
+            source["lastResort"] = False
         if wanted.is_local_policy:
             source["formerLocalLeases"] = True
     return source | _own_server(wanted)

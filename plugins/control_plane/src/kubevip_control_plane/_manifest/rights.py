@@ -74,7 +74,7 @@ def group_rights(secret: str) -> tuple[Right, ...]:
 
 #: The rights across the cluster of nodes that elect among themselves for Services.
 NODE_RIGHTS = (
-    Right(group="", resource="nodes", verbs=("list", "watch"), why="find the other nodes, and follow a cordon"),
+    Right(group="", resource="nodes", verbs=("list", "watch"), why="find the other nodes, see cordons and deletions"),
 )
 
 

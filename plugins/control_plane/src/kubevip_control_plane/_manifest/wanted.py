@@ -42,6 +42,7 @@ class Wanted:
     `pools`: give them addresses of these. `balance`: what balances Services, where somebody said so.
     `is_local_policy`: some Services are of externalTrafficPolicy Local, each of which has a Lease of its own, or had
     one before the nodes elected among themselves.
+    `is_last_resort`: cordoned and excluded nodes hold the addresses that no other node can hold.
     `metrics`: where each Pod serves them, as "0.0.0.0:2112"; None: nowhere.
     """
 
@@ -61,6 +62,7 @@ class Wanted:
     pools: tuple[Pool, ...] = ()
     balance: str | None = None
     is_local_policy: bool = False
+    is_last_resort: bool = False
     metrics: str | None = None
 
     def __attrs_post_init__(self) -> None:
@@ -93,6 +95,8 @@ class Wanted:
             raise ValueError("--addresses: use it together with --services")
         if self.pools and not self.is_services:
             raise ValueError("--pool: use it together with --services")
+        if self.is_last_resort and not self.finds_nodes:
+            raise ValueError("--last-resort: use it together with --services and raft, and without --vip")
         self._check_pools()
         self._check_metrics()
         if not 1 <= self.replicas <= 100:

@@ -98,16 +98,18 @@ class FormerLeases:
                 self._see(self._local, name)
         return self._leases[name].is_taken
 
-    async def run(self, can_hold: Callable[[], Awaitable[None]]) -> None:
+    async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
         """Take each of them as soon as it is free, and see that it stays so, until cancelled.
 
         :param can_hold: returns when this node could hold addresses: until then Pods of before do it better.
+        :param is_allowed: returns while its Node may hold addresses; asked before each Lease.
         """
         async with create_task_group() as tg:
             for each in self.reflectors:
                 tg.start_soon(each.run, partial(self._on_changes, each))
             await can_hold()
             while True:
+                await is_allowed()
                 news, now = self._news, current_time()
                 if due := [name for name, lease in self._leases.items() if lease.free_at <= now]:
                     await self._take(self._rng.choice(due))  # other nodes take others meanwhile

@@ -5,12 +5,14 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from anyio import Event, create_task_group
+from anyio import Event, create_task_group, move_on_after
 
+from kubevip import Latest
 from kubevip_k8s import NODES, Reflector
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.fields import inner
+from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, Ban
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -21,8 +23,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.k8s")
 
-#: Its key counts, whatever the value. kubeadm gives it to every node of the control plane.
-EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
+#: The election has so long to move the addresses without a gap; then this node drops those that are left.
+MOVE_SECONDS = 3.0
 
 
 def _kept(node: JsonObject) -> JsonObject:
@@ -33,9 +35,10 @@ def _kept(node: JsonObject) -> JsonObject:
 
 
 class NodeDrain:
-    """Tells `on_change` whether this node is in one of `states`; `reason` names that state, or is "".
+    """Calls `on_change` when `reason` or `ban` changes. `reason` is one of `states`, "deleted", or "".
 
-    The label counts only while some node lacks it: in a cluster of control-plane nodes alone it would drain them all.
+    :param is_last_resort: a drained node holds what no other can, so there is never a `ban`. The label then counts only
+        while some node lacks it: in a cluster of control-plane nodes alone it would drain them all.
     """
 
     def __init__(
@@ -44,19 +47,24 @@ class NodeDrain:
         node: str,
         states: Collection[NodeState],
         *,
+        is_last_resort: bool,
         rng: Random,
         memory: Memory | None,
-        on_change: Callable[[bool], None],
+        on_change: Callable[[], None],
     ) -> None:
-        self.reason = ""
+        self.reason = Latest("")
+        self.ban: Ban | None = None
         self._node, self._states, self._memory, self._on_change = node, states, memory, on_change
+        self._is_last_resort = is_last_resort
         self._own = remembering_reflector(api, NODES, _kept, rng, memory, field_selector=f"metadata.name={node}")
-        self._included = remembering_reflector(api, NODES, _kept, rng, memory, label_selector=f"!{EXCLUDED}")
-        self._has_label = Event()
+        selector = f"!{EXCLUDED}" if NodeState.EXCLUDED in states else ""
+        self._included = remembering_reflector(api, NODES, _kept, rng, memory, label_selector=selector)
+        self._needs_others = Event()
+        self._was_listed = False
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:
-        """The copies of this node, and of the nodes without the label."""
+        """The copies of this node, and of the nodes that are not excluded."""
         return self._own, self._included
 
     @property
@@ -65,27 +73,67 @@ class NodeDrain:
         why = self._own.refusal.value or self._included.refusal.value
         return f"drainWhen has no effect, because Nodes cannot be read: {why}" if why else ""
 
+    @property
+    def is_known(self) -> bool:
+        """Whether it is known if there is a `ban`, or the API does not tell."""
+        return self._is_last_resort or self._own.synced.value or bool(self._own.problem)
+
+    async def wait_until_allowed(self) -> None:
+        """Return when this node may hold addresses."""
+        await self.reason.wait_until(lambda reason: self._is_last_resort or not reason)
+
     async def run(self) -> None:
-        """Follow until cancelled. Only the few nodes with the label follow the others."""
+        """Follow until cancelled. Only the few nodes that are drained follow the others."""
         async with create_task_group() as tg:
             tg.start_soon(self._own.run, self._on_nodes)
-            await self._has_label.wait()
+            if not self._is_last_resort:
+                tg.start_soon(self._ban_when_moved)
+            await self._needs_others.wait()
             await self._included.run(self._on_nodes)
 
+    async def _ban_when_moved(self) -> None:
+        while True:
+            await self.reason.wait_until(bool)
+            with move_on_after(MOVE_SECONDS):
+                await self.wait_until_allowed()
+            self._update_ban()
+            await self.wait_until_allowed()
+
     def _on_nodes(self, changes: Sequence[Change[JsonObject]]) -> None:
+        reason = self._find_reason()
+        if reason != self.reason.value:
+            self._set_reason(reason)
+        if self.ban is not None or not self._was_listed:  # a node that starts has nothing to move
+            self._update_ban()
+        self._was_listed |= bool(self._own.objects)
+
+    def _find_reason(self) -> str:
+        if self._was_listed and not self._own.objects:
+            return "deleted"
         found = [state for own in self._own.objects.values() for state in self._states if own.get(state.value)]
-        if NodeState.EXCLUDED in found:
-            self._has_label.set()
-            if all(name == self._node for _, name in self._included.objects):
-                found = [state for state in found if state is not NodeState.EXCLUDED]
-        reason = found[0].value if found else ""
-        if reason == self.reason:
-            return
+        if NodeState.EXCLUDED in found or (found and not self._is_last_resort):
+            self._needs_others.set()
+        if self._is_last_resort and all(name == self._node for _, name in self._included.objects):
+            found = [state for state in found if state is not NodeState.EXCLUDED]
+        return found[0].value if found else ""
+
+    def _set_reason(self, reason: str) -> None:
         if reason:
-            log.info("node %s is %s: it holds only addresses that no other node can hold", self._node, reason)
+            held = "only addresses that no other node can hold" if self._is_last_resort else "no addresses"
+            log.info("node %s is %s: it holds %s", self._node, reason, held)
         else:
-            log.info("node %s is no longer %s: it holds addresses again", self._node, self.reason)
-        self.reason = reason
-        self._on_change(bool(reason))
+            log.info("node %s is no longer %s: it holds addresses again", self._node, self.reason.value)
+        self.reason.set(reason)
+        self._on_change()
         if self._memory is not None:
             self._memory.touch(is_urgent=True)
+
+    def _update_ban(self) -> None:
+        ban = None
+        if self.reason.value and not self._is_last_resort:
+            nodes = self._included.objects.items()
+            others = frozenset(name for (_, name), it in nodes if not any(it.get(each.value) for each in self._states))
+            ban = Ban(node=self._node, reason=self.reason.value, others=others if self._included.synced.value else None)
+        if ban != self.ban:
+            self.ban = ban
+            self._on_change()

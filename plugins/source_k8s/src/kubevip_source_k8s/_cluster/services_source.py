@@ -152,7 +152,15 @@ class ServicesSource:
         )
 
         self._own_node = OwnNode(api, node)
-        self._drain = NodeDrain(api, node, config.drain_when, rng=rng, memory=memory, on_change=self._on_drain)
+        self._drain = NodeDrain(
+            api,
+            node,
+            config.drain_when,
+            is_last_resort=config.last_resort,
+            rng=rng,
+            memory=memory,
+            on_change=self._on_drain,
+        )
 
     async def run(self, feed: Feed) -> None:
         """Publish what the Services want, now and after each change, until cancelled."""
@@ -162,7 +170,9 @@ class ServicesSource:
             reflectors = [it for scope in self._scopes for it in scope.reflectors]
             if self._former is not None:
                 reflectors += self._former.reflectors
-                tg.start_soon(self._former.run, partial(self._election_is_open, feed.status))
+                tg.start_soon(
+                    self._former.run, partial(self._election_is_open, feed.status), self._drain.wait_until_allowed
+                )
             if self._config.drain_when:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
@@ -198,7 +208,7 @@ class ServicesSource:
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
             "problems": [*filter(None, own), *self._publication.problems(old)],
             "api": api,
-            "drained": self._drain.reason,
+            "drained": self._drain.reason.value,
             "events_dropped": self._event_writer.dropped,
         }
 
@@ -216,7 +226,7 @@ class ServicesSource:
 
     def _is_ready(self) -> bool:
         """Say whether everything has been listed once that may be read, and that is anything."""
-        if self._former is not None and not self._former.is_known:
+        if not self._drain.is_known or (self._former is not None and not self._former.is_known):
             return False
         return all(it.is_ready for it in self._scopes) and any(it.services.synced.value for it in self._scopes)
 
@@ -286,8 +296,8 @@ class ServicesSource:
         self._translator.look_again(address)
         self._publication.touch()
 
-    def _on_drain(self, is_drained: bool) -> None:
-        self._translator.set_drained(is_drained)
+    def _on_drain(self) -> None:
+        self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban)
         self._publication.touch()
 
     def _remember(self) -> None:

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from kubevip import Instance, IPAddress, Problem
     from kubevip_source_k8s._objects.endpoints import Endpoint
     from kubevip_source_k8s._objects.fields import Key
+    from kubevip_source_k8s._objects.quorum.ban import Ban
     from kubevip_source_k8s._objects.wish import Wish
 
 
@@ -98,6 +99,7 @@ class Translator:
         """
         self._terms, self._may_hold = terms, may_hold
         self._is_drained = False
+        self._ban: Ban | None = None
         self._wishes: dict[Hashable, Wish] = {}
         self._endpoints: dict[Key, tuple[Endpoint, ...]] = {}
         self._of_service: dict[Key, dict[Hashable, None]] = {}
@@ -172,8 +174,11 @@ class Translator:
         """Work out again who may hold `address`; None: every address."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
 
-    def set_drained(self, is_drained: bool) -> None:
-        """Take over whether this node leaves all groups to others."""
+    def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
+        """Take over whether this node leaves all groups to others; under a `ban` it stands for none."""
+        if ban != self._ban:
+            self._ban = ban
+            self.look_again(None)
         groups = tuple(evolve(group, is_drained=is_drained) for group in self._terms.groups)
         self._is_drained, self._terms = is_drained, evolve(self._terms, groups=groups)
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
@@ -274,7 +279,7 @@ class Translator:
             places=first.places if group is not None else first.places_with(GROUP),
         )
         stands = not only_local or any(wish.only_local and active(self._local(wish)) for wish in granted)
-        stands = stands and self._may_hold(address if only_local else None)
+        stands = stands and self._ban is None and self._may_hold(address if only_local else None)
         self._grants[address] = _Grant(
             sharers=tuple(sharers),
             refused=refused,
@@ -297,6 +302,10 @@ class Translator:
         """Return the endpoints of `wish` on this node."""
         return tuple(it for it in self.endpoints(wish.service) if it.node == self._terms.node)
 
+    def _nodes_of(self, wish: Wish) -> set[str]:
+        """Return the nodes that have an endpoint of `wish` to send clients to."""
+        return {it.node for it in self.endpoints(wish.service) if active((it,))}
+
     # Load balancers
 
     def _part(self, key: Hashable, wish: Wish) -> _Part:
@@ -308,6 +317,10 @@ class Translator:
                 problems.append(refusal)
             else:
                 granted.append(address)
+        if granted and self._ban is not None:
+            candidates = self._nodes_of(wish) if wish.only_local else None
+            if why := self._ban.explain(candidates):
+                problems.append(wish.places.problem(why))
         standing = [address for address in granted if self._grants[address].vip is not None]
         balancers: list[LoadBalancer] = []
         if self._terms.balances:

@@ -1,0 +1,47 @@
+"""Says why this node may hold no address, and whether that leaves a Service without a holder. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+#: Its key counts, whatever the value. kubeadm gives it to every node of the control plane.
+EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
+
+_REMEDIES = {
+    "cordoned": "Run `kubectl uncordon {node}`",
+    "excluded": f"Run `kubectl label node {{node}} {EXCLUDED}-`",
+}
+
+
+@frozen(kw_only=True)
+class Ban:
+    """`node` may hold no address, because it is `reason`. The nodes `others` may; None: they are not known yet."""
+
+    node: str
+    reason: str
+    others: frozenset[str] | None
+
+    def explain(self, candidates: Collection[str] | None) -> str:
+        """Say that no node may hold a Service that this one could, with the remedy; "" if that is not so.
+
+        :param candidates: the nodes with its endpoints, for the policy Local; None: any node would do.
+        """
+        if self.others is None or self.reason not in _REMEDIES:
+            return ""
+        if candidates is None:
+            is_dark, which = not self.others, "all nodes"
+        else:
+            is_dark = self.node in candidates and self.others.isdisjoint(candidates)
+            which = "all nodes with its endpoints"
+        if not is_dark:
+            return ""
+        return (
+            f"no node may hold its address: {which} are cordoned or excluded from load balancers. "
+            f"{_REMEDIES[self.reason].format(node=self.node)}, or apply the manifest with --last-resort "
+            "(in a file: lastResort: true)"
+        )
