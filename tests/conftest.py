@@ -14,6 +14,7 @@ How `make test` runs them side by side: `side_by_side.py`.
 from __future__ import annotations
 
 import ctypes
+import gc
 import os
 import sys
 from pathlib import Path
@@ -99,6 +100,17 @@ def pytest_configure(config: pytest.Config) -> None:
         variable, name = CONDITIONAL[marker]
         if reason and os.environ.get(variable) == "require":
             raise pytest.UsageError(f"{name} cannot run: {reason}")
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Generator[None, object, object]:
+    """Hide the collected tests from the garbage collector: a pass over them takes longer than a lease lasts."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -30,9 +30,7 @@ class Memory:
 def as_it_was() -> Iterator[None]:
     thresholds = gc.get_threshold()
     yield
-    gc.unfreeze()
     gc.set_threshold(*thresholds)
-    gc.collect()
 
 
 def test_collector_never_looks_through_all_by_itself() -> None:

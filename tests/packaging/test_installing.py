@@ -116,11 +116,11 @@ def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline,
     """pip keeps the wheel of a commit that was asked for by its hash, but not the folder in which it was built."""
     commit = run("git", "rev-parse", "HEAD", cwd=clone).stdout.strip()
     variables = {**offline, "PIP_CACHE_DIR": str(tmp_path / "cache")}
-    for number in ("first", "second"):
-        folder = tmp_path / number
-        folder.mkdir()
-        kubevip = by_pip([f"kubevip[raft,arp,tcp] @ git+{clone.as_uri()}@{commit}"], folder, variables)
-    assert serve(kubevip, folder) == "served"
+    source = f"kubevip[arp,tcp] @ git+{clone.as_uri()}@{commit}"
+    run(
+        sys.executable, "-m", "pip", "install", "-q", "--no-deps", "--target", tmp_path / "first", source, env=variables
+    )
+    assert serve(by_pip([source], tmp_path, variables), tmp_path) == "served"
 
 
 def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_path: Path) -> None:
