@@ -39,8 +39,8 @@ def stages() -> list[list[tuple[str, str]]]:
     return found
 
 
-def test_image_contains_only_what_the_first_stage_built() -> None:
-    build, final = stages()
+def test_image_contains_only_the_installed_environment() -> None:
+    _, build, final = stages()
     assert [word for word, _ in final] == ["FROM", "COPY", "ENV", "LABEL", "USER", "STOPSIGNAL", "ENTRYPOINT", "CMD"]
     told = dict(final)
     assert told["FROM"] == build[0][1].removesuffix(" AS build")
@@ -119,8 +119,9 @@ def test_steps_of_the_containerfile_build_a_working_kubevip(tmp_path: Path) -> N
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "VIRTUAL_ENV"))}
     environment["PATH"] = f"{tmp_path / 'bin'}:/usr/bin:/bin"
     ignored = shutil.ignore_patterns("__pycache__", "*.egg-info", "build", "dist", ".venv")
-    for word, rest in stages()[0]:
-        if word == "COPY":
+    wheels, build, _ = stages()
+    for word, rest in (*wheels, *build):
+        if word == "COPY" and not rest.startswith("--from"):  # here the stages share their folders
             *names, target = rest.split()
             for name in names:
                 if (ROOT / name).is_dir():
@@ -141,7 +142,7 @@ def test_steps_of_the_containerfile_build_a_working_kubevip(tmp_path: Path) -> N
             assert made.returncode == 0, f"{command}\n{made.stdout}\n{made.stderr}"
     shutil.rmtree(source)  # nothing of it may be needed
     tool = tmp_path / "opt" / "kubevip" / "bin" / "kubevip"
-    assert not list((tmp_path / "opt").glob("**/site-packages/pip"))
+    assert not list((tmp_path / "opt" / "kubevip").glob("**/site-packages/pip"))
     for arguments in (["version"], ["plugins", "--check"], ["manifest", "pod"]):
         ran = subprocess.run(
             [tool, *arguments],

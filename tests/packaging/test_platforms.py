@@ -24,7 +24,7 @@ def image_needs() -> set[str]:
     """Return what others publish of all that is installed into the image."""
     projects = [tomllib.loads(path.read_text())["project"] for path in ROOT.glob("**/pyproject.toml") if is_ours(path)]
     own = {project["name"]: project for project in projects}
-    said = re.search(r"'\.\[([^]]+)\]'", (ROOT / "Containerfile").read_text())
+    said = re.search(r"'kubevip\[([^]]+)\]'", (ROOT / "Containerfile").read_text())
     assert said is not None
     waiting = [Requirement(f"kubevip[{said[1]}]")]
     needed, seen = set[str](), set[str]()
