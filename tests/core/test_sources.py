@@ -168,7 +168,7 @@ async def test_refusal_is_shown_until_a_good_snapshot_follows(rig: Rig, caplog: 
         assert rig.refused() == (BROKEN,)
         assert caplog.messages[-2:] == [
             "config.yaml:3: expected a mapping",
-            "config.yaml is refused: what ran before goes on",
+            "config.yaml is refused: the previous configuration stays in force",
         ]
         await rig.publish(first, ONE)  # mended: the same as before
         assert rig.refused() == ()

@@ -121,7 +121,7 @@ class Observer(Protocol):
     """Is told what happens."""
 
     def notify(self, event: Event) -> None:
-        """Take note of `event`. Must not block; what it raises is logged and ignored."""
+        """Take note of `event`. Must not block; the core logs and ignores its exceptions."""
 
 
 class Check(Protocol):
@@ -130,8 +130,8 @@ class Check(Protocol):
     async def probe(self, target: Target) -> CheckResult:
         """Probe once. Interval, timeout, rise and fall are the caller's.
 
-        Whatever the target does or does not answer is a result, with a reason of one line where it is bad; what is
-        raised is told as a failure, too, and the next probe comes after a growing pause. Ends at once when cancelled.
+        Return a result for any answer of the target, and for its silence; a bad result has a reason of one line. An
+        exception counts as a failure, too, and the next probe comes after a growing pause. Ends at once when cancelled.
         """
         ...
 
@@ -140,7 +140,7 @@ class Check(Protocol):
 class SupportsPreparation(Protocol):
     """An announcer that gets ready for an address long before it is told to announce it.
 
-    What it opens, builds and records here does not cost anything in the moment of a takeover.
+    It opens, builds and records in advance, so that this work costs nothing during a takeover.
     """
 
     def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[None]:
@@ -163,10 +163,9 @@ class SupportsBatches(Protocol):
         """Make addresses reachable that are prepared, each in its tenure; return the names of those that are now.
 
         An address that needs longer, or cannot be raised, is left out. It is asked for once more in the same tenure,
-        when the others are up, and may take its time then. What is still left out `announce` deals with, and says why.
-        `silence_all` may be called meanwhile.
-        If `announce` is not entered for an address by the end of its tenure, or of its preparation, the implementer
-        withdraws it.
+        when the others are up, and may take its time then. `announce` deals with any address that is still left out,
+        and says why. `silence_all` may be called meanwhile. If `announce` is not entered for an address by the end of
+        its tenure, or of its preparation, the implementer withdraws it.
         """
         ...
 
@@ -182,7 +181,7 @@ class SupportsBatches(Protocol):
 class SupportsStandby(Protocol):
     """A proxy that gets a bound listener ready long before its address is raised here.
 
-    What is opened here does not cost anything in the moment of a takeover.
+    It opens its resources in advance, so that they cost nothing during a takeover.
     """
 
     def stand_by(
@@ -239,15 +238,15 @@ class SupportsPlacement(Protocol):
 class SupportsRelief(Protocol):
     """An election that can have everything placed elsewhere while it is still held here.
 
-    So a graceful stop costs a client next to nothing: whoever takes over has decided, and asks, before the address
-    goes here.
+    So a graceful stop costs a client next to nothing: the next holder has decided, and asks, before the address goes
+    here.
     """
 
     async def relieve(self) -> None:
         """Have every group that is held here placed elsewhere, and stand for none that others can hold.
 
         Return when nothing is held here any more, or nobody can take it, or cannot be asked; within 1.2 s in any case.
-        Candidacies go on until they are cancelled: what is left is withdrawn and released then.
+        Candidacies go on until they are cancelled: the remaining groups are withdrawn and released then.
         """
 
 
@@ -261,11 +260,11 @@ class SupportsHandover(Protocol):
     """
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
-        """Have what is held here go on for `seconds` without this process, as long as the body runs.
+        """Keep everything that this service holds going for `seconds` without this process, as long as the body runs.
 
-        Yields what returns the handover; the core calls it in the last moment before this process becomes another.
-        When it does not, the body is left, and the service goes on as before. Raise a KubevipError to refuse.
-        What is yielded may raise BlockingIOError in the midst of something: it is called again, for a second at most.
+        Yields a function that returns the handover; the core calls it in the last moment before this process becomes
+        another. When it does not, the body is left, and the service goes on as before. Raise a KubevipError to refuse.
+        The function may raise BlockingIOError in the midst of something: it is called again, for a second at most.
         """
         ...
 
@@ -331,13 +330,13 @@ ServiceT_co = TypeVar("ServiceT_co", covariant=True)
 
 @frozen(kw_only=True)
 class Provider(Generic[ConfigT, ServiceT_co]):
-    """What a plugin provides: a name, a configuration class, and how to open an instance.
+    """One offer of a plugin: a name, a configuration class, and how to open an instance.
 
     Make it a module-level constant: only then do type checkers compare `config` with `open`.
     """
 
     name: str
-    """What users write: "raft", "arp", "tcp"; lower case letters, digits and dashes."""
+    """The name that users write: "raft", "arp", "tcp"; lower case letters, digits and dashes."""
     summary: str
     """One line for `kubevip plugins`."""
     config: type[ConfigT]
@@ -351,7 +350,7 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     checks_backends: bool = False
     """Proxies: whether it asks backends what `Listener.health_check` says; else a load balancer with one is refused."""
     describe: Callable[[ConfigT, Outlook], Description] | None = None
-    """What it would do here, for `kubevip check` and `kubevip plan`; touches nothing."""
+    """Says what it would do here, for `kubevip check` and `kubevip plan`; touches nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None
     """How this machine, and what an instance needs to reach, do now, for `kubevip doctor`.
 
@@ -372,10 +371,13 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     Providers that share one say the same of it.
     """
     claims: Callable[[ConfigT], str] | None = None
-    """What an instance has to itself ("Lease kube-system/x"), "" for nothing: another that claims it is refused."""
+    """Names an instance's exclusive resource ("Lease kube-system/x"), "" for none; a second claim of it is refused."""
     foresee: Callable[[ConfigT], Desired] | None = None
-    """Sources: what it will name whatever it reads, for `kubevip check` and `plan`: its own elections and groups, and
-    an item that stands for all of its kind. Problems of these whose places have no line are placed in its section."""
+    """Sources: returns the items that the source names for any input, for `kubevip check` and `plan`.
+
+    These are its own elections and groups, and an item that stands for all of its kind. Their problems are placed in
+    the source's section if they have no line.
+    """
     cleanup: Callable[[str, Path], Sequence[str]] | None = None
     """`cleanup(instance, state_dir)` removes what a process of that instance left behind that no longer runs.
 

@@ -1,4 +1,4 @@
-"""Client of the control socket of a running daemon: what `kubevip status` and the commands of plugins speak through."""
+"""Client of the control socket of a running daemon: `kubevip status` and the commands of plugins use it."""
 
 from __future__ import annotations
 

@@ -91,7 +91,7 @@ class Child:
 
     @property
     def fds(self) -> tuple[int, ...]:
-        """What to wait for: the pipe that it writes to, until it ends."""
+        """The descriptors to wait for: the pipe that the child writes to, until it ends."""
         return () if self._heard is None else (self._heard,)
 
     def close(self) -> None:
@@ -104,7 +104,7 @@ class Child:
         """Release the descriptors that it had this process hold. Takes the kernel tens of milliseconds."""
         self._kept.close()
 
-    def tell(self, message: Mapping[str, object]) -> bool:
+    def send_message(self, message: Mapping[str, object]) -> bool:
         """Send a message; return whether it took it. Never blocks: a frozen child has 64 KiB of room."""
         try:
             os.write(self._told, encode(message))
@@ -116,7 +116,7 @@ class Child:
         """Ask it to withdraw, release and exit; once."""
         if self.stop_asked_at is None:
             self.stop_asked_at = time.monotonic()
-            self.tell(protocol.STOP)
+            self.send_message(protocol.STOP)
 
     def kill(self) -> None:
         """Kill it; nothing happens when it was reaped already."""
@@ -135,7 +135,7 @@ class Child:
             if pid == self.pid:
                 self.status = os.waitstatus_to_exitcode(status)
 
-    def hear(self, became_ready: Callable[[], None]) -> bool:
+    def read_messages(self, became_ready: Callable[[], None]) -> bool:
         """Take in some of what it said; return whether there may be more.
 
         A child that does not keep to the protocol is asked to stop, and replaced.

@@ -1,4 +1,4 @@
-"""What the commands end with, once for the keeper and everything else; 69, 77 and 78 as in sysexits(3)."""
+"""The exit statuses that the keeper and all commands share; 69, 77 and 78 as in sysexits(3)."""
 
 BAD_RESULT = 1
 USAGE = 2

@@ -1,6 +1,6 @@
 """The keeper itself: one control process after the other, until it is told to stop.
 
-What it promises:
+The keeper promises:
 1. A new control process starts only after the last one was reaped, everything it left behind was killed and reaped,
    and its wills were carried out.
 2. A will is carried out only for a control process that this keeper reaped, and not for one that stopped as asked.
@@ -62,7 +62,7 @@ class Keeper:
         :param environment: its environment, without the variables of the protocol.
         :param stop_seconds: how long a graceful stop may take before the control process is killed.
         :param will_seconds: how long each will may take.
-        :param before: what this process knew when it was another version; its child goes on.
+        :param before: the state that this process had as the previous version; its child goes on.
         """
         self._command, self._environment = command, environment
         self._state_dir, self._lock = state_dir, lock
@@ -80,7 +80,7 @@ class Keeper:
         :raises OSError: when no process can be started for the first time, or the incarnation cannot be written then.
         """
         if not become_subreaper():
-            self._log.warning("this system has no subreaper: what a dead control process left cannot be found")
+            self._log.warning("this system has no subreaper: cannot find the children of a dead control process")
         backoff = Backoff()
         child: Child | None = self._child or self._start()
         while child is not None:
@@ -124,7 +124,7 @@ class Keeper:
         while child.status is None:
             self._signals.wait(self._seconds_to_kill(child), *child.fds)
             self._obey_signals(child)
-            child.hear(self._tell_ready)
+            child.read_messages(self._tell_ready)
             seconds = self._seconds_to_kill(child)
             if seconds is not None and seconds <= 0:
                 self._log.error("not stopped within %g s: killing it pid=%d", self._stop_seconds, child.pid)
@@ -160,7 +160,7 @@ class Keeper:
             self._log.error("something that it left hangs in the kernel, waiting for its end pid=%d", child.pid)
             if self._stops > 1:
                 return False  # which ends this process
-        while child.hear(self._tell_ready):  # what it said last; nobody else holds the pipe now
+        while child.read_messages(self._tell_ready):  # its last messages; nobody else holds the pipe now
             pass
         child.close()
         if has_stopped:
@@ -168,7 +168,7 @@ class Keeper:
             return True
         has_worked = child.wills.carry_out(self._log, self._will_seconds)
         child.let_go()
-        end_children(self._signals.wait, _LEFTOVER_SECONDS)  # what the wills left
+        end_children(self._signals.wait, _LEFTOVER_SECONDS)  # processes that the wills left
         self._obey_signals(None)
         return has_worked
 
@@ -191,20 +191,20 @@ class Keeper:
         return child.stop_asked_at + self._stop_seconds - time.monotonic()
 
     def _obey_signals(self, child: Child | None) -> None:
-        for number in self._signals.take():
+        for number in self._signals.pop_signals():
             if number in STOPPING:
                 self._obey_stop(child, signal.Signals(number).name)
             elif child is None:
                 continue
             elif number == signal.SIGHUP:
-                child.tell(protocol.RELOAD)
+                child.send_message(protocol.RELOAD)
                 if child.is_ready:  # handed on is done: a bad configuration is refused without ending anything
                     self._notify.send(RELOADING="1", MONOTONIC_USEC=str(time.monotonic_ns() // 1000))
                     self._notify.send(READY="1")
             elif number == signal.SIGUSR1:
-                child.tell(protocol.DUMP_STATUS)
+                child.send_message(protocol.DUMP_STATUS)
             elif number == signal.SIGQUIT:
-                child.tell(protocol.DUMP_TASKS)
+                child.send_message(protocol.DUMP_TASKS)
 
     def _obey_stop(self, child: Child | None, name: str) -> None:
         self._stops += 1

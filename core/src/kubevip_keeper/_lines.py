@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 class LineError(ValueError):
-    """What arrived is too long, or no JSON object; the message says which."""
+    """A line is too long, or no JSON object; the message says which."""
 
 
 class LineBuffer:
@@ -25,7 +25,7 @@ class LineBuffer:
 
     @property
     def partial(self) -> bytes:
-        """What there is of a line that is not complete."""
+        """The bytes of the line that is still incomplete."""
         return bytes(self._partial)
 
     @property

@@ -47,12 +47,12 @@ def spawn(command: Sequence[str], environment: Mapping[str, str], inherited: Seq
         if pid == 0:
             try:
                 ignore()
-                signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it; what it executes should decide
+                signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # Python ignores it; the new program should decide
                 for fd in inherited:
                     os.set_inheritable(fd, True)
                 signal.pthread_sigmask(signal.SIG_SETMASK, ())
                 os.execve(command[0], list(command), dict(environment))
-            except BaseException as exc:  # whatever it is, the copy of the keeper must not go on
+            except BaseException as exc:  # after any error, the copy of the keeper must not go on
                 os.write(2, f"cannot execute {command[0]}: {exc}\n".encode())
             finally:
                 os._exit(127)
@@ -63,7 +63,7 @@ def end_children(wait: Callable[[float], object], seconds: float) -> bool:
     """Kill and reap every child of this process, adopted ones included; return whether all are gone in time.
 
     :param wait: waits for a number of seconds, or less when a child ends.
-    :param seconds: what to spend at most. A process that hangs in the kernel cannot be ended by anybody.
+    :param seconds: the longest time to spend. A process that hangs in the kernel cannot be ended by anybody.
     """
     deadline = time.monotonic() + seconds
     while True:

@@ -1,4 +1,4 @@
-"""What keeper and control process say to each other, over two pipes, one JSON line each.
+"""The messages between keeper and control process: one JSON line each, over two pipes.
 
 control process -> keeper
     {"ready": true}             joined, though not leading yet
@@ -12,7 +12,8 @@ keeper -> control process
 Either side ignores what it does not know. The end of the stream means that the other side is gone.
 
 A third pipe, of which the control process has both ends, holds a byte while something that it said could not leave it
-because the pipe to the keeper is full. What died like that may have meant to leave a will that nobody knows.
+because the pipe to the keeper is full. A process that died in this state may have had a will that never reached the
+keeper.
 
 Of a pair of stream sockets the control process has both ends, and the keeper one, which it closes when it has carried
 out the wills and never reads: descriptors on their way to it are not released when the control process dies.
@@ -39,7 +40,7 @@ INCARNATION_VARIABLE = "KUBEVIP_INCARNATION"
 LINE_LIMIT = 1 << 20  # bytes; a will of a thousand addresses takes some 64 KiB
 PAYLOAD_LIMIT = 1 << 19  # bytes of one will, before base64
 
-OWES = b"!"  # what the third pipe holds
+OWES = b"!"  # the byte in the third pipe
 
 STOP: dict[str, object] = {"stop": True}
 RELOAD: dict[str, object] = {"reload": True}

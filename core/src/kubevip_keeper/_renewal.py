@@ -1,7 +1,7 @@
 """How the keeper becomes another version of itself, by execve(2): it keeps its number, its child and the lock.
 
-The control process asks for it once it is of the new version itself. What the new keeper needs to know is one JSON
-object in a file in memory; all its descriptors stay open. Signals wait until the new one can take them.
+The control process asks for it once it is of the new version itself. The state for the new keeper is one JSON object in
+a file in memory; all its descriptors stay open. Signals wait until the new one can take them.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ FORMAT = 1
 def become(program: str, arguments: Sequence[str], environment: Mapping[str, str], state: Mapping[str, Any]) -> None:
     """Become the keeper that the interpreter `program` has; returns only by an error.
 
-    :param state: what the new one needs; the numbers in "descriptors" stay open.
+    :param state: the state for the new keeper; the numbers in "descriptors" stay open.
     :raises OSError: when it cannot be run.
     """
     file = open_memory()

@@ -1,4 +1,4 @@
-"""Last wills: what the control process wants done should it die, and the doing of it.
+"""Keeps last wills, the control process's orders for the case of its death, and carries them out.
 
 A will is a function of the standard library's reach, "package.module:function", and bytes for it. Each runs in a
 process of its own, so that none can hurt the keeper, and is bounded in time. Its module is imported when the will is
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 FIRST_STATEMENT = 100
 
-#: What the log calls the two kinds.
+#: The log's names for the two kinds.
 CLEAN_UP, TELL = "cleaning up after the dead process", "telling others that the process is dead"
 COUNT_LIMIT = 256
 TOTAL_LIMIT = 1 << 22  # bytes of all payloads
@@ -111,7 +111,7 @@ class Wills:
 
 
 def _prepare(function: str) -> None:
-    """Import the function's module; what is wrong with it is said when the will is carried out."""
+    """Import the function's module; an import error is reported when the will is carried out."""
     try:
         importlib.import_module(function.partition(":")[0])
     except (Exception, SystemExit):
@@ -226,7 +226,7 @@ def _call_and_exit(function: str, payload: bytes, reported: int, allowed: int | 
             for _ in steps:
                 pass
         os.write(reported, _DONE)
-    except BaseException as exc:  # whatever it is, the copy of the keeper must not go on
+    except BaseException as exc:  # after any error, the copy of the keeper must not go on
         os.write(reported, f"{type(exc).__name__}: {exc}".encode(errors="replace")[:4096])
         os._exit(1)
     os._exit(0)

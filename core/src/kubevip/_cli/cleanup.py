@@ -26,7 +26,7 @@ def cleanup(options: Options, registry: PluginRegistry) -> list[str]:
     except LockHeldError as error:
         raise ControlError(f"instance {options.instance!r} runs, so nothing was removed: {error}") from None
     except (FileNotFoundError, NotADirectoryError):
-        pass  # it never ran, or somebody removed its state: what it left on the machine may still be there
+        pass  # it never ran, or somebody removed its state: its leftovers may still be on the machine
     except OSError as error:
         raise NotPermittedError(f"{error.filename}: {error.strerror}; run kubevip cleanup as root") from None
     try:

@@ -105,10 +105,10 @@ def status(parsed: argparse.Namespace, options: Options) -> int:
     """Print what the daemon is doing."""
     from kubevip._cli.status import show, watch
 
-    def look() -> int:
+    def show_status() -> int:
         return show(options.state_dir, as_json=parsed.json, check=parsed.check, ready=parsed.ready)
 
-    return watch(look) if parsed.watch else look()
+    return watch(show_status) if parsed.watch else show_status()
 
 
 def move(parsed: argparse.Namespace, options: Options) -> int:

@@ -1,4 +1,4 @@
-"""`kubevip doctor`: what is wrong on this machine and with what it reaches, what follows from it, and what to do."""
+"""`kubevip doctor` lists the problems of this machine and of all it reaches, each with its consequence and remedy."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
         consequence = f"instance {options.instance} of this node holds no address"
         return None, [Finding(fact=str(error), consequence=consequence, remedy="systemctl start kubevip")]
     except KubevipError as error:
-        return None, [Finding(fact=str(error), consequence="what it does is not known")]
+        return None, [Finding(fact=str(error), consequence="the daemon's state is unknown")]
     found = [
         Finding(fact=problem, consequence=_ADVICE[kind][0], remedy=_ADVICE[kind][1])
         for kind, problems in degraded_by_kind(status).items()

@@ -1,9 +1,9 @@
 """The command line of `kubevip`: which subcommands there are, and what each of them calls.
 
 Exit statuses: 0 good; 1 it ran and the result is bad; 2 usage; 69 no daemon answers; 77 the machine does not permit it;
-78 the configuration or a plugin is refused. What a command needs is imported when it is called, so that the parser and
-`kubevip version` cost nothing. Plugins are looked at only for a command or an option that is none of the core's own,
-and for help.
+78 the configuration or a plugin is refused. Each command imports its modules when it is called, so that the
+parser and `kubevip version` cost nothing. Plugins are looked at only for a command or an option that is none of the
+core's own, and for help.
 """
 
 from __future__ import annotations
@@ -72,7 +72,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         status = _carry_out(parsed)
         sys.stdout.flush()
-    except BrokenPipeError:  # whoever read has seen enough
+    except BrokenPipeError:  # the reader has seen enough
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return BAD_RESULT
     except KeyboardInterrupt:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-_LARGEST = 1e15  # whatever is counted or measured here, more is a mistake
+_LARGEST = 1e15  # a larger count or measurement is a mistake
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
 
@@ -24,7 +24,7 @@ def text(fields: Mapping[str, object], key: str, unknown: str = "") -> str:
 
 
 def printable(value: object) -> str:
-    """Return a value as one line; what a peer or a backend put into it must not steer the terminal."""
+    """Return a value as one line; text from a peer or a backend must not steer the terminal."""
     return "".join(char if char.isprintable() else "?" for char in str(value))
 
 

@@ -30,9 +30,9 @@ class Examined:
 
 
 async def examine(surveyed: Survey, status: Mapping[str, object] | None) -> tuple[Examined, ...]:
-    """Return what is found about each instance that can be examined, in the order of the survey.
+    """Return the findings about each instance that can be examined, in the order of the survey.
 
-    :param status: what the daemon says that runs; None: there is none.
+    :param status: the status of the running daemon; None: no daemon runs.
     """
     found: dict[str, tuple[Finding, ...]] = {}
 

@@ -140,7 +140,7 @@ def node_name(options: Options, *, node_name: str | None, members: Sequence[Memb
     The first of these tells: option or environment, the file's own word, the member with this host's name, the member
     with one of this machine's addresses. Without members the host name will do.
 
-    :param node_name: what the file says of the machine that reads it (`localPeer.id`).
+    :param node_name: the name that the file gives to the machine that reads it (`localPeer.id`).
     :raises UnknownNodeError: when members are configured and this machine is none of them; the message lists both.
     :raises ConfigError: when it is more than one of them.
     """

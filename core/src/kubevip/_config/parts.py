@@ -58,8 +58,8 @@ class Resolution:
     async def update(self, snapshots: Mapping[str, Desired]) -> Resolved:
         """Return what `snapshots` want together; they are by the names of their sources, the first wins.
 
-        What is wanted as before is the same object. Others have their turn meanwhile. When this is cancelled or fails,
-        the next call begins from nothing.
+        An unchanged item stays the same object. Other tasks run meanwhile. When this is cancelled or fails, the next
+        call begins from nothing.
         """
         try:
             return await self._update(snapshots)
@@ -94,7 +94,7 @@ class Resolution:
             self._resolved = self._whole()
         return self._resolved
 
-    # What only one may have
+    # Claims that only one part may have
 
     def _claim(self, name: PartName, before: Desired | None, now: Desired | None) -> dict[PartName, None]:
         """Take note of what a part has now, and had before; return all parts that have any of it, too."""

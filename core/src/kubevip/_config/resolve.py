@@ -66,7 +66,7 @@ def resolve_frame(snapshots: Sequence[Desired], registry: PluginRegistry) -> Fra
     desired, problems = merge(snapshots)
     instances = Instances(desired.instances, registry)
     resolver = _Resolver(desired, Frame(instances=instances, members=desired.members), problems)
-    for instance in desired.instances:  # also those that nothing uses: what is written is to be right
+    for instance in desired.instances:  # unused instances must be valid, too
         found = resolver.instance(instance.kind, instance.name, instance.section.places)
         if found is not None and (instance.kind in _ALWAYS_OPEN or _stays_open(found)):
             resolver.use(instance.kind, instance.name)
@@ -127,7 +127,7 @@ class _Resolver:
 
     # Problems
 
-    def _note(self, *problems: Problem) -> None:
+    def _add_problems(self, *problems: Problem) -> None:
         self.problems += problems
         self.causes += problems
 
@@ -154,7 +154,7 @@ class _Resolver:
     def instance(self, kind: Kind, name: str, places: Places, *path: str | int) -> ResolvedInstance | None:
         """Return the instance that is called `name` at `path`; None: it is refused, and that was noted."""
         looked = self.frame.instances.look_up(kind, name, places, *path)
-        self._note(*looked.problems)
+        self._add_problems(*looked.problems)
         return looked.found
 
     def use(self, kind: Kind, name: str) -> None:
@@ -197,7 +197,7 @@ class _Resolver:
                 continue
             if item.group != item.name and (meant := self.guesses.did_you_mean(item.group, defined)):
                 message = f"group {item.group!r} is not configured, so it is made{meant}"
-                self._note(item.places.problem(message, "group", severity=Severity.WARNING))
+                self._add_problems(item.places.problem(message, "group", severity=Severity.WARNING))
             groups[item.group] = Group(name=item.group, election="", places=Places(root=item.places.at("group")))
         self.named_groups = list(groups)
         for group in groups.values():
@@ -264,7 +264,7 @@ class _Resolver:
                 try:
                     options[name] = self._options(instance.provider, vip.options[name])
                 except ConfigError as error:
-                    self._note(*error.problems)
+                    self._add_problems(*error.problems)
                     why = f"its options of {name!r}"
                     self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_told=True)
                     is_complete = False
@@ -295,7 +295,7 @@ class _Resolver:
                     self.problems.append(places.problem(f"virtual IP {name!r} is left out", "bindTo", index))
                 else:
                     meant = names.get(name) or self.guesses.did_you_mean(name, configured)
-                    self._note(places.problem(f"there is no virtual IP {name!r}{meant}", "bindTo", index))
+                    self._add_problems(places.problem(f"there is no virtual IP {name!r}{meant}", "bindTo", index))
             proxied = self._proxied(evolve(balancer, bind_to=bound))
             if balancer.bind_to and not bound:
                 # Never to be mistaken for an empty `bind_to`, which means every address.
@@ -329,7 +329,7 @@ class _Resolver:
             try:
                 options[name] = self._options(provider, section)
             except ConfigError as error:
-                self._note(*error.problems)
+                self._add_problems(*error.problems)
                 why = f"its options of {key!r}"
                 self._leave_out("load balancer", balancer.name, why, places, key, is_told=True)
                 return None
@@ -342,7 +342,7 @@ class _Resolver:
             try:
                 check = structure(check, BackendCheck)
             except ConfigError as error:
-                self._note(*error.problems)
+                self._add_problems(*error.problems)
                 why = "its healthCheck"
                 self._leave_out("load balancer", balancer.name, why, places, "healthCheck", is_told=True)
                 return None

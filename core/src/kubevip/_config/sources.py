@@ -41,7 +41,7 @@ class Refusal:
 
 
 _NOTHING = Desired()
-_LEFT_OUT = " is left out: "  # what the resolver says between an item and the reason
+_LEFT_OUT = " is left out: "  # the resolver puts this between an item and the reason
 
 
 class Sources:
@@ -77,7 +77,7 @@ class Sources:
         self._said: dict[str, Desired] = dict(loaded or {})
         self._merged: dict[str, Desired] = {}  # the part of it that is in `wanted`
         self._refused: dict[str, Refusal] = {}
-        self._mended: set[str] = set()  # what is good again, though perhaps the same as before it was refused
+        self._mended: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
         self._news = Event()
         self._resolution = Resolution(registry)
@@ -144,7 +144,7 @@ class Sources:
         for problem in problems:
             logger.error("%s", problem)
         what = problems[0].place.file if problems else f"source {name}"
-        logger.error("%s is refused: what ran before goes on", what)
+        logger.error("%s is refused: the previous configuration stays in force", what)
         self._report(*self._reported)
 
     def _apply_resolved(
@@ -156,7 +156,7 @@ class Sources:
         :param followed: the sources that are configured.
         """
         if not self._news.is_set():  # else it is about more than was merged, and merged again
-            # what a source said goes with it; one that fails and is restarted is still wanted, and its word stands
+            # a removed source loses its snapshot; a source that fails and is restarted keeps it
             self._said = {name: desired for name, desired in self._said.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}
         taken = [name for name in said if name in changed or name in self._mended]

@@ -132,7 +132,7 @@ def _survey(
     resolved = judged.resolved
     surveyor = _Surveyor(options, resolved, node, machine)
     described = surveyor.problems
-    if not is_here:  # what a stranger lacks says nothing of the nodes
+    if not is_here:  # this machine is no node: the nodes may have the things that it lacks
         described = [problem for problem in described if problem.severity is Severity.ERROR]
         lenient = _Surveyor(options._replace(insecure=True), resolved, node, machine).problems
         described = [it if it in lenient else evolve(it, severity=Severity.WARNING) for it in described]

@@ -1,7 +1,6 @@
 """The objects that the core and plugins hand to each other.
 
-What may grow is here, as a value with defaults, and not in the parameter lists of the protocols, which can never
-change.
+The parameter lists of the protocols can never change, so new parameters become fields with defaults here.
 """
 
 from __future__ import annotations
@@ -133,18 +132,18 @@ async def _never_urgent(priority: int) -> AsyncGenerator[bool]:
 
 @frozen(kw_only=True, eq=False)
 class Host:
-    """What a provider instance knows of the process it runs in.
+    """A provider instance's view of the process that it runs in.
 
     `incarnation` never repeats on this machine and instance. `rng` is the process's source of randomness (seeded in
     tests). `state_dir` exists, mode 0700; an instance keeps its files in a folder of its own below it.
     `config_digest()` names the configuration that this node runs now, at most eight characters, "" while there is none:
     for elections whose members tell each other. `urgent(priority)` has this process scheduled in real time (SCHED_FIFO,
     1 to 99) while the context that it returns is entered, which yields whether that is permitted: for elections that
-    count in milliseconds. Nothing that the process starts inherits it, and for whoever is at work for 100 ms without a
-    pause it is suspended. `keep_open(descriptor)` has the keeper hold a descriptor as well until it has carried out
-    the last wills, and returns how to end that, which is due before the descriptor is closed: for what takes the kernel
-    long to release, like raw sockets, since nobody may speak for a process before all that it had is released.
-    `marks(group)` is what the election of a group says that its nodes are known by, this one first; see
+    count in milliseconds. Nothing that the process starts inherits it, and 100 ms of work without a pause suspends it.
+    `keep_open(descriptor)` has the keeper hold a descriptor as well until it has carried out the last wills, and
+    returns how to end that, which is due before the descriptor is closed: for descriptors that take the kernel long to
+    release, like raw sockets, since nobody may speak for a process before all that it had is released. `marks(group)`
+    returns the marks by which a group's election identifies its nodes, this node first; see
     `kubevip.abc.SupportsMarks`. Empty where it says nothing. `machine()` reads the devices and addresses of now.
     `await status()` returns what `kubevip status --json` prints. A thread works it out, so that thousands of addresses
     delay no heartbeat.
@@ -168,14 +167,15 @@ class Host:
 
 @frozen(kw_only=True, eq=False)
 class Feed:
-    """What a source is given.
+    """A source's link to the core.
 
-    `publish(desired)`: a whole snapshot; the newest wins. `reject(problems)`: what could not be read; the last good
-    one stays. `status`: who holds what, for sources that write it back. `reload` grows when the user asks to read
-    again (SIGHUP). `known`: the `text_digest` of what the source has said already, through `SupportsLoad` or before it
-    was restarted, and which stands; when it begins with the same it need not say it. "" if there is nothing of that
-    kind. `judge(desired)`: the errors for which `kubevip check` would refuse that, called in any thread. It is for a
-    source that is refused as a whole, like a file that a person writes: one mistake must not take away what runs.
+    `publish(desired)`: a whole snapshot; the newest wins. `reject(problems)`: the input could not be read; the last
+    good snapshot stays. `status`: the holder of each address, for sources that write it back. `reload` grows when the
+    user asks to read again (SIGHUP). `known`: the `text_digest` of what the source has said already, through
+    `SupportsLoad` or before it was restarted, and which stands; when it begins with the same it need not say it. "" if
+    there is nothing of that kind. `judge(desired)`: the errors for which `kubevip check` would refuse that, called in
+    any thread. It is for a source that is refused as a whole, like a file that a person writes: one mistake must not
+    take away what runs.
     """
 
     publish: Callable[[Desired], None]
@@ -207,7 +207,7 @@ class Event:
 
 @frozen(kw_only=True)
 class Target:
-    """What one probe of a check is aimed at.
+    """The address at which a check aims one probe.
 
     A check of the node itself gets 127.0.0.1 and port 0: its own configuration says what to ask there.
     """
@@ -219,7 +219,7 @@ class Target:
 
 @frozen(kw_only=True)
 class CheckResult:
-    """What one probe found."""
+    """The result of one probe."""
 
     is_good: bool
     reason: str = ""
@@ -227,11 +227,11 @@ class CheckResult:
 
 @frozen(kw_only=True, eq=False)
 class Outlook:
-    """What a provider may look at when `kubevip check` and `plan` ask it what it would do here; it touches nothing.
+    """The facts from which a provider tells `kubevip check` and `plan` what it would do here, touching nothing.
 
     `vips` and `load_balancers` are those that the question is about; `devices` maps a virtual IP's name to the device
     it would be on here, if there is one. `state_dir` is that of the daemon, which may run now; it need not be there, or
-    be readable. `status` is what the running daemon says, for `Provider.examine`; None: there is none.
+    be readable. `status` is the running daemon's status, for `Provider.examine`; None: there is none.
     """
 
     node_name: str
@@ -274,10 +274,10 @@ class Socket:
 
 @frozen(kw_only=True)
 class Description:
-    """What a provider would do.
+    """A provider's account of the actions that it would take.
 
-    `lines` are for `kubevip plan`; `firewall` is what has to be open ("in 10000/tcp from 192.168.0.70"). The path
-    of a problem's place is relative to the provider's section. `holds_nothing`: of an election, in which this node
+    `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"). The
+    path of a problem's place is relative to the provider's section. `holds_nothing`: of an election, in which this node
     only votes.
     """
 

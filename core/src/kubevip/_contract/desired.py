@@ -1,4 +1,4 @@
-"""The values that describe what is wanted: what a source publishes and the core brings about.
+"""The values that describe the desired state: a source publishes it, and the core brings it about.
 
 All are immutable and compare by value. Where in a file something was written (`places`) never takes part in a
 comparison, so a comment added above a virtual IP changes nothing.
@@ -31,7 +31,7 @@ EMPTY: Mapping[str, object] = MappingProxyType({})
 
 
 class Kind(enum.Enum):
-    """What a provider provides; the value is the word of the command line and of messages."""
+    """The kind of a provider; the value is the word of the command line and of messages."""
 
     ELECTION = "election"
     ANNOUNCER = "announcer"
@@ -44,7 +44,7 @@ class Kind(enum.Enum):
 
 @frozen(kw_only=True)
 class Section:
-    """What the user wrote for one provider, raw, in the user's own spelling.
+    """The settings for one provider, raw, in the user's own spelling.
 
     The core structures it with `Provider.config`, so a source never imports the plugin that it configures.
     """
@@ -85,7 +85,7 @@ class Placement:
 
 @frozen(kw_only=True)
 class NodeCheck:
-    """What a node has to pass, again and again, to be fit for a group. `check` names an instance.
+    """A check that a node has to pass, again and again, to be fit for a group. `check` names an instance.
 
     It is asked every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the node
     unfit, `rise` good ones make it fit again; the first answer after a start counts by itself.
@@ -167,12 +167,12 @@ class Backend:
 
 @frozen(kw_only=True)
 class BackendCheck:
-    """What each backend of a load balancer is asked, again and again: `healthCheck: {type: http, path: /healthz}`."""
+    """The repeated check of each backend of a load balancer: `healthCheck: {type: http, path: /healthz}`."""
 
     type: Literal["tcp", "tls", "http", "https"]
-    """What a backend has to do: accept a connection, encrypt it, or answer a request, in plain or encrypted."""
+    """A backend has to accept a connection, encrypt it, or answer a request, in plain or encrypted."""
     path: str = "/"
-    """What is asked for, with `http` and `https`."""
+    """The path that `http` and `https` request."""
     status: int | None = None
     """The status that a good answer has; None: any of 200 to 399."""
     ca_file: FilePath | None = None
@@ -253,21 +253,27 @@ class Desired:
     agents: tuple[AgentItem, ...] = ()
     members: tuple[Member, ...] = ()
     parts: PersistentMap[str, Desired] = field(factory=PersistentMap[str, "Desired"])
-    """What else is wanted, for sources of thousands of items. A part lists items that refer to nothing but one another
-    and what is listed above; its load balancers are bound. A snapshot that has parts in common with the one before, as
-    the same objects under the same names, costs what differs, however many there are. What two parts have in common by
-    mistake, a name or an address, is decided as if it were listed: above first, then in the order of their names."""
+    """More desired items, for sources that have thousands.
+
+    A part lists items that refer to nothing but one another and what is listed above; its load balancers are bound. A
+    snapshot that has parts in common with the one before, as the same objects under the same names, costs time only for
+    the parts that differ. If two parts share a name or an address by mistake, the items above come first, then the
+    parts in the order of their names.
+    """
     cluster: str = ""
     node_name: str | None = None
     form: str = field(default="", eq=False)
-    """What the source calls the form of the text ("native"), for people."""
+    """The source's name for the form of the text ("native"), for people."""
     digest: str = ""
     """Eight hexadecimal digits that name what all nodes have to want alike; differs between nodes only where that does,
     whatever else is different in their files."""
     text_digest: str = ""
     """Names the text that this was read from, by which its source knows it again; "" where there is none."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
-    """What its source finds wrong with the text that this was read from. With an error among them all of it is refused,
-    and this is here so that the core can look for further problems."""
+    """The problems that the source found in its text.
+
+    One error among them refuses the whole configuration; the source still passes it on, so that the core can look for
+    further problems.
+    """
     incomplete: frozenset[tuple[str, str]] = field(default=frozenset(), eq=False)
-    """Items that have an error, as ("virtual IP", name): what they refer to is looked up, but they never come about."""
+    """Items that have an error, as ("virtual IP", name): the core checks their references, but never starts them."""

@@ -1,4 +1,4 @@
-"""Standing for a group: what an election is given for it, and what it reports of it."""
+"""Standing for a group: the candidacy that an election receives, and the reports that it makes."""
 
 from __future__ import annotations
 
@@ -51,8 +51,8 @@ class Following:
     """This node does not lead; `leader` is the name of the node that does, if it is known.
 
     An election that gives leadership away in good order says until when nobody else can have it, a reading of
-    `anyio.current_time()`: what was held may answer until it is withdrawn, at once but one thing after the other.
-    Without it everything falls silent first, and is withdrawn then.
+    `anyio.current_time()`: the addresses may answer until the core withdraws them, which it does at once, one after the
+    other. Without it everything falls silent first, and is withdrawn then.
     """
 
     leader: str | None = None
@@ -68,16 +68,16 @@ def _at_any_time() -> float:
 
 @frozen(kw_only=True)
 class Candidacy:
-    """What an election is given to stand for one group.
+    """The core's request that an election stand for one group.
 
     `report` takes each change and each renewal, from the event-loop thread. `fitness` is 0 (unfit) to 100 and changes
     while standing. `grace_seconds` bounds the release after a cancellation. `withdrawn()` returns when nothing is up
     any more that was guarded by an earlier report: after reporting `Following`, an election that gives leadership away
     without being cancelled awaits it before it releases; without it, it waits for the end of the lease.
 
-    `soonest_takeover()` is in seconds: what is up here cannot be silenced in less, should this process hang, so that no
-    other node may take over sooner after the last renewal that was asked for. 0 where a fence sees to it. It may
-    change; an election that cannot keep it says so in its status.
+    `soonest_takeover()` is in seconds: this node's addresses cannot be silenced in less, should this process hang, so
+    that no other node may take over sooner after the last renewal that was asked for. 0 where a fence sees to it. It
+    may change; an election that cannot keep it says so in its status.
 
     `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
     """

@@ -1,4 +1,4 @@
-"""What a service hands over when the control process becomes the next version of kubevip."""
+"""The state that a service hands over when the control process becomes the next version of kubevip."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Handover:
-    """What the next version of a service needs to know to go on where this one stopped.
+    """The state that the next version of a service needs to go on where this version stopped.
 
     `state` is JSON-compatible. It may name open files by their numbers: those in `descriptors` stay open. The next
     version closes them, or uses them.

@@ -1,4 +1,4 @@
-"""What this machine has: its devices and their addresses. Read for checks and plans; nothing here changes anything."""
+"""This machine's devices and their addresses. Read for checks and plans; nothing here changes anything."""
 
 from __future__ import annotations
 

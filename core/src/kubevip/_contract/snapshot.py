@@ -1,4 +1,4 @@
-"""What every item is doing: the value that `kubevip status` shows and that sources may write back."""
+"""The state of every item: `kubevip status` shows it, and sources may write it back."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ class Snapshot:
             if vip.is_held:
                 return self.node
             elsewhere = vip.holder or leaders.get(vip.group)
-            return elsewhere if elsewhere != self.node else None  # whoever else may think so
+            return elsewhere if elsewhere != self.node else None  # even if the election names this node
 
         return tuple(evolve(vip, holder=holder(vip)) for vip in self._vips.values())
 

@@ -92,7 +92,7 @@ class Tenure:
     It ends by itself at `valid_until`. Ask `remaining_seconds > 0` right before anything that touches the wire or the
     kernel for an address: a process that was frozen and thawed runs on for a moment before its cancellation arrives.
 
-    :param lease: what it lasts for; None: it has a lease of its own.
+    :param lease: the lease that the tenure depends on; None: it has a lease of its own.
     """
 
     def __init__(
@@ -126,7 +126,7 @@ class Tenure:
 
     @property
     def lease(self) -> Lease:
-        """What it lasts for; other groups may hang on it, too."""
+        """The lease that this tenure depends on; other groups may share it."""
         return self._lease
 
     @property
@@ -163,7 +163,7 @@ class Tenure:
         `moved` must not block or raise. It is for holders of a kernel lease, who pass the news to a thread.
         """
         if self._stop_following is None:
-            self._stop_following = self._lease.follow(self._tell)
+            self._stop_following = self._lease.follow(self._notify_followers)
         self._followers.append(moved)
         return partial(self._unfollow, moved)
 
@@ -184,11 +184,11 @@ class Tenure:
             self._lease._move(valid_until)
         else:
             self._ends_at = valid_until
-            self._tell(valid_until)
+            self._notify_followers(valid_until)
             for ended in tuple(self._end_followers):
                 ended()
 
-    def _tell(self, _: float) -> None:
+    def _notify_followers(self, _: float) -> None:
         for moved in tuple(self._followers):
             moved(self.valid_until)
 

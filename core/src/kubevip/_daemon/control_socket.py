@@ -46,7 +46,7 @@ _logger = logging.getLogger("kubevip.control")
 
 @frozen(kw_only=True)
 class Request:
-    """What a client asks for. `kind` and `name` are those of a provider instance; both None: the core itself."""
+    """A client's request. `kind` and `name` are those of a provider instance; both None: the core itself."""
 
     verb: str
     args: Mapping[str, object] = field(factory=dict[str, object])
@@ -90,8 +90,8 @@ async def serve(
 
     Entered = clients can connect. Left = no request is being answered, and the file is gone, also when cancelled.
 
-    :param answer: returns JSON-compatible values; what it raises as KubevipError is the client's answer, anything else
-        is logged and answered with "internal error".
+    :param answer: returns JSON-compatible values; a KubevipError that it raises is the client's answer; any other
+        exception is logged and answered with "internal error".
     :raises ControlError: when the socket cannot be opened, or another daemon answers at it.
     """
     with _bound(path) as listening:

@@ -3,8 +3,8 @@
 1. The new version is tried in a process of its own. If it does not start, or refuses the file, nothing changes.
 2. Each service has what it holds go on by itself for some seconds, in the kernel and in other processes.
 3. execve(2): this process runs the new version. Its number, its children and the lock of the state directory stay, and
-   so do its last wills: if the new version dies before it has taken over, the keeper cleans up as after any death. What
-   the services handed over is in a file in memory, whose descriptor `HANDOVER_VARIABLE` names.
+   so do its last wills: if the new version dies before it has taken over, the keeper cleans up as after any death. The
+   services' handovers are in a file in memory, whose descriptor `HANDOVER_VARIABLE` names.
 4. An alarm, which outlives execve(2), ends a new version that hangs; `_daemon/upgrades.py` calls it off.
 
 It is one JSON object: {"format": 1, "services": [{"kind", "name", "state", "descriptors"}]}; the core itself is one
@@ -47,13 +47,14 @@ LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three mil
 
 #: How long the new version may take to say that it can start, and how long its start is given for one second of that.
 TRIAL_SECONDS, SECONDS_PER_TRIAL = 40.0, 5.0
-#: What is held goes on by itself for at least and at most so long. A node that loses its power then is replaced later.
+#: The least and the most time for which addresses stay up without this process. A node that loses its power then is
+#: replaced later.
 LEAST_SECONDS, MOST_SECONDS = 8.0, 40.0
 
 #: How long a service may be in the midst of something in the last moment, and how often it is asked again.
 BUSY_SECONDS, LOOK_SECONDS = 1.0, 0.01
 
-#: What the core leaves to itself, as if it were a service.
+#: The key of the core's own handover, as if the core were a service.
 CORE = ("core", "node")
 
 #: The services without which an address would go, or a connection end.

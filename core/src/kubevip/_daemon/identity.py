@@ -36,7 +36,7 @@ LOOK_SECONDS = 1.0
 
 
 class SharedLink:
-    """A link to the keeper that is served already: what the keeper asks for goes to whoever serves this one."""
+    """A link to the keeper that is served already: the keeper's commands go to the task that serves this link."""
 
     def __init__(self, link: KeeperLink | NoKeeper) -> None:
         self.incarnation = link.incarnation
@@ -76,7 +76,7 @@ class Identification:
                         self._options, node_name=resolved.node_name, members=resolved.members, machine=read_machine()
                     )
                 except UnknownNodeError as error:
-                    self._tell(error.problems[0].message)
+                    self._log_missing_address(error.problems[0].message)
                 else:
                     logger.info("this machine is member %s now", name)
                     return self._options._replace(node=name), self._loaded
@@ -85,7 +85,7 @@ class Identification:
                 await self._follow_file()
         return None
 
-    def _tell(self, missing: str) -> None:
+    def _log_missing_address(self, missing: str) -> None:
         if missing != self._missing:
             logger.warning("waiting for the address of a member: %s", missing)
         self._missing = missing
@@ -104,7 +104,7 @@ class Identification:
         return (found.st_ino, found.st_mtime_ns, found.st_size) if found is not None else None
 
     async def _follow_file(self) -> None:
-        """Read the configuration again where it changed; what is refused changes nothing."""
+        """Read the configuration again where it changed; a refused configuration changes nothing."""
         self._asked = Event()
         if (seen := self._look_at_file()) == self._seen or seen is None:
             return

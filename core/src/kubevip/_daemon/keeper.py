@@ -1,9 +1,9 @@
 """The control process's end of the pipes to its keeper.
 
-What it promises: a will has left this process when `will` returns, so it survives whatever kills this process next. If
-the keeper is stuck with a full pipe, what cannot leave waits, and the keeper finds that something did: should this
-process die before it left, the keeper makes no statement on its behalf, as it may lack a deed that comes first. What
-the keeper says, and its death, arrive as commands.
+A will has left this process when `will` returns, so it survives any death of this process. If the keeper is stuck with
+a full pipe, messages wait here, and the keeper can see that some do. If this process dies before they are sent, the
+keeper makes no statement on its behalf, as it may lack a deed that comes first. The keeper's messages, and its death,
+arrive as commands.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _logger = logging.getLogger("kubevip.keeper")
 
 
 class Command(enum.Enum):
-    """What the keeper asks for."""
+    """A request from the keeper."""
 
     STOP = "stop"
     """Withdraw, release, exit with status 0. Also when the keeper is gone."""
@@ -84,8 +84,8 @@ class KeeperLink:
         """Take over the descriptors; they are closed when `serve` is left.
 
         :param owed_fds: both ends of the pipe that says that something waits.
-        :param kept: what the keeper holds descriptors with; None: it is of a version that cannot.
-        :param lock_fd: what holds the lock of the state directory; stays open.
+        :param kept: passes descriptors to the keeper; None: the keeper's version cannot hold any.
+        :param lock_fd: the descriptor that holds the lock of the state directory; stays open.
         """
         self._kept, self._lock_fd = kept, lock_fd
         self.incarnation = incarnation
@@ -153,7 +153,7 @@ class KeeperLink:
             signal.signal(number, signal.SIG_IGN)
         try:
             async with create_task_group() as tg:
-                tg.start_soon(self._hear, obey)
+                tg.start_soon(self._read_commands, obey)
                 tg.start_soon(self._send_waiting)
                 yield
                 tg.cancel_scope.cancel()
@@ -162,28 +162,28 @@ class KeeperLink:
                 os.close(fd)
             if self._kept is not None:
                 self._kept.close()
-            self._write_fd = self._read_fd = -1  # what is said from now on goes nowhere
+            self._write_fd = self._read_fd = -1  # later messages go nowhere
 
     def ready(self) -> None:
         """Say that this node has joined, though it may not lead yet."""
-        self._say("ready", protocol.READY)
+        self._send_message("ready", protocol.READY)
 
     def renew(self, program: str) -> None:
         """Have the keeper become that of this version, which the interpreter `program` has."""
-        self._say("renew", {"renew": program})
+        self._send_message("renew", {"renew": program})
 
     def will(self, order: int, function: str, payload: bytes | None) -> None:
         """Leave a last will, replace it, or (None) withdraw it; see `kubevip_keeper._wills`. Never blocks.
 
         :raises ValueError: when `function` is not "package.module:function", or `payload` exceeds 512 KiB.
         """
-        self._say((order, function), protocol.will_message(order, function, payload))
+        self._send_message((order, function), protocol.will_message(order, function, payload))
 
     def keep_open(self, fd: int) -> Callable[[], None]:
         """Have the keeper hold a descriptor, too, until it has carried out the wills; see `Host.keep_open`."""
         return self._kept.keep(fd) if self._kept is not None else lambda: None
 
-    def _say(self, matter: object, message: Mapping[str, object]) -> None:
+    def _send_message(self, matter: object, message: Mapping[str, object]) -> None:
         line = encode(message)
         if self._unsent or self._waiting:  # in order: nothing overtakes what waits, but on the same matter
             self._waiting[matter] = line
@@ -214,7 +214,7 @@ class KeeperLink:
     def _next_waiting(self) -> bytes:
         return self._waiting.pop(next(iter(self._waiting))) if self._waiting else b""
 
-    async def _hear(self, obey: Callable[[Command], None]) -> None:
+    async def _read_commands(self, obey: Callable[[Command], None]) -> None:
         lines = LineBuffer(protocol.LINE_LIMIT)
         try:
             while data := await self._read():
@@ -223,7 +223,7 @@ class KeeperLink:
                         obey(command)
             _logger.warning("the keeper is gone: handing over and ending")
         except LineError as exc:
-            _logger.error("what the keeper says is not understood: %s; handing over and ending", exc)
+            _logger.error("cannot understand the keeper's message: %s; handing over and ending", exc)
         obey(Command.STOP)
 
     async def _read(self) -> bytes:

@@ -3,7 +3,7 @@
 A process is reaped when everything it alone had open is released, and before that nobody may say that it is dead. Of
 some sockets (raw ones, those of nf_tables) the release takes the kernel tens of milliseconds. So a copy of each is on
 its way through a socket to the keeper, which holds the other end, never takes anything out of it, and closes it when
-the last wills are carried out. This process has that end as well: what it takes out is its own again.
+the last wills are carried out. This process has that end as well: it takes descriptors back by reading them from it.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MOST_KEPT = 253
 
 
 class Kept:
-    """What of this process the keeper holds. In the event-loop thread only."""
+    """The descriptors that the keeper holds for this process. In the event-loop thread only."""
 
     def __init__(self, sending_fd: int, held_fd: int) -> None:
         """Take over both ends of a pair of stream sockets, of which the keeper has a copy of the held one."""
@@ -50,7 +50,7 @@ class Kept:
         return let_go
 
     def close(self) -> None:
-        """Close this process's ends; what is held stays so."""
+        """Close this process's ends; the keeper goes on holding its copies."""
         self._sending.close()
         self._held.close()
 

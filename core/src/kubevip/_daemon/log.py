@@ -1,7 +1,7 @@
 """How a daemon logs: to stderr, one line a record, in words or in JSON.
 
 `2026-11-22T10:15:02.123Z INFO raft leading group=api term=7`. Under the journal each line begins with its priority
-(sd-daemon(3)). What peers and files say may be part of a message, so control characters are written escaped.
+(sd-daemon(3)). Text from peers and files may be part of a message, so control characters are written escaped.
 
 One thread writes the lines, so neither the event loop nor a stop of the process waits for a pager, a hung log collector
 or a full disk. It begins a moment after the first record: a line costs about as much as adding an address, and a
@@ -35,9 +35,9 @@ CLOSE_SECONDS = 0.5
 
 
 class LogThread(logging.Handler):
-    """Writes to a descriptor, in order, what is logged and what is printed to `stream`.
+    """Writes to a descriptor, in order, the log records and the text printed to `stream`.
 
-    What finds no room is lost, counted, and told in its place.
+    When the queue is full, new records are dropped, and their count is logged in their place.
     """
 
     def __init__(self, fd: int = STDERR, most_waiting: int = MOST_WAITING) -> None:
@@ -105,7 +105,7 @@ class LogThread(logging.Handler):
         while data:
             try:
                 data = data[os.write(self._fd, data) :]
-            except BlockingIOError:  # whoever shares the descriptor made it so
+            except BlockingIOError:  # another process that shares the descriptor made it non-blocking
                 poll = select.poll()
                 poll.register(self._fd, select.POLLOUT)
                 poll.poll()
@@ -114,7 +114,7 @@ class LogThread(logging.Handler):
 
 
 class _Stream(io.TextIOBase):
-    """What to print to instead of stderr itself, for which one may have to wait."""
+    """A stand-in for stderr that never makes its caller wait."""
 
     def __init__(self, log: LogThread) -> None:
         self._log = log

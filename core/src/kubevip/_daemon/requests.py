@@ -1,4 +1,4 @@
-"""What the commands of a running daemon ask of it, and what is passed on to its services."""
+"""Answers the requests that commands send to a running daemon, or passes them on to its services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The status as JSON: what the control socket answers, `kubevip status --json` prints and `_cli/status.py` draws.
+"""The status as JSON: the control socket returns it, `kubevip status --json` prints it, `_cli/status.py` draws it.
 
 Times are wall-clock seconds since 1970 and for people only; every key is always there, null where nothing is known.
 
@@ -19,8 +19,8 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
     services[], agents[]        {kind, name, provider, state, problem, detail}
     problems[]                  text
 
-What an election says of itself (`SupportsStatus.status()`) goes into its row as it is: `quorum` is text ("3/3"),
-`waiting` text or {for: 1, members: [{name, address, why}]}. An election that says nothing is shown by its groups.
+An election's own status (`SupportsStatus.status()`) goes into its row as it is: `quorum` is text ("3/3"), `waiting`
+text or {for: 1, members: [{name, address, why}]}. An election that says nothing is shown by its groups.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ def status_of(
 ) -> dict[str, object]:
     """Return the JSON-compatible status.
 
-    :param services: what open services say of themselves, by (kind, name).
+    :param services: the status of each open service, by (kind, name).
     :param since: since when the configuration is in force.
     :param refused: the newest configuration that was refused, if no good one has followed.
     :param now: the time of now; by default the machine's.
@@ -138,7 +138,7 @@ def _group(group: GroupStatus, node: str) -> dict[str, object]:
 def _unheard(services: Mapping[tuple[str, str], Mapping[str, object]]) -> frozenset[str]:
     """Return the addresses of which an announcer says that nobody holds them, whoever leads their group."""
     said = (detail.get("unheard") for (kind, _), detail in services.items() if kind == "announcer")
-    # what an announcer tells is its own: isinstance says nothing of what is inside
+    # the announcer chooses the contents, and isinstance cannot check them
     known = (cast("tuple[object, ...]", addresses) for addresses in said if isinstance(addresses, tuple))
     return frozenset(str(address) for addresses in known for address in addresses)
 

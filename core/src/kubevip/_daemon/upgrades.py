@@ -81,7 +81,7 @@ class Upgrades:
     async def upgrade(self, software: str, program: str) -> str:
         """Become the version that is installed now; return only when it is the one that runs.
 
-        :param software: what `installed_software` returns to `program`, the interpreter that has that version.
+        :param software: the result of `installed_software` in `program`, the interpreter that has that version.
         :raises KubevipError: when that is refused; this version goes on.
         """
         if self._is_upgrading or not self._is_in_charge:

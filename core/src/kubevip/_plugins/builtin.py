@@ -33,7 +33,7 @@ class StaticConfig:
     """A source that publishes one value."""
 
     desired: Desired = field(factory=Desired)
-    """What is wanted, for ever; given by a program, not written in a file."""
+    """The desired state, which never changes; given by a program, not written in a file."""
 
 
 class StaticSource:

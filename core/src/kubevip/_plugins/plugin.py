@@ -65,7 +65,7 @@ class Plugin:
 
     @property
     def names(self) -> tuple[tuple[str, str], ...]:
-        """What it provides, as ("election", "raft"), ("command", "lab")."""
+        """The plugin's providers and commands, as ("election", "raft"), ("command", "lab")."""
         return (
             *((kind.value, provider.name) for kind, provider in self.providers),
             *(("command", command.name) for command in self.commands),

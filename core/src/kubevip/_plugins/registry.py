@@ -34,7 +34,7 @@ class UnknownPluginError(PluginError):
 
 
 class PluginRegistry:
-    """What the loaded plugins provide, by kind and name. An object of its own for each process and test."""
+    """The providers of the loaded plugins, by kind and name. An object of its own for each process and test."""
 
     def __init__(
         self, plugins: Sequence[Plugin], broken: Sequence[PluginError] = (), left_out: Sequence[Origin] = ()
@@ -44,7 +44,7 @@ class PluginRegistry:
         """Installed, but not asked for."""
         self._conflicts = dict(_conflicts(plugins))
         self.broken = (*broken, *self._conflicts.values())
-        """What is wrong with plugins that nobody may have asked for."""
+        """The errors of broken plugins, which perhaps nobody has asked for."""
 
     @classmethod
     def load(
@@ -59,7 +59,7 @@ class PluginRegistry:
 
         :param select: names of entry points; each selects every entry point called so. None: everything installed.
         :param also: names that are implied if they are installed ("file" where there is a configuration file).
-        :param origins: what there is to load; None: the installed entry points.
+        :param origins: the plugins to choose from; None: the installed entry points.
         :raises PluginError: when a selected plugin is not installed or broken, or two selected ones provide the same
             name. Without a selection nothing is raised: see `broken`.
         """

@@ -10,7 +10,7 @@ from kubevip._runtime.supervise import causes
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-#: What a check allows on top of every limit, because the machine that runs it may be busy.
+#: The time that a check allows on top of every limit, because the machine that runs it may be busy.
 SLACK_SECONDS = 0.5
 
 

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Recorder:
-    """What happened, in order: words such as "announce api", each with the time at which it happened."""
+    """Records events, in order: words such as "announce api", each with the time at which it happened."""
 
     def __init__(self) -> None:
         self.entries: list[tuple[float, str]] = []
@@ -81,7 +81,7 @@ class ManualElection:
         return term
 
     def follow(self, group: str, leader: str | None = None, *, seconds: float = -math.inf) -> None:
-        """Report that somebody else leads, or will: what is held here has `seconds` to be withdrawn in good order."""
+        """Report that somebody else leads, or will: this node has `seconds` to withdraw in good order."""
         self.candidacies[group].report(Following(leader=leader, valid_until=current_time() + seconds))
 
     def fail(self, group: str) -> None:
@@ -96,7 +96,7 @@ class ManualElection:
         try:
             await failing.wait()
         except BaseException:
-            await _take(self._release_seconds)
+            await _spend_time(self._release_seconds)
             self._record(f"release {candidacy.group}")
             raise
         raise RuntimeError(f"the election of {candidacy.group} failed as the test wanted")
@@ -126,7 +126,7 @@ class FakeAnnouncer:
         try:
             yield
         finally:
-            await _take(self._leave)
+            await _spend_time(self._leave)
             self._record(f"{self._name}withdraw {vip.name}")
 
 
@@ -202,11 +202,11 @@ class _FakeStandby(_FakeServing):
     async def close(self) -> None:
         if self._listens:
             self._listens = False
-            await _take(0.0)
+            await _spend_time(0.0)
             self._record(f"close {self._name}")
 
 
-async def _take(seconds: float) -> None:
+async def _spend_time(seconds: float) -> None:
     """Let cleaning up take a while, as it does in life."""
     with CancelScope(shield=True):
         if seconds:

@@ -1,4 +1,4 @@
-"""The core on a given configuration and given providers: what a node runs, without its files, signals and keeper."""
+"""The core on a given configuration and given providers: a node without its files, signals and keeper."""
 
 from __future__ import annotations
 
@@ -125,7 +125,7 @@ async def running_app(
     async def open_source(config: _Nothing, host: Host) -> AsyncGenerator[ConfigSource]:
         yield _TestSource(wanted)
 
-    source = Provider(name=TEST_SOURCE, summary="What the test wants", config=_Nothing, open=open_source)
+    source = Provider(name=TEST_SOURCE, summary="The test's desired state", config=_Nothing, open=open_source)
     providers = [(kind, provider) for kind, some in given for provider in some]
     plugin = Plugin(
         origin=Origin(name="test", distribution="the test", load=lambda: None),

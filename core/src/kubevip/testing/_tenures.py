@@ -20,7 +20,7 @@ class ManualTenure(Tenure):
         self._move(current_time() + seconds)
 
     def end(self) -> None:
-        """End it now, for good, without cancelling anybody: what a frozen process finds when it is thawed."""
+        """End it now, for good, without cancelling anybody: a frozen process finds its tenure so when it thaws."""
         self._move(-math.inf)
 
 

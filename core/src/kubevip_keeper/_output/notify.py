@@ -25,7 +25,7 @@ class Notify:
 
     @property
     def variables(self) -> dict[str, str]:
-        """What `taken_from` took out."""
+        """The environment variables that `taken_from` removed."""
         return {} if self._address is None else {"NOTIFY_SOCKET": self._address}
 
     def send(self, **fields: str) -> None:

@@ -1,7 +1,7 @@
 """From plain values (what YAML and JSON have) to the types of configuration classes, strictly.
 
-Nothing is guessed: "6443" is not a port, 1 is not true, "yes" is a string. What is expected is said in one phrase per
-type, so that every refusal reads "expected <phrase>, got <value>".
+Nothing is guessed: "6443" is not a port, 1 is not true, "yes" is a string. Each type has one phrase, so that every
+refusal reads "expected <phrase>, got <value>".
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _BOOLEANS: Mapping[str, str] = {
     "false": "false",
 }
 
-#: What is expected where a type of this table is due.
+#: The phrase that follows "expected" for each type.
 _PHRASES: Mapping[object, str] = {
     str: "a string",
     int: "an integer",

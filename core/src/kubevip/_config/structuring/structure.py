@@ -1,6 +1,6 @@
 """Structures what a user wrote for a provider into its configuration class, and reports everything that is wrong.
 
-Keys are camelCase, so that a problem shows the path as the user wrote it. What a configuration class may use: str, int,
+Keys are camelCase, so that a problem shows the path as the user wrote it. A configuration class may use str, int,
 float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their networks, enums, Literal, tuple[X, ...],
 Mapping[str, X], other attrs classes, `X | Y`, `X | None`, and object for "anything". A key that is not the camelCase of
 its field is given as `field(metadata={"key": "virtualIPs"})`. A validator of a field sees only the value (its

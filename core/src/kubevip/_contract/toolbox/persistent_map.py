@@ -1,7 +1,7 @@
-"""A mapping that never changes: what differs is a new one that shares everything else with the old.
+"""An immutable mapping: a change makes a new map that shares all other entries with the old one.
 
-So a snapshot of thousands of things is handed on in constant time, and whoever has seen the one before finds what
-differs without looking at the rest. This is what keeps the cost of one change independent of how much there is.
+So a snapshot of thousands of things is handed on in constant time, and a reader that has the previous snapshot finds
+the differences without looking at the rest. This is what keeps the cost of one change independent of how much there is.
 """
 
 from __future__ import annotations

@@ -52,7 +52,7 @@ class GarbageCollection:
         self._limit = self._next_limit()
 
     def collect_all(self) -> None:
-        """Look through everything, which may take long; what is left lives on without being looked at."""
+        """Collect among all objects, which may take long, then freeze the survivors."""
         gc.unfreeze()
         gc.collect()
         gc.freeze()

@@ -1,4 +1,4 @@
-"""Checks of an announcer: what it leaves behind, at whatever moment it is stopped, and that it obeys its tenure."""
+"""Checks that an announcer leaves nothing behind, whenever it is stopped, and that it obeys its tenure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ REFUSAL = "Announcer duty 4 (raises AnnounceError naming the address when it can
 
 @frozen(kw_only=True)
 class Wire:
-    """What the network sees of the address, as the author of the test observes it.
+    """The network's view of the address, as the author of the test observes it.
 
     Where an announcer sends nothing itself (it only puts an address on a device), `count_sent` counts its renewals.
     """

@@ -31,7 +31,7 @@ LOAD = "SupportsLoad.load (what run would publish first; ConfigError with all pr
 
 @frozen(kw_only=True)
 class Edits:
-    """What the test can do to what the source reads; each is called from the event loop. None: it cannot be done."""
+    """The test's ways to edit the source's input; each is called from the event loop. None: it cannot be done."""
 
     change: Callable[[], None] | None = None
     """Make it want something else than before, each time."""
@@ -44,7 +44,7 @@ class Edits:
 
 
 class _Watch:
-    """What a source tells."""
+    """Records the snapshots and rejections of a source."""
 
     def __init__(self) -> None:
         self.published: Latest[tuple[Desired, ...]] = Latest(())
@@ -82,7 +82,7 @@ async def check_source(
     """Check a source, whose input is readable now.
 
     :param make: opens an instance; it is opened twice.
-    :param edits: what can be done to the input; None: it never changes.
+    :param edits: the ways to edit the input; None: it never changes.
     :param notice_within_seconds: how long an edit may take to show, without anybody asking to read again.
     :raises AssertionError: naming what is broken.
     """
@@ -159,8 +159,8 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         with move_on_after(seconds):
             await watch.published.wait_until(lambda told: len(told) > published)
         # published again also when it is equal: that is how the core knows that the refusal is over
-        require(len(watch.published.value) > published, PUBLISH, "what is readable again was not published")
-        require(watch.last == before, PUBLISH, "what was mended is not what it was before")
+        require(len(watch.published.value) > published, PUBLISH, "the source did not publish its mended input")
+        require(watch.last == before, PUBLISH, "the mended input gave another snapshot than before")
     if edits.change is not None:
         await _changes(watch, edits.change, seconds)
 

@@ -1,7 +1,7 @@
 """Checks of an election: one node that wins, and several that compete.
 
-What cannot be seen from outside is not checked: that `valid_until` counts from before the request was sent (duty 3),
-that an election which raises has released nothing (duty 5), that it promises nothing after a start (duty 7).
+Three duties cannot be seen from outside, and stay unchecked: that `valid_until` counts from before the request was sent
+(duty 3), that an election which raises has released nothing (duty 5), that it promises nothing after a start (duty 7).
 """
 
 from __future__ import annotations
@@ -73,7 +73,7 @@ class _Stand:
         return isinstance(now, Leading) and now.valid_until > current_time() and not self._scope.cancel_called
 
     async def run(self, election: Election) -> None:
-        """Stand until stopped; what the election raises passes through."""
+        """Stand until stopped; the election's exceptions pass through."""
         candidacy = Candidacy(
             group=self.group,
             report=self._report,
@@ -90,7 +90,7 @@ class _Stand:
         require(self._scope.cancel_called, RELEASE, f"campaign({self.group!r}) returned without being cancelled")
 
     def _report(self, now: Leadership) -> None:
-        # the election must not find its own duties broken here: what is wrong is raised where the check waits
+        # never raise into the election: the check raises these problems where it waits
         if threading.get_ident() != self._thread:
             self._problems.append((REPORTS, f"{now} was reported from another thread"))
             return

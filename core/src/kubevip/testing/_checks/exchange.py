@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream, SocketStream
 
-#: What a read or write raises when the other side has gone, politely or not.
+#: The errors that a read or write raises when the other side has gone, politely or not.
 GONE = (EndOfStream, BrokenResourceError, ClosedResourceError, ConnectionError)
 
 _END = b"\r\n\r\n"

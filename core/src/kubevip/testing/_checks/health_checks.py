@@ -1,4 +1,4 @@
-"""Checks of a health check: what it says of a thing that is well, ill and well again, and that it can be cut short."""
+"""Checks a health check's results for a target that is well, ill and well again, and that it can be cancelled."""
 
 from __future__ import annotations
 

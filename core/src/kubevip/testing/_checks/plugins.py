@@ -79,7 +79,7 @@ def check_provider(provider: AnyProvider) -> None:
             "a configuration compares by value, or each reload restarts the instance",
             f"{cls.__name__} compares by identity",
         )
-        require(_refuses_unknown_keys(provider, cls), "what is not known is refused", f"{cls.__name__} takes any key")
+        require(_refuses_unknown_keys(provider, cls), "unknown keys are refused", f"{cls.__name__} takes any key")
         missing = undocumented_fields(cls)
         require(not missing, _DOCUMENTED, f"{cls.__name__} says nothing of {', '.join(missing)}")
     _takes(provider, "open", "config, host")

@@ -234,7 +234,7 @@ async def _drain_unbound(rig: _Rig, one: EchoBackend) -> None:
 
 
 async def _cut_drain(rig: _Rig, one: EchoBackend) -> None:
-    """`set_drain` decides, whatever the listener began with; what is left when it is over is reset."""
+    """`set_drain` overrides the listener's first drain time; connections that outlast it are reset."""
     port = free_port()
     async with _served(rig, rig.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (serving, service):
         async with rig.slow_request(one, port) as client:
@@ -277,7 +277,7 @@ async def _refuse_ended(rig: _Rig) -> None:
 
 
 async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None:
-    """What stands by listens when it is told to, as often as it is told to, and never in a tenure that is over."""
+    """A standby listens each time it is told to, and never in a tenure that is over."""
     port, over = free_port(), make_tenure()
     over.end()
     async with proxy.stand_by(rig.listener(port, one.backend), _ignore) as standby:
