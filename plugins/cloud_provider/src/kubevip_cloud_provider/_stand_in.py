@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
     from kubevip_cloud_provider._config import CloudProviderConfig
 
-#: What the agent, its group and its election are called, and the provider of each but the election.
+#: The name of the agent, its group and its election, and of the provider of each but the election.
 NAME = "cloud-provider"
 #: That of the source `k8s`, in the namespace of the pools: so the first Service need not wait for a new one.
 LEASE = "plndr-svcs-lock"

@@ -4,8 +4,8 @@ Pure, and driven by what the cluster says: each change marks the Services that i
 these, first on those that have or ask for an address, then on the others, the oldest first. Rules:
 
 - A Service keeps its address while it wants one, also when the pool shrinks or goes.
-- What somebody asks for is given or refused. While it is refused the Service keeps what it has; one that has nothing
-  gets nothing else.
+- A requested address is given or refused. While it is refused the Service keeps what it has; one that has nothing gets
+  nothing else.
 - Each family that a Service wants gets an address. `RequireDualStack` gets both or none.
 - An address is free again when nobody has it in the cluster: not when that was decided, but when it was seen.
 """
@@ -35,9 +35,9 @@ _NONE: frozenset[IPAddress] = frozenset()
 
 @frozen(kw_only=True)
 class Outcome:
-    """What a Service is to have.
+    """The addresses that a Service should have.
 
-    `problem` says why that is not what it wants, and `is_news` whether that was not said before; `interface` is the
+    `problem` says why they differ from its request, and `is_news` whether that problem is new; `interface` is the
     device that its pool is for, "" for any.
     """
 
@@ -51,7 +51,7 @@ class Outcome:
 class Allocator:
     """The addresses of a cluster.
 
-    :param reserved: what was given, by the uid of the Service, and may not stand in its status yet.
+    :param reserved: addresses that were given and may not be in the status yet, by the uid of the Service.
     """
 
     def __init__(self, reserved: Mapping[str, tuple[IPAddress, ...]] | None = None) -> None:
@@ -61,7 +61,7 @@ class Allocator:
         self.problems: dict[Key, str] = {}
         """Why Services have not what they want."""
         self.has_news = False
-        """Whether anything was given that has to be reserved first; whoever has done so says False."""
+        """Whether new addresses have to be reserved first; the caller resets it once it has reserved them."""
         self._claims: dict[Key, Claim] = {}
         self._early = dict(reserved or {})
         self._reserved: dict[Key, tuple[IPAddress, ...]] = {}
@@ -72,16 +72,16 @@ class Allocator:
 
     @property
     def claims(self) -> Mapping[Key, Claim]:
-        """What is known of all Services."""
+        """The claim of each Service."""
         return self._claims
 
     @property
     def reserved(self) -> dict[str, tuple[IPAddress, ...]]:
-        """What was given and is not seen in the status of the Services yet, by their uid."""
+        """The addresses that were given and are not seen in the status of the Services yet, by their uid."""
         return {self._claims[key].uid: addresses for key, addresses in self._reserved.items()}
 
     def addresses_of(self, key: Key) -> tuple[IPAddress, ...]:
-        """Return what a Service has: what was decided last."""
+        """Return the addresses that the last decision gave to a Service."""
         return self._reserved.get(key) or self._claims[key].given
 
     def given_in(self, namespace: str) -> list[tuple[Claim, tuple[IPAddress, ...]]]:
@@ -90,10 +90,10 @@ class Allocator:
         claims = sorted((self._claims[key] for key in keys if key[0] == namespace), key=lambda claim: claim.rank)
         return [(claim, self.addresses_of(claim.key)) for claim in claims if claim.is_served]
 
-    # What the cluster says
+    # Changes in the cluster
 
     def set_pools(self, pools: Pools) -> None:
-        """Take over the pools; whatever is given stays."""
+        """Take over the pools; Services keep their addresses."""
         if pools == self.pools:
             return
         self.pools = pools
@@ -156,10 +156,10 @@ class Allocator:
             self.holdings.remove_other(address, user)
             self._note_free(address)
 
-    # Who is to be decided on
+    # Services that need a decision
 
     def look_again(self, key: Key) -> None:
-        """Decide on a Service once more: what was decided could not be written."""
+        """Decide on a Service once more: the last decision could not be written."""
         if key in self._claims:
             self._mark(key)
 

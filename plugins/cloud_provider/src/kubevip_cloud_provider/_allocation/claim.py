@@ -1,7 +1,8 @@
 """Reads what a Service asks for, and what it was given before.
 
 The addresses of a Service stand in a condition of its status, "kubevip.io/Allocated". A user who may write Services can
-ask for any address in the annotation or the specification, but cannot write the status: what stands there was given.
+ask for any address in the annotation or the specification, but cannot write the status: an address in the status was
+given.
 """
 
 from __future__ import annotations
@@ -45,14 +46,14 @@ class Rules:
 
 @frozen(kw_only=True)
 class Claim:
-    """What is kept of a Service.
+    """The fields of a Service that the allocator needs.
 
     `is_ours`: it is for us to care for; unless `is_deleted`, it wants addresses. `versions` are the families that it
     wants, none if it does not say; `needs_all`: all of them or nothing. `asked` are the addresses that somebody wrote
     into it, and `given` those that it has been given; `before` are those of an earlier cloud provider, which it gets
     again if it can. `elsewhere` are addresses that it uses without us.
 
-    The rest is what has to be known to write: the version of the object, and what stands there now.
+    The other fields are needed to write: the version of the object, and its current values.
     """
 
     key: Key
@@ -155,7 +156,7 @@ def _ports(spec: JsonObject) -> Iterator[Port]:
 def _asked(annotation: str, specified: str, given: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
     """Return the addresses that somebody asks for, and what is wrong with what is written.
 
-    What was given stands in both places, too. What differs from it was written by somebody else, and the annotation
+    The given addresses stand in both places, too. Any other address was written by somebody else, and the annotation
     comes first: it has room for both families.
     """
     for where, text in ((f"annotation {ADDRESSES}", annotation), ("spec.loadBalancerIP", specified)):
@@ -181,7 +182,7 @@ def _elsewhere(spec: JsonObject, status: JsonObject, *, is_ours: bool) -> Iterat
 
 
 def read_addresses(texts: Iterable[str]) -> Iterator[IPAddress]:
-    """Yield the addresses among texts that others wrote; what is none is passed over."""
+    """Yield the addresses among texts that others wrote; skip any text that is no address."""
     for text in texts:
         try:
             yield ip_address(text.strip())

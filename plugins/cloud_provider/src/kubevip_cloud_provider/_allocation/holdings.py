@@ -34,10 +34,10 @@ class Holdings:
         self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
 
     def set_space(self, space: Space) -> None:
-        """Take over other pools; what is taken stays so."""
+        """Take over other pools; taken addresses stay taken."""
         self.space = space
         for address in self._services.keys() | self._others.keys():
-            space.take(address)
+            space.take_address(address)
 
     def taken(self) -> Iterable[IPAddress]:
         """Return every address that anything has."""
@@ -60,7 +60,7 @@ class Holdings:
     def add(self, address: IPAddress, claim: Claim) -> None:
         """Note that a Service has an address, or has it with other ports than before."""
         if not self._is_taken(address):
-            self.space.take(address)
+            self.space.take_address(address)
         self._services.setdefault(address, {})[claim.key] = claim
         self._of_namespace.setdefault((claim.key[0], address.version), {})[address] = None
 
@@ -80,7 +80,7 @@ class Holdings:
     def add_other(self, address: IPAddress, user: str) -> None:
         """Note that something else uses an address: "node n1"."""
         if not self._is_taken(address):
-            self.space.take(address)
+            self.space.take_address(address)
         self._others.setdefault(address, {})[user] = None
 
     def remove_other(self, address: IPAddress, user: str) -> None:

@@ -32,7 +32,7 @@ class FreeNumbers:
         """Say whether a number is taken."""
         return number in self._taken
 
-    def take(self, number: int) -> None:
+    def take_number(self, number: int) -> None:
         """Take a number, which is free."""
         self._taken.add(number)
 

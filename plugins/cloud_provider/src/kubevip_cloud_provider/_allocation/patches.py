@@ -25,7 +25,7 @@ _LONGEST_MESSAGE = 1000
 def service_patch(outcome: Outcome) -> JsonObject | None:
     """Return the merge patch of a Service; None: it is as it should be.
 
-    What somebody else has written and was refused stays: it is theirs, and the condition tells that it was not given.
+    A refused request stays: it belongs to its author, and the condition says that it was refused.
     """
     claim, addresses = outcome.claim, outcome.addresses
     annotations: dict[str, object] = {}

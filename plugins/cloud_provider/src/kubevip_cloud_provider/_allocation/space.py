@@ -1,4 +1,4 @@
-"""Finds free addresses in pools, which may overlap: what one pool gives, no other one has.
+"""Finds free addresses in pools, which may overlap: an address given from one pool is taken in all.
 
 The pools of a family are cut where any of them begins or ends. So each address lies in one stretch, and each pool is a
 list of whole stretches.
@@ -94,10 +94,10 @@ class Space:
         at = bisect_right(self._starts[address.version], int(address)) - 1
         return self._stretches[address.version][at] if at >= 0 else None
 
-    def take(self, address: IPAddress) -> None:
+    def take_address(self, address: IPAddress) -> None:
         """Take an address, which is free; one that is in no pool is nobody's concern here."""
         if (stretch := self._of(address)) is not None:
-            stretch.numbers.take(self._sign * int(address))
+            stretch.numbers.take_number(self._sign * int(address))
 
     def give_back(self, address: IPAddress) -> None:
         """Give back an address that was taken."""
@@ -114,5 +114,5 @@ class Space:
             if (number := stretches[at].numbers.lowest()) is not None:
                 value = self._sign * number
                 return IPv4Address(value) if version == 4 else IPv6Address(value)
-            positions.take(at)
+            positions.take_number(at)
         return None

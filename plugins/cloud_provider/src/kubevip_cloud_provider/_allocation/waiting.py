@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s import Key
 
-#: What a Service waits for: any address of a pool and a family, or one that it has asked for.
+#: The goal that a Service waits for: any address of a pool and a family, or one that it has asked for.
 Goal = tuple[str, int]
 
 

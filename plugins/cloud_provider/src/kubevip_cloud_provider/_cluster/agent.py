@@ -32,7 +32,7 @@ MOST_AT_ONCE = 50
 MOST_REQUESTS = 10
 #: Changes that come together are decided on together.
 GATHER_SECONDS = 0.02
-#: What can wait is done so often: lists of namespaces, and Services that had changed when they were written to.
+#: The interval of work that can wait: lists of namespaces, and Services that had changed when they were written to.
 TEND_SECONDS = 1.0
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
 HEALTH_SECONDS = 1.0

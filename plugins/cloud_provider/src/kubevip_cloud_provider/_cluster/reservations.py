@@ -35,7 +35,7 @@ REQUEST_SECONDS = 10.0
 
 
 class Overtaken(Exception):
-    """Somebody else has reserved addresses since, or may have: what is known of the Services is out of date."""
+    """Somebody else has reserved addresses since, or may have: this node's view of the Services is out of date."""
 
 
 class Reservations:

@@ -57,7 +57,7 @@ class ServiceWriter:
             log.warning("Service %s: the server refuses the change: %s", claim.name, error)
             self._send_event(outcome, "AddressRefused", f"the server refuses the change: {error}", is_warning=True)
             return True
-        self._tell(outcome, is_written=patch is not None)
+        self._report_outcome(outcome, is_written=patch is not None)
         return True
 
     async def _send(self, path: str, patch: JsonObject) -> JsonObject:
@@ -65,7 +65,7 @@ class ServiceWriter:
             "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
         )
 
-    def _tell(self, outcome: Outcome, *, is_written: bool) -> None:
+    def _report_outcome(self, outcome: Outcome, *, is_written: bool) -> None:
         """Say what a Service was given, and why it was not what it wants; each once."""
         claim, addresses = outcome.claim, show_addresses(outcome.addresses)
         if is_written and outcome.addresses and outcome.addresses != claim.given:

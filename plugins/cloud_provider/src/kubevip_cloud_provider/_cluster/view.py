@@ -31,8 +31,8 @@ SLICE = 50
 class View:
     """Copies of all that the allocator has to know. It is told when they are whole, and then each change.
 
-    `news` is set by each change; whoever waits for it puts a new one in its place. `dirty` are namespaces whose list of
-    addresses may be out of date.
+    `news` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces whose
+    list of addresses may be out of date.
     """
 
     def __init__(self, api: Api, config: CloudProviderConfig, allocator: Allocator, rng: Random) -> None:

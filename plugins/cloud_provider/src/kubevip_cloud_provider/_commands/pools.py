@@ -53,7 +53,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run_pools(args: argparse.Namespace) -> int:
     """Show the pools."""
-    logging.getLogger("kubevip").addHandler(logging.NullHandler())  # what fails is told once, below
+    logging.getLogger("kubevip").addHandler(logging.NullHandler())  # a failure is printed once, below
     try:
         config = CloudProviderConfig(
             namespace=args.namespace,
