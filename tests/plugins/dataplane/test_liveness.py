@@ -20,7 +20,7 @@ def asked(liveness: Liveness, waits: float | None = 0.0) -> int:
 def test_worker_that_never_answered_has_more_time() -> None:
     liveness = Liveness()
     assert asked(liveness) == MOST_AT_FIRST
-    liveness.hear()
+    liveness.record_answer()
     assert asked(liveness) == MOST_UNANSWERED
 
 
@@ -31,7 +31,7 @@ def test_worker_that_hangs_is_replaced_within_a_second() -> None:
 def test_worker_without_a_processor_has_more_time() -> None:
     for waits in (ASK_SECONDS, None):
         liveness = Liveness()
-        liveness.hear()
+        liveness.record_answer()
         assert asked(liveness, waits) == MOST_WHILE_WAITING
 
 
@@ -39,4 +39,4 @@ def test_one_answer_is_enough_for_all_questions() -> None:
     liveness = Liveness()
     for _ in range(1000):
         assert liveness.ask(0.0)
-        liveness.hear()
+        liveness.record_answer()

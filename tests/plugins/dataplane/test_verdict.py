@@ -18,15 +18,15 @@ def test_verdict_turns_after_answers_in_a_row(answers: str, reasons: list[str]) 
     verdict = Verdict(rise=2, fall=3)
     seen: list[str] = []
     for answer in answers:
-        verdict.hear("" if answer == "+" else "ill")
+        verdict.record_answer("" if answer == "+" else "ill")
         seen.append("down" if verdict.reason else "up")
     assert seen == reasons
 
 
 def test_verdict_of_a_predecessor_stands_until_it_turns() -> None:
     verdict = Verdict(rise=2, fall=3, reason="refused")
-    assert not verdict.hear("")
-    assert verdict.hear("silent")
+    assert not verdict.record_answer("")
+    assert verdict.record_answer("silent")
     assert verdict.reason == "silent"
-    assert [verdict.hear(""), verdict.hear("")] == [False, True]
+    assert [verdict.record_answer(""), verdict.record_answer("")] == [False, True]
     assert verdict.reason == ""

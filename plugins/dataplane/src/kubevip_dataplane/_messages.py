@@ -1,11 +1,11 @@
-"""What passes between control process and worker: JSON objects, each after its length as four bytes, network order.
+"""The messages between control process and worker: JSON objects, each after its length as four bytes, network order.
 
 The order on a connection is kept; nothing is acknowledged but what says so. Times are durations in seconds.
 
 ====================  ==================================================================================
 control -> worker
 `open`                id, backends, options; one listening socket comes along (SCM_RIGHTS). To one of the workers
-                      check, too: what it asks the backends, for all of them
+                      check, too: the health check that it runs for all of them
 `backends`            id, backends, drain: for new connections; those to removed backends may go on for `drain`
 `close`               id, drain: stop listening, end connections after `drain`; again: a new end for a drain
 `ping`                nothing: to be answered
@@ -34,12 +34,12 @@ LIMIT_BYTES = 4 << 20
 
 _LENGTH = struct.Struct("!I")
 
-#: Any: what JSON holds; each reader knows the shape of its messages from the table above.
+#: Any: a JSON value; each reader knows the shape of its messages from the table above.
 Message = dict[str, Any]
 
 
 class MessageError(ValueError):
-    """What was received is not a message; nothing after it can be read."""
+    """The received bytes are no message; the rest of the stream is unreadable."""
 
 
 def encode(message: Message) -> bytes:
@@ -56,7 +56,7 @@ def encode(message: Message) -> bytes:
 class Decoder:
     """Cuts a stream of bytes into messages; holds at most one incomplete message.
 
-    :param rest: what came of one before.
+    :param rest: the start of a message that arrived earlier.
     """
 
     def __init__(self, rest: bytes = b"") -> None:
@@ -64,7 +64,7 @@ class Decoder:
 
     @property
     def rest(self) -> bytes:
-        """What came of a message that is not complete."""
+        """The bytes received so far of an incomplete message."""
         return bytes(self._rest)
 
     def feed(self, data: bytes) -> list[Message]:

@@ -1,4 +1,4 @@
-"""What a proxy would do, for `kubevip check` and `kubevip plan`."""
+"""Describes what a proxy would do, for `kubevip check` and `kubevip plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What users may set for load balancers of several proxies. Imports nothing heavy: it is loaded by `kubevip check`."""
+"""User options for load balancers of several proxies. Imports nothing heavy: it is loaded by `kubevip check`."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class FrontTls:
     """How clients are met."""
 
     certificates: tuple[Certificate, ...]
-    """What clients are shown: the one that bears the name that they ask for (SNI), else the first."""
+    """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
     client_ca_file: Path | None = None
     """Authorities (PEM) whose certificates clients have to show; left out: clients show none."""
     client_certificate: Literal["required", "optional"] = "required"

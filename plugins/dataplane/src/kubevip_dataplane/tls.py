@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket
 
-#: What the loop watches a socket for: OpenSSL may have to write before it can read, and the other way round.
+#: The events to watch for: OpenSSL may have to write before it can read, and the other way round.
 WATCH_TLS = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 
 _NONE = bytes(4)  # an int that is 0
@@ -37,7 +37,7 @@ class TlsSocket:
 
     It does without `ssl.SSLSocket`, as that costs a sixth of each handshake and of each message.
 
-    :param name: of the server, on the client's side: what its certificate has to bear.
+    :param name: of the server, on the client's side: its certificate has to bear this name.
     """
 
     __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "setsockopt")
@@ -52,7 +52,7 @@ class TlsSocket:
 
     @property
     def context(self) -> ssl.SSLContext:
-        """What it encrypts with; a callback for the name that a client asks for may change it."""
+        """The TLS context in use; a callback for the name that a client asks for may change it."""
         context: ssl.SSLContext = self._tls.context
         return context
 
@@ -123,7 +123,7 @@ class TlsSocket:
 
 
 class Shaking(Protocol):
-    """Whose connection is being encrypted."""
+    """The owner of a connection whose TLS handshake is under way."""
 
     def on_encrypted(self) -> None:
         """Begin: the handshake is done, and the events are its own."""

@@ -55,7 +55,7 @@ class Target:
         self.key = key
         self.address = (host, port)
         self.name = name or host
-        """What its certificate has to bear: the host as it was configured."""
+        """The name that its certificate has to bear: the host as it was configured."""
         self.is_encrypted = is_encrypted
         self.connections = 0
         """Clients that it serves now, in this process."""
@@ -91,7 +91,7 @@ class Target:
         return target
 
 
-#: What `Backends.choose` returns when everybody that could serve the client has as many as it may.
+#: `Backends.choose` returns this when every backend that could serve the client is at its limit.
 BUSY = Target("busy", "", 0)
 #: Counts the bytes of a client while that has no backend.
 NOBODY = Target("nobody", "", 0)
@@ -132,7 +132,7 @@ class Backends:
         return len(self._targets)
 
     def replace(self, targets: Iterable[Target]) -> None:
-        """Use `targets` from now on; what is known of those that stay (same key and address) is kept.
+        """Use `targets` from now on; targets that stay (same key and address) keep their state.
 
         Those of weight 0 rest: no new connection may use them, and nothing is known of them.
         """
@@ -179,7 +179,8 @@ class Backends:
 
         :param among: says of a key whether that backend may be chosen; None: all may.
         :param rather: says of a key whether that backend is to be chosen if it is up.
-        :param client: whoever has the same one gets the same backend while that is up; "": all take turns.
+        :param client: connections with the same value get the same backend while that is up; "": all take turns.
+
         The caller says how it went: `answered` or `failed`, or `spared` when it gave up before knowing.
         """
         is_free = not tried and not self._down and among is None and rather is None

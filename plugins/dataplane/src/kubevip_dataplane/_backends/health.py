@@ -20,7 +20,7 @@ logger = logging.getLogger("kubevip.dataplane")
 
 @frozen(kw_only=True)
 class Traffic:
-    """What a backend has of a listener's connections; see `kubevip.BackendHealth`."""
+    """A backend's share of a listener's connections; see `kubevip.BackendHealth`."""
 
     connections: int = 0
     accepted: int = 0
@@ -60,11 +60,11 @@ class HealthTeller:
         connect_errors: int = 0,
         traffic: Mapping[str, Traffic] = _NOT_COUNTED,
     ) -> ListenerHealth | None:
-        """Tell of `backends`, but for those of weight 0; return what was told, None if that was known.
+        """Report on `backends`, except those of weight 0; return the report, or None if nothing changed.
 
         :param down: why backends are down, by `str(backend)`.
-        :param traffic: what backends have of its connections, likewise, if that is counted.
-        :param problem: what keeps it from serving, if that is known better than from `backends`.
+        :param traffic: each backend's share of the connections, likewise, if that is counted.
+        :param problem: why the listener cannot serve, if that is known better than from `backends`.
         """
         now = time()
         self._down_since = {key: self._down_since.get(key, now) for key in down}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 
 class Verdict:
-    """What the answers so far come to.
+    """Decides from the answers so far whether a backend is up.
 
     The first answer counts by itself; after that it takes `fall` bad ones in a row to be down, and `rise` good ones to
     be up again.
@@ -21,7 +21,7 @@ class Verdict:
         self.reason = reason
         """Why it is down; "": it is up."""
 
-    def hear(self, reason: str) -> bool:
+    def record_answer(self, reason: str) -> bool:
         """Take note of an answer, "" for a good one, else what is wrong; return whether `reason` changed."""
         if bool(reason) == bool(self.reason) and self._is_known:
             self._against = 0

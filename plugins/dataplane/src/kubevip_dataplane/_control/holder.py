@@ -1,4 +1,4 @@
-"""Who has a TCP port: for the message of a listener that cannot have it."""
+"""Finds the process that has a TCP port, for the message of a listener that cannot bind it."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class ListeningSocket:
 
 
 def parse_sockets(table: str) -> Iterator[ListeningSocket]:
-    """Read /proc/net/tcp or /proc/net/tcp6: what listens there."""
+    """Yield the listening sockets in the text of /proc/net/tcp or /proc/net/tcp6."""
     for line in table.splitlines()[1:]:
         fields = line.split()
         if len(fields) < 10 or fields[3] != _LISTEN:

@@ -25,7 +25,7 @@ BACKLOG = 4096
 _IP_FREEBIND, _IP_TRANSPARENT = 15, 19
 _IPV6_FREEBIND, _IPV6_TRANSPARENT = 78, 75
 
-#: What says that this machine has no IPv6.
+#: These errors mean that this machine has no IPv6.
 _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPORT)
 
 

@@ -23,7 +23,7 @@ OptionsT = TypeVar("OptionsT")
 class WorkerProxy(Generic[OptionsT]):
     """A `kubevip.abc.Proxy` whose listeners are served by the workers of `pool`.
 
-    :param options: what a listener has that was given none; all others are of the same class.
+    :param options: the default options of a listener; all other options are of the same class.
     :param wire_options: returns what each of so many workers is told of a listener's options.
     """
 

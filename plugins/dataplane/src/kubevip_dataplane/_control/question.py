@@ -42,7 +42,7 @@ class Question:
     async def answer(self) -> list[str]:
         """Return the addresses. Called once; when it is cancelled, the thread is left to itself.
 
-        :raises OSError: what the resolver says; also for a name that cannot be asked for.
+        :raises OSError: the resolver's error; also for a name that cannot be asked for.
         """
         with self._done:
             await wait_readable(self._done)

@@ -31,7 +31,7 @@ OBEY_SECONDS = 0.5
 
 @frozen(kw_only=True)
 class _Report:
-    """What one worker last told of a listener."""
+    """One worker's last report on a listener."""
 
     connections: int = 0
     waiting: int = 0
@@ -69,7 +69,7 @@ class ServedListener:
         self._all_closed = Event()
         self._patience = CancelScope(shield=True)
 
-    # What the core says
+    # Calls from the core
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
@@ -84,7 +84,7 @@ class ServedListener:
         if self._is_leaving:
             self._send_close()
 
-    # What the pool asks and says
+    # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
         """Return what opens this listener in worker `index`; None while it is leaving."""
@@ -291,7 +291,7 @@ async def serve(
 
     Entered when it listens; no worker is waited for, because clients wait in the socket's queue until one accepts.
 
-    :param options: what the relay in the worker is given; JSON-compatible.
+    :param options: the options for the relay in the worker; JSON-compatible.
     :raises ProxyError: when a socket cannot be opened.
     """
     count = len(pool.workers)

@@ -35,7 +35,7 @@ class BackendWatch:
         self.problem = ""
         """Why nobody is asked."""
 
-    # What its owner says and asks
+    # Calls from its owner
 
     def enter(self) -> None:
         """Begin."""
@@ -52,7 +52,7 @@ class BackendWatch:
             self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Watch `backends` from now on; what is known of those that stay is kept."""
+        """Watch `backends` from now on; backends that stay keep their state."""
         self._backends = tuple(backends)
         self._pool.names.add(self)
         self._send_backends()
@@ -70,7 +70,7 @@ class BackendWatch:
         }
         return {**self._ill, **unknown}
 
-    # What the pool asks and says
+    # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message] | None:
         """Return what has worker 0 ask."""
@@ -90,7 +90,7 @@ class BackendWatch:
         """Go on with what is known: another worker is about to ask."""
 
     def describe(self) -> Message | None:
-        """Return nothing: whoever comes next asks anew."""
+        """Return nothing: the next version checks the backends anew."""
         return None
 
     def names(self) -> Iterator[str]:

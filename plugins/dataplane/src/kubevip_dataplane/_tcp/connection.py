@@ -196,7 +196,7 @@ class Connection:
         self._end(End.close)
 
     def reset(self) -> None:
-        """End it with a RST to both sides: what was not delivered is lost, and they are told so."""
+        """End it with a RST to both sides: undelivered bytes are lost, and they are told so."""
         self._end(End.reset)
 
     def hang_up(self) -> None:
@@ -223,7 +223,7 @@ class Connection:
 def _refusal(end: End) -> int:
     """Return the error with which a backend turned the connection down; 0 when it said something before it did.
 
-    Then it is not another's turn: what it said is for the client, and its end as well.
+    In that case no other backend is tried: the client gets this backend's bytes, and then its end.
     """
     try:
         return 0 if cast("Socket", end.sock).recv(1, socket.MSG_PEEK) else errno.ECONNRESET

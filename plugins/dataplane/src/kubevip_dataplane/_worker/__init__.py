@@ -1,1 +1,1 @@
-"""What a worker process is made of: its loop, its connection to the control process, listeners, sockets."""
+"""The parts of a worker process: its loop, its connection to the control process, listeners, sockets."""

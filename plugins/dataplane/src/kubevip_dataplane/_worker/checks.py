@@ -40,7 +40,7 @@ _WATCH = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 
 
 class CheckSettings:
-    """What to ask; spans in seconds.
+    """The settings of a health check; spans in seconds.
 
     :raises OSError: when the file of the authorities cannot be used.
     """
@@ -90,7 +90,7 @@ class Checker:
     """Asks `targets` until it is stopped, and calls `tell` whenever `down` returns something else.
 
     :param pace: that of all who ask here.
-    :param wire: what to ask, as `kubevip_dataplane.pool` sends it.
+    :param wire: the settings of the check, as `kubevip_dataplane.pool` sends them.
     """
 
     def __init__(self, loop: Loop, pace: Pace, wire: Message, tell: Callable[[], None]) -> None:
@@ -107,7 +107,7 @@ class Checker:
             loop.call_soon(tell)
 
     def set_targets(self, targets: Iterable[Target]) -> None:
-        """Ask `targets` from now on; what is known of those that stay is kept."""
+        """Ask `targets` from now on; targets that stay keep their state."""
         if self._settings is None:
             return
         wanted = {target.key: target for target in targets if target.weight}
@@ -156,13 +156,13 @@ class _Asked:
         now = self._loop.now
         self._loop.call_at(now + self._settings.interval_seconds, self.await_turn)
         if self._question is None:
-            question = self._question = _Question(self._loop, self._settings, self.target, self._hear)
+            question = self._question = _Question(self._loop, self._settings, self.target, self._record_answer)
             self._loop.call_at(now + self._settings.timeout_seconds, question.time_out)
             question.begin()
 
-    def _hear(self, reason: str | None) -> None:
+    def _record_answer(self, reason: str | None) -> None:
         self._question = None
-        if reason is not None and not self._is_stopped and self.verdict.hear(reason):
+        if reason is not None and not self._is_stopped and self.verdict.record_answer(reason):
             self._tell()
 
     def stop(self) -> None:
@@ -178,7 +178,7 @@ class _Question:
     """
 
     def __init__(self, loop: Loop, settings: CheckSettings, target: Target, hear: Callable[[str | None], None]) -> None:
-        self._loop, self._settings, self._target, self._hear = loop, settings, target, hear
+        self._loop, self._settings, self._target, self._record_answer = loop, settings, target, hear
         self._sock: Stream | None = None
         self._fd = -1
         self._is_over = self._is_asked = self._is_ready = False
@@ -272,4 +272,4 @@ class _Question:
             except OSError:
                 pass  # it is gone already
             self._loop.discard(self._fd, sock)
-        self._hear(reason)
+        self._record_answer(reason)

@@ -44,9 +44,9 @@ _DOUBTFUL = select.EPOLLPRI | select.EPOLLERR | select.EPOLLHUP
 _IN, _OUT = select.EPOLLIN, select.EPOLLOUT
 _TURN = range(BUDGET)
 
-#: What a client is watched for; EPOLLOUT is added when it first does not take what it is sent.
+#: The events that a client is watched for; EPOLLOUT is added when a send to it first blocks.
 WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
-#: What a backend is watched for: EPOLLOUT is how it says that it is connected.
+#: The events that a backend is watched for: EPOLLOUT is how it says that it is connected.
 WATCH_ALL = WATCH | select.EPOLLOUT
 
 _SPLICE_F_MOVE, _SPLICE_F_NONBLOCK = 1, 2  # linux/splice.h; `os` names them from Python 3.12 on
@@ -132,7 +132,7 @@ class End:
         self.delays_acks = False
         """Whether TCP_QUICKACK is off, until the first bytes come. If they are the last, too, that saves an ACK."""
         self.mask = 0
-        """What the loop watches it for; 0: not yet."""
+        """The events that the loop watches it for; 0: not yet."""
         self._is_holding = False  # bytes wait here that the other end did not take
         self._pending: memoryview | None = None  # these, if they were copied
         self._pipe: Pipe | None = None  # these, if they are spliced
@@ -146,7 +146,7 @@ class End:
         self._is_queued = False
 
     def watch(self, mask: int) -> None:
-        """Have the loop watch the socket for `mask`; what is already there is reported."""
+        """Have the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
             self._shop.loop.modify(self.fd, mask)
         else:
@@ -354,7 +354,7 @@ class End:
         self._shop.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
-        """Close the socket with a RST: what was not delivered is lost, and its peer is told so."""
+        """Close the socket with a RST: undelivered bytes are lost, and its peer is told so."""
         try:
             self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
         except OSError:

@@ -1,6 +1,6 @@
 """One listening socket in a worker: accepts clients up to a limit, and keeps their connections.
 
-What a connection does with its client is the proxy's: it derives its own listener from `BalancedListener`.
+Each proxy derives its own listener from `BalancedListener`, and so decides what a connection does with its client.
 """
 
 from __future__ import annotations
@@ -78,7 +78,7 @@ class BalancedListener(Generic[SettingsT]):
         )
         self._queue = None if limit is None else BackendQueue(shop.loop, limit, notices.changed)
         self.connecting: dict[Attempt, None] = {}
-        """What waits for a backend, the one that has waited for its own for longest first."""
+        """The attempts that wait for a backend, ordered by how long each has waited for its own, longest first."""
         self._loop, self._notices = shop.loop, notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
@@ -91,7 +91,7 @@ class BalancedListener(Generic[SettingsT]):
         self.is_closing = False
         """Whether it accepts nobody any more, and ends when its last connection does."""
         self._close_at = 0.0
-        # What is accepted inherits these.
+        # Accepted sockets inherit these options.
         set_keepalive(listening, settings.keepalive_seconds, is_on=self.has_lasting_clients)
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         listening.setblocking(False)
@@ -108,7 +108,7 @@ class BalancedListener(Generic[SettingsT]):
         """The loop's clock."""
         return self._loop.now
 
-    # What a proxy does in its own way
+    # Methods that each proxy overrides
 
     def new_connection(self, client: Socket, host: str) -> Relayed:
         """Return the connection of a client that was accepted from the address `host`."""
@@ -331,7 +331,7 @@ class BalancedListener(Generic[SettingsT]):
         self.tidy(self.now)
         self._loop.call_at(self.now + self._sweep_seconds, self._sweep)
 
-    # What the control process says
+    # Orders from the control process
 
     def set_backends(self, targets: Sequence[Target], drain_seconds: float) -> None:
         """Use `targets` for new connections; reset those to removed ones after `drain_seconds`."""

@@ -37,7 +37,7 @@ class Closable(Protocol):
 class Loop:
     """Calls sources on their events, callbacks soon or at a time, until `stop`.
 
-    :param clock: what tells the time, in seconds; must not go back.
+    :param clock: the function that tells the time, in seconds; must not go back.
     """
 
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:

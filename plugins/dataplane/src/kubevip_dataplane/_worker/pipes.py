@@ -25,7 +25,7 @@ class Pipe:
             fcntl.fcntl(self.write_fd, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
 
     def close(self) -> None:
-        """Close both ends; what is inside is lost."""
+        """Close both ends; bytes still in the pipe are lost."""
         os.close(self.read_fd)
         os.close(self.write_fd)
 

@@ -1,4 +1,4 @@
-"""What a listener and the connections of its clients know of one another, and the options that they share."""
+"""The interfaces between a listener and its clients' connections, and the options that they share."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 class Settings:
-    """What the options of every load balancer come to in a worker; spans in seconds."""
+    """The options that every load balancer has, as a worker uses them; spans in seconds."""
 
     __slots__ = (
         "backend_limit",

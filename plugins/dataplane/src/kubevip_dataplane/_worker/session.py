@@ -25,7 +25,7 @@ _MOST_SOCKETS = 64
 
 
 class RelayListener(Protocol):
-    """What a proxy does with one listening socket, in its worker."""
+    """A proxy's handler of one listening socket, in its worker."""
 
     def set_backends(self, targets: Sequence[Target], drain_seconds: float) -> None:
         """Use `targets` for new connections; end connections to others after `drain_seconds`."""
@@ -77,7 +77,7 @@ class Session:
         loop.add(channel.fileno(), self, select.EPOLLIN)
 
     def on_events(self, events: int) -> None:
-        """Read or write when the events of this turn are done: what is said here closes other descriptors."""
+        """Read or write when the events of this turn are done: an order may close other descriptors."""
         if events & select.EPOLLOUT:
             self._loop.call_soon(self._flush)
         if events & ~select.EPOLLOUT:
@@ -149,7 +149,7 @@ class Session:
 
     @property
     def is_backed_up(self) -> bool:
-        """Whether the control process does not read what is sent; what can wait should."""
+        """Whether the control process is behind with reading; messages that can wait should wait."""
         return bool(self._unsent)
 
     def send(self, message: Message) -> None:

@@ -28,7 +28,7 @@ _KIND = socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 
 
 class Stream(Protocol):
-    """What the data path needs of a connected socket, plain or encrypted; none of it blocks."""
+    """The methods that the data path needs of a connected socket, plain or encrypted; none of them blocks."""
 
     def fileno(self) -> int:
         """Return its descriptor."""

@@ -1,4 +1,4 @@
-"""What the connections of a worker share."""
+"""The resources that the connections of a worker share."""
 
 from __future__ import annotations
 

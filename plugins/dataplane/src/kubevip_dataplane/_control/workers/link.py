@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES = 64 << 10
 
-#: What may wait to be sent to a worker that does not read.
+#: The most bytes that may wait to be sent to a worker that does not read.
 MOST_UNSENT_BYTES = 16 << 20
 
 
@@ -30,7 +30,7 @@ class LinkError(Exception):
 class Link:
     """Sends messages at once where the socket takes them, else when it does; owns `channel`.
 
-    :param rest: what another process has read of a message that is not complete.
+    :param rest: the start of an incomplete message that another process has read.
     """
 
     def __init__(self, channel: socket.socket, rest: bytes = b"") -> None:
@@ -48,7 +48,7 @@ class Link:
 
     @property
     def rest(self) -> bytes:
-        """What was read of a message that is not complete."""
+        """The bytes read so far of an incomplete message."""
         return self._decoder.rest
 
     def fileno(self) -> int:

@@ -40,7 +40,7 @@ class Liveness:
         self._waited_seconds = waited_seconds or 0.0
         return True
 
-    def hear(self) -> None:
+    def record_answer(self) -> None:
         """Take note of an answer."""
         self._unanswered = self._unanswered_waiting = 0
         self._most = MOST_UNANSWERED

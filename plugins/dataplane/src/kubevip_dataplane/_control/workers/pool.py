@@ -181,7 +181,7 @@ class Worker:
         self.kill("it did not answer any more")
 
     def _handle_message(self, message: Message) -> None:
-        self._liveness.hear()
+        self._liveness.record_answer()
         if self._first_end.value is None:
             self._first_end.set("")
         if (tenant := self._pool.tenant(str(message.get("id")))) is not None:
@@ -192,7 +192,7 @@ class WorkerPool:
     """The workers of one proxy instance and the listeners in them. Made by `open_pool`.
 
     :param command: arguments of the interpreter that start a worker.
-    :param before: what the version of kubevip before this one left.
+    :param before: the handover from the previous version of kubevip.
     """
 
     def __init__(self, command: Sequence[str], count: int, rng: Random, before: Handover | None = None) -> None:
@@ -267,7 +267,7 @@ async def open_pool(module: str, count: int, rng: Random, before: Handover | Non
     Left only when no listener is served any more. A cancellation from outside ends no worker by itself: listeners that
     leave still reach theirs.
 
-    :param module: what a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
+    :param module: the module that a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
     :raises ProxyError: after an upgrade, when the new workers do not start.
     """

@@ -56,7 +56,7 @@ class _Worker:
 class Predecessors:
     """The old workers, for as long as they have connections. Empty where nothing was handed over.
 
-    :param before: what `WorkerPool.hand_over` returned in the process before.
+    :param before: the result of `WorkerPool.hand_over` in the previous process.
     """
 
     def __init__(self, before: Handover | None) -> None:

@@ -17,7 +17,7 @@ class Seeker(Protocol):
 
     @property
     def line(self) -> Hashable:
-        """Where it waits: whoever may use the same backends has the same line, so that a busy one delays no other."""
+        """The line that it waits in: one for each set of usable backends, so that a busy set delays no other."""
         raise NotImplementedError
 
     def seek(self) -> bool:
