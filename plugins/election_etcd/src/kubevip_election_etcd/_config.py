@@ -44,14 +44,14 @@ class EtcdConfig:
     key_file: Path | None = None
     """Its private key."""
     username: str | None = None
-    """Who this node is, where etcd asks for users. It has to read and write all keys below `prefix`."""
+    """This node's user name, where etcd asks for users. It has to read and write all keys below `prefix`."""
     password_file: Path | None = None
     """A file whose first line is the user's password."""
     ttl: Duration = field(default=Duration(5.0), validator=_check_ttl)
     """How long a lost node blocks its successor, in whole seconds. At least four times the election timeout of etcd,
     which is 1 s by default, or the address may go when etcd loses its own leader."""
     prefix: str = field(default="/kubevip", validator=_check_prefix)
-    """What all keys begin with; `etcdctl elect PREFIX/GROUP` shows who holds a group, and takes part."""
+    """The prefix of all keys; `etcdctl elect PREFIX/GROUP` shows who holds a group, and takes part."""
 
     def __attrs_post_init__(self) -> None:
         if (self.cert_file is None) != (self.key_file is None):

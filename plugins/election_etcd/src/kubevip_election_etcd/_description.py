@@ -1,4 +1,4 @@
-"""What the election would do here, for `kubevip check` and `kubevip plan`."""
+"""Describes what the election would do here, for `kubevip check` and `kubevip plan`."""
 
 from __future__ import annotations
 

@@ -33,7 +33,7 @@ _HAS_LEADER = {"hasleader": "true"}
 
 
 class Connection:
-    """What can be asked of an endpoint. `token` proves who asks, where etcd wants users; "" without."""
+    """The calls that one etcd endpoint offers. `token` proves who asks, where etcd wants users; "" without."""
 
     def __init__(self, endpoint: Endpoint, channel: Channel, credentials: Credentials, timeout_seconds: float) -> None:
         """Prepare; `timeout_seconds` is how long each answer may take."""
@@ -144,7 +144,7 @@ class Connection:
 
     @asynccontextmanager
     async def _stream(self, method: str, answer_type: Any) -> AsyncGenerator[Any]:
-        """Open a call in which both sides go on talking. What grpclib raises inside is translated here.
+        """Open a call in which both sides go on talking. Errors that grpclib raises inside are translated here.
 
         Only when it passes the end of the call is it known why a server broke it off.
         """
@@ -168,7 +168,7 @@ class Connection:
 
 @asynccontextmanager
 async def connect(endpoint: Endpoint, credentials: Credentials, timeout_seconds: float) -> AsyncGenerator[Connection]:
-    """Connect while the body runs; what was asked for and has no answer by its end never gets one.
+    """Connect while the body runs; a request that is unanswered at its end stays unanswered.
 
     :param timeout_seconds: how long each answer may take, that to the first call with the time to connect. The endpoint
         is asked as often whether it is there.

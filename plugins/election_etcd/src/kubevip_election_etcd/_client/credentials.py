@@ -1,4 +1,7 @@
-"""What proves who we are, and that etcd is etcd. Files are read for each connection, since they are renewed."""
+"""The credentials with which this node and etcd authenticate each other.
+
+Files are read for each connection, since they are renewed.
+"""
 
 from __future__ import annotations
 

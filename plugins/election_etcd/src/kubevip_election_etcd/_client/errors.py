@@ -1,4 +1,4 @@
-"""What goes wrong with etcd, in terms of what to do about it."""
+"""Errors of etcd, classified by how the caller should react."""
 
 from __future__ import annotations
 
@@ -79,9 +79,9 @@ def _cancellations_taken_back() -> Generator[None]:
 
 
 def _why(error: OSError) -> str:
-    if isinstance(error, ConnectionResetError):  # what a server without https makes of a handshake, as a rule
+    if isinstance(error, ConnectionResetError):  # a server without https usually resets a handshake
         return "it closed the connection; does it have https?"
-    if error.errno is not None and error.errno > 0:  # what asyncio says of it repeats the address
+    if error.errno is not None and error.errno > 0:  # asyncio's own text repeats the address
         return os.strerror(error.errno)
     return error.strerror or str(error) or "it closed the connection; does it have https?"
 

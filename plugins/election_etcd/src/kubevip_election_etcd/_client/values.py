@@ -1,4 +1,4 @@
-"""What passes between the client and those who use it."""
+"""The values that pass between the client and its callers."""
 
 from __future__ import annotations
 

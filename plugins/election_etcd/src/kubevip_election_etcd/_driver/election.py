@@ -99,16 +99,16 @@ class EtcdElection:
         async def follow_fitness() -> None:
             while True:
                 contender.fitness = await candidacy.fitness.wait_for_change(contender.fitness)
-                self._groups.look((group,))
+                self._groups.review_groups((group,))
 
         def let_go() -> None:
             contender.let_go()
-            self._groups.look((group,))
+            self._groups.review_groups((group,))
 
         try:
             async with create_task_group() as tg:
                 tg.start_soon(follow_fitness)
-                self._groups.look((group,))
+                self._groups.review_groups((group,))
                 await stand.give_away(let_go)
         finally:
             del self._groups.stands[group]
@@ -128,7 +128,7 @@ class EtcdElection:
         if why := contender.refusal(to):
             raise ElectionError(f"group {group!r}: {why}")
         self._groups.moving[group] = to
-        self._groups.look((group,))
+        self._groups.review_groups((group,))
         try:
             with fail_after(self._timing.ttl_seconds):
                 await self._groups.changed.wait_until(lambda _: line.first is not None and line.first.node == to)
@@ -140,7 +140,7 @@ class EtcdElection:
             ) from None
         finally:
             self._groups.moving.pop(group, None)
-            self._groups.look((group,))
+            self._groups.review_groups((group,))
 
     def status(self) -> Mapping[str, object]:
         """Return endpoint, lease, time left, and what is wrong; JSON-compatible."""
@@ -202,7 +202,7 @@ class EtcdElection:
     def _lease_changed(self) -> None:
         self._writer.forget()
         self._roll.set_lease(self._keeper.id)
-        self._groups.look(self._roll)
+        self._groups.review_groups(self._roll)
         self._bequeath(self._keeper.id, self._connection)
 
     def _lease_renewed(self) -> None:
@@ -217,6 +217,6 @@ class EtcdElection:
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:
-    """Return the first error of a group: what followed from it says less."""
+    """Return the first error of a group: the later ones follow from it, and say less."""
     first = group.exceptions[0]
     return _first(first) if isinstance(first, BaseExceptionGroup) else first

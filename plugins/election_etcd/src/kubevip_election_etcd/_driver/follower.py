@@ -37,13 +37,13 @@ class Follower:
         prefix, self.is_current = self._roll.keys.all, False
         while True:
             listing = await connection.list(prefix)
-            self._note(listing)
+            self._apply_listing(listing)
             try:
                 async with connection.watching(prefix, listing.revision + 1) as next_changes:
                     while True:
                         self._apply_changes(await next_changes())
             except CompactedError:
-                pass  # what it has forgotten is in the next list
+                pass  # the next list covers the changes that etcd has forgotten
 
     def _apply_changes(self, changes: Sequence[Change]) -> None:
         groups: dict[str, None] = {}
@@ -55,16 +55,16 @@ class Follower:
                 self._writer.settle(change.key)
             if (group := self._roll.change(change)) is not None:
                 groups[group] = None
-        self._groups.look(groups)
+        self._groups.review_groups(groups)
 
-    def _note(self, listing: Listing) -> None:
+    def _apply_listing(self, listing: Listing) -> None:
         is_other = self._cluster not in (0, listing.cluster) or listing.revision < self._revision
-        if is_other:  # restored from a backup, or made anew: who holds may not have heard of it
+        if is_other:  # restored from a backup, or made anew: the holder may not know yet
             self._groups.store_quiet_until = clock.now() + self._ttl_seconds
             self._groups.look_at(self._groups.store_quiet_until)
         self._cluster, self._revision = listing.cluster, listing.revision
         self._writer.forget()
         self._roll.list(listing.keys)
-        self._groups.look(self._roll)
+        self._groups.review_groups(self._roll)
         self.is_current = self.has_begun = True
         self._listed()

@@ -40,14 +40,14 @@ class Groups:
             self._is_earlier = Event()
             if clock.now() >= self._look_at:
                 self._look_at = math.inf
-                self.look(self._roll)
+                self.review_groups(self._roll)
 
-    def look(self, groups: Iterable[str]) -> None:
+    def review_groups(self, groups: Iterable[str]) -> None:
         """Decide anew for some groups, and tell those who stand for them."""
         for group in groups:
             if self._keeper.id:
                 self._carry_out(group)
-            self._tell(group)
+            self._report_leadership(group)
             if group in self._leaving and self._roll[group].is_idle:
                 self._leaving.pop(group).set()
             self._roll.forget(group)
@@ -56,7 +56,7 @@ class Groups:
     async def leave(self, group: str) -> None:
         """Return when this node has no key in the line of a group for which it stands no more."""
         left = self._leaving[group] = Event()
-        self.look((group,))
+        self.review_groups((group,))
         await left.wait()
 
     def renew(self) -> None:
@@ -65,12 +65,12 @@ class Groups:
         self._told = lease
         for group, stand in self.stands.items():
             if lease is not before or lease.remaining_seconds <= 0 or not stand.shares_lease:
-                self._tell(group)
+                self._report_leadership(group)
 
-    def _tell(self, group: str) -> None:
+    def _report_leadership(self, group: str) -> None:
         if (stand := self.stands.get(group)) is not None:
             is_waiting = clock.now() < self.store_quiet_until
-            stand.tell(self._keeper.lease, is_waiting_for_store=is_waiting)
+            stand.report_leadership(self._keeper.lease, is_waiting_for_store=is_waiting)
 
     def _carry_out(self, group: str) -> None:
         contender, lease = self._roll[group], self._keeper.id

@@ -63,20 +63,20 @@ class LeaseKeeper:
             )
         self.id = grant.lease
         self._changed()
-        self._note(grant, sent_at)
+        self._apply_grant(grant, sent_at)
 
     async def _keep(self, connection: Connection) -> None:
         async with connection.renewing(self.id) as renew:
             while True:
                 sent_at = clock.now()
-                self._note(await renew(), sent_at)
+                self._apply_grant(await renew(), sent_at)
                 await sleep(self._timing.renew_seconds)
 
-    def _note(self, grant: Grant, sent_at: float) -> None:
+    def _apply_grant(self, grant: Grant, sent_at: float) -> None:
         self.answered_at = clock.now()
         self.answer_seconds = self.answered_at - sent_at
         self.renewals.add(self.answer_seconds)
-        # What the server says counts, and from before it was asked: the answer may have been long in coming.
+        # Use the server's TTL, counted from before the request: the answer may have been slow.
         until = clock.in_loop_time(sent_at + Timing(ttl_seconds=grant.ttl_seconds).hold_seconds)
         if not self.lease.renew(until):
             self.lease = Lease(until)

@@ -1,4 +1,4 @@
-"""One group's candidacy: what it is told, and how it gives the group to the next in line."""
+"""One group's candidacy: reports its leadership, and gives the group to the next in line."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ class Stand:
         self.shares_lease = candidacy.shares_lease
         self._candidacy, self._contender, self._last_terms = candidacy, contender, last_terms
         self._why = Latest("")  # it is to give the group away
-        self._lease: Lease | None = None  # what the tenure hangs on that is reported now
+        self._lease: Lease | None = None  # the lease of the tenure that is reported now
         self._term, self._cause = 0, Cause(why="")
         self._leader: str | None = None
-        self._before = ""  # who held the group last
+        self._before = ""  # the group's last holder
 
-    def tell(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
+    def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
         """Report what has changed.
 
         :param lease: that of this node; another one than before when that ran out.
@@ -42,7 +42,7 @@ class Stand:
             if self._lease is None:
                 self._begin(lease, created)
             elif self.shares_lease:
-                return  # whoever leads reads it there
+                return  # the core reads renewals from the shared lease
             shared = lease if self.shares_lease else None
             now = Leading(term=self._term, valid_until=lease.valid_until, cause=self._cause, lease=shared)
             self._candidacy.report(now)

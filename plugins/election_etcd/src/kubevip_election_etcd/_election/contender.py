@@ -1,4 +1,4 @@
-"""What this node does about one group. No input or output, no clock, no chance.
+"""Decides what this node does about one group. No input or output, no clock, no chance.
 
 Rules
 1. The first in line holds the group, while its lease is good. It need not ask anybody: nobody can come before it.
@@ -60,7 +60,7 @@ Decision = Stay | Join | Leave | HandOver
 
 
 class Contender:
-    """What is known of a group, and what this node wants of it. Times are readings of one clock, given by the caller.
+    """The known state of a group, and this node's aim for it. Times are readings of one clock, given by the caller.
 
     `key` is this node's, and changes with its lease; `wish` is the node that the group is asked to move to.
     """
@@ -71,7 +71,7 @@ class Contender:
         self.node = node
         self._placement: Placement | None = None
         self._stands_since = self._went_back_at = self._gave_away_at = -math.inf
-        self._next: tuple[bytes, int] | None = None  # who has been next in line, and its grade, since then
+        self._next: tuple[bytes, int] | None = None  # the next in line and its grade, since `_next_since`
         self._next_since = math.inf
         self._held: int = 0  # the revision of the key that is held on
         self._spent: int = 0  # that of the key which is to go

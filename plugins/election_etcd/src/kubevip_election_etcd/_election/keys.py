@@ -1,4 +1,4 @@
-"""What keys of the store mean. `etcdctl elect PREFIX/GROUP` reads and writes the same ones.
+"""The meaning of the keys in the store. `etcdctl elect PREFIX/GROUP` reads and writes the same ones.
 
 PREFIX/GROUP/LEASE is a candidate; its value is the node, and a space and its fitness unless that is 100. Of the keys of
 a group the one that was made first holds it. PREFIX/GROUP:move names the node that the group is to move to.
@@ -21,7 +21,7 @@ _LONGEST_NAME = 80
 
 @frozen(kw_only=True)
 class Place:
-    """What a key is about: a candidate for `group`, or the wish to move it."""
+    """The subject of a key: a candidate for `group`, or the wish to move it."""
 
     group: str
     is_wish: bool
@@ -35,7 +35,7 @@ class Keys:
 
     @property
     def all(self) -> bytes:
-        """What every key begins with."""
+        """The prefix of every key."""
         return f"{self.prefix}/".encode()
 
     def election(self, group: str) -> str:
@@ -69,7 +69,7 @@ def write_value(node: str, fitness: int) -> bytes:
 
 
 def read_value(value: bytes) -> tuple[str, int]:
-    """Return the node and its fitness; whoever says nothing of it, like `etcdctl elect`, is fit."""
+    """Return the node and its fitness; a value without a fitness, as `etcdctl elect` writes it, means fit."""
     text = value.decode(errors="replace")
     node, _, fitness = text.rpartition(" ")
     if node and fitness.isascii() and fitness.isdecimal() and len(fitness) < 4:

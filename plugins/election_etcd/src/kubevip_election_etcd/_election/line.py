@@ -9,7 +9,7 @@ from attrs import frozen
 from kubevip_election_etcd._client.values import KeyValue
 from kubevip_election_etcd._election.keys import read_value
 
-#: Who is less fit than this cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
+#: A node that is less fit than this cannot hold all of a group; see `kubevip.abc.SupportsFitness`.
 _HOLDS_ALL = 50
 
 
@@ -35,7 +35,7 @@ class Candidate:
 
 
 class Line:
-    """Who stands for a group.
+    """The candidates for a group, in order.
 
     Nobody can come in front: a new key has a higher revision than all before it. So the first one stays first, whatever
     it misses of later changes, until its key is deleted.
@@ -68,7 +68,7 @@ class Line:
 
     @property
     def first(self) -> Candidate | None:
-        """Who holds the group, or will as soon as it knows."""
+        """The candidate that holds the group, or will as soon as it knows."""
         return next(iter(self), None)
 
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:

@@ -1,4 +1,4 @@
-"""All groups that are in the store: who stands for each, and what this node does about it."""
+"""All groups that are in the store: the candidates for each, and this node's next step."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ from attrs import frozen
 #: is noticed soon.
 _RENEWALS, _LONGEST_PAUSE_SECONDS = 5, 2.0
 
-#: What a holder needs at least to withdraw what it holds.
+#: The least time that a holder needs to withdraw its addresses.
 _LEAST_MARGIN_SECONDS = 0.2
 
 

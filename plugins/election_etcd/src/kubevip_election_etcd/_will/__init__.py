@@ -1,1 +1,1 @@
-"""What the parent process does for a node whose process died: it revokes the lease."""
+"""The last will: the parent process revokes the lease of a node whose process died."""

@@ -1,6 +1,6 @@
 """The last will of a node: its parent process revokes the lease, with a request that was finished beforehand.
 
-Standard library only: whoever calls it may have nothing else. A statement and no deed: it is sent only when the
+Standard library only: the calling process may have nothing else. A statement and no deed: it is sent only when the
 addresses were taken down. gRPC is HTTP/2 (RFC 9113), of which one call needs little: the request is bytes, and of the
 answer only its kind is read.
 """
@@ -39,7 +39,7 @@ def request(headers: bytes, message: bytes) -> bytes:
     """Return the frames of the first call on a connection.
 
     :param headers: the block of its header fields, as RFC 7541 has it.
-    :param message: what is asked for, as protobuf has it.
+    :param message: the request, encoded as protobuf.
     """
     prefixed = b"\0" + len(message).to_bytes(4, "big") + message  # gRPC: not compressed, so long
     return frame(HEADERS, END_HEADERS, _STREAM, headers) + frame(DATA, END_STREAM, _STREAM, prefixed)
@@ -115,11 +115,11 @@ class _Call:
                 raise OSError("etcd broke off")
 
     def _next_frame(self) -> tuple[int, int, int]:
-        """Return type, flags and stream of the next frame; what is in it is of no interest."""
+        """Return type, flags and stream of the next frame; discard its payload."""
         head = self._read(9)
         length = int.from_bytes(head[:3], "big")
         if length > _LARGEST_FRAME_BYTES:
-            raise OSError("what answered does not speak HTTP/2")
+            raise OSError("the server does not speak HTTP/2")
         self._read(length)
         return head[3], head[4], int.from_bytes(head[5:9], "big")
 

@@ -1,4 +1,4 @@
-"""Writes the last will: what reaches etcd now, and the request that revokes the lease."""
+"""Writes the last will: the current way to reach etcd, and the request that revokes the lease."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class LastWill:
 
     @contextmanager
     def kept(self) -> Generator[None]:
-        """Withdraw the will in the end: whoever leaves this alive has revoked the lease, or could not."""
+        """Withdraw the will in the end: a process that leaves this alive has revoked the lease, or could not."""
         self._order = next(order for order in count(_FIRST_ORDER) if order not in _orders)
         _orders.add(self._order)
         try:
