@@ -60,7 +60,7 @@ class LeaseElection:
     ) -> None:
         """Prepare; nothing happens before `run`.
 
-        :param identity: what this process is called in a Lease; nobody else's, ever.
+        :param identity: this process's name in a Lease; no other process ever has it.
         :param last_terms: by group, the last term that this process has reported.
         """
         self._lease, self._scope, self._api, self._identity, self._node = lease, scope, api, identity, node
@@ -131,7 +131,7 @@ class LeaseElection:
         return self._pace.refused.value
 
     async def _clear_up(self) -> None:
-        """Delete the Leases of groups that are gone, one after the other; who may not says so and leaves them."""
+        """Delete the Leases of groups that are gone, one after the other; if forbidden, log that and leave them."""
         while True:
             await sleep(CLEAR_UP_SECONDS * self._rng.uniform(1, 2))  # not all nodes at once
             for found in tuple(self._leftovers.due(self._clock.now(), self._electors.keys())):

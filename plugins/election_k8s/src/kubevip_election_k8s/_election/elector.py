@@ -72,7 +72,7 @@ class Elector:
     ) -> None:
         """Prepare; nothing happens before `run`.
 
-        :param labels: what a Lease is labelled with that is written here, whoever made it.
+        :param labels: the labels for every Lease that is written here, also for one that another elector created.
         :param last_terms: by group, the last term that this process has reported.
         :param leave_will: keeps the last will: at which count of transitions the Lease is ours, None if it is not.
         :param pace: shared by the electors of a process.
@@ -105,7 +105,7 @@ class Elector:
         return self._candidacies.term or (self.candidate.transitions + 1 if seen is not None and seen.record else 0)
 
     async def stand(self, candidacy: Candidacy) -> None:
-        """Stand for a group until cancelled; whoever leaves last returns when the Lease is released, or in time."""
+        """Stand for a group until cancelled; the last to leave returns when the Lease is released, or in time."""
         mine = Stand(candidacy)
         cause = self._cause  # a group that comes later has not been without a holder since then
         self._candidacies.add(mine, Cause(why=cause.why) if cause is not None else None)
@@ -176,7 +176,7 @@ class Elector:
                 self._pace.dismiss(self.lease)
             if self.candidate.holds(now) and self._transfer.is_due(self.candidate.seen):
                 until = in_loop_time(self.candidate.valid_until, self._clock)
-                self.candidate.let_go()  # first: what is told of it meanwhile must not bring it back
+                self.candidate.let_go()  # first: news of the Lease must not bring it back meanwhile
                 await self._candidacies.withdraw(until)
                 await self._release()
             else:
@@ -222,7 +222,7 @@ class Elector:
             if turn.has_waited:
                 now = self._clock.now()
                 if self._news.value is not known or now >= due > -math.inf:
-                    return  # what was decided is old
+                    return  # the decision is out of date
                 if math.isfinite(due):
                     decision = evolve(decision, timeout_seconds=min(decision.timeout_seconds, due - now))
             if isinstance(decision, Write):

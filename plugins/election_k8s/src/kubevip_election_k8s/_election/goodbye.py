@@ -1,6 +1,6 @@
 """Releases the Leases of a holder that died; run by its parent process as a last will.
 
-Standard library only: whoever calls it may have nothing else. A statement and no deed: it is sent only when the
+Standard library only: the calling process may have nothing else. A statement and no deed: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
 release what somebody else holds, whenever it arrives.
 """
@@ -152,7 +152,7 @@ class _Answers:
         first, *fields = head.decode("latin-1").split("\r\n")
         words = first.split(" ", 2)
         if len(words) < 2 or not words[0].startswith("HTTP/1.") or not words[1].isdecimal():
-            raise OSError("what answered does not speak HTTP")
+            raise OSError("the server does not speak HTTP")
         headers = {name.strip().lower(): value.strip() for name, _, value in (field.partition(":") for field in fields)}
         if "chunked" in headers.get("transfer-encoding", "").lower():
             while not self._data.endswith(b"0\r\n\r\n"):  # one answer at a time: nothing follows it
@@ -161,7 +161,7 @@ class _Answers:
             return int(words[1])
         length = headers.get("content-length", "0")
         if not length.isdecimal():
-            raise OSError("what answered does not speak HTTP")
+            raise OSError("the server does not speak HTTP")
         while len(self._data) < int(length):
             self._read()
         self._data = self._data[int(length) :]

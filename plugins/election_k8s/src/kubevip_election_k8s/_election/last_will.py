@@ -39,7 +39,7 @@ class LastWill:
 
     @contextmanager
     def left(self) -> Generator[None]:
-        """Have the Leases released while the body runs; whoever leaves it alive has released what was held."""
+        """Have the Leases released while the body runs; a process that leaves it alive has released them itself."""
         self._order = next(order for order in count(goodbye.ORDER) if order not in _orders)
         _orders.add(self._order)
         try:

@@ -66,7 +66,7 @@ class Pace:
         self._admitted: set[LeaseName] = set()
         self._allowance, self._allowed_at = float(BURST), clock.now()
         self.refused = Latest(False)
-        """Set when a Lease was refused for want of room; whoever tells people of it takes it back."""
+        """Set when a Lease was refused for want of room; the code that reports this resets it."""
 
     @property
     def answer_seconds(self) -> float:

@@ -1,8 +1,8 @@
 """Follows Leases, so that a release, a takeover or a deletion is noticed at once.
 
-A list, then a watch from its version, for ever. It hides nothing: what it misses is noticed when a Lease is up, because
-writes are compare-and-swap. It never waits longer than the retry period before it asks again: a follower that hears
-nothing takes over late. (Copies of other objects can wait for half a minute; those are the reflector's.)
+A list, then a watch from its version, for ever. It hides nothing: a missed change is noticed when a Lease is up,
+because writes are compare-and-swap. It never waits longer than the retry period before it asks again: a follower that
+hears nothing takes over late. (Copies of other objects can wait for half a minute; those are the reflector's.)
 
 A Lease that neither the list nor an event has shown is absent, until the watch breaks: events come in order. A label
 selects the Leases that kubevip holds or has held; other electors may have one without it.
@@ -76,7 +76,7 @@ class LeaseWatch:
                 await self._follow(await self._list())
                 backoff.reset()
             except ApiError as error:
-                self._note(str(error))
+                self._set_problem(str(error))
             self._listed_at = math.inf
             self._gone_at.clear()
             await sleep(backoff.next(self._rng.random()))
@@ -106,7 +106,7 @@ class LeaseWatch:
         # A Lease that is held changes each retry period. More silence is a watch that is dead, or nobody holds any: a
         # list tells which, and is no trouble before it fails.
         async with self._api.watch(self._path, query=query, idle_seconds=2.0 * self._timing.lease_seconds) as events:
-            self._note("")  # not before: who may list may not be permitted to watch
+            self._set_problem("")  # not before: the right to list does not include the right to watch
             try:
                 async for event in events:
                     lease = event.get("object")
@@ -127,7 +127,7 @@ class LeaseWatch:
             self._gone_at[name] = self._clock.now()
             self._on_lease(name, None, version, math.inf)
 
-    def _note(self, problem: str) -> None:
+    def _set_problem(self, problem: str) -> None:
         if problem != self.problem:
             if problem:
                 logger.warning("cannot watch the Leases: %s", problem)

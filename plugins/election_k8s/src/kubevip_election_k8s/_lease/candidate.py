@@ -1,10 +1,10 @@
 """Decides what one candidate for a Lease does next. No input or output, no clock, no chance.
 
 Rules
-1. Everything is a compare-and-swap: what is written carries the version that the decision was made on.
+1. Everything is a compare-and-swap: each write carries the version that the decision was made on.
 2. A holder counts its deadline from before it SENT what renewed the Lease; everybody else counts the Lease's duration
-   from when they SAW it. So whoever takes over does so later than the holder has stopped, whatever was delayed. What
-   they see is the record: whatever a holder writes, and counts from, bears a new time.
+   from when they SAW it. So a successor takes over only after the holder has stopped, whatever was delayed. They see
+   only the record, so every write that a holder counts from bears a new time.
 3. A holder that finds its Lease deleted or emptied writes it again at once, and holds on. Others leave it a retry
    period for that, then write their own name, and hold only with a renewal that they sent a whole duration later: a
    Lease that is not there does not say who held it, or until when, not even to a process that has just started. The
@@ -82,7 +82,7 @@ class Candidate:
         #: Until when this candidate holds; nobody else may take over before `lease_seconds - renew_seconds` after it.
         self.valid_until = -math.inf
         self._renewed_at = -math.inf
-        #: A renewal that was sent before that does not hold: who held before us may do so still.
+        #: A renewal that was sent before that does not hold: the previous holder may still hold.
         self._holds_from = -math.inf
         self._paused_until = -math.inf
         self._refusals = 0
@@ -184,7 +184,7 @@ class Candidate:
         self._refusals += 1
 
     def apply_cancelled(self) -> None:
-        """Take note that a request was cut off: what became of it is not known."""
+        """Take note that a request was cut off: its outcome is unknown."""
         self._may_hold = self._must_read = True
 
     def let_go(self) -> None:

@@ -2,7 +2,8 @@
 
 With `scope: service` each group leaves a Lease behind. One that somebody holds is renewed every few seconds, and one
 that nobody holds is taken within seconds by whoever stands for it: so one that has not changed for a long time is
-nobody's. It is deleted as it is known; whoever stands for it again finds none, as if it had never been there.
+nobody's. It is deleted as it is known; a node that stands for the group again finds no Lease, as if there had never
+been one.
 """
 
 from __future__ import annotations

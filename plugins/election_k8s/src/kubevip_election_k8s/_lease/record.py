@@ -48,12 +48,12 @@ class Record:
 
 
 def node_of(identity: str) -> str:
-    """Return the node of an identity: what precedes the first underscore, which no name of a node has."""
+    """Return the node of an identity: the text before the first underscore, which no name of a node has."""
     return identity.partition("_")[0]
 
 
 def read_record(lease: Mapping[str, object]) -> Record:
-    """Read a Lease as the API gave it; what is not of its type counts as absent."""
+    """Read a Lease as the API gave it; a field of the wrong type counts as absent."""
     spec = _mapping(lease.get("spec"))
     duration = _count(spec.get("leaseDurationSeconds"))
     return Record(

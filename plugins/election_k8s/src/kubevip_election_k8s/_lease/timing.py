@@ -51,8 +51,8 @@ class Timing:
     def attempt_seconds(self, remaining_seconds: float) -> float:
         """Return how long one attempt to renew may take when the deadline is so far away.
 
-        What a server holds up, or a network swallows, before the deadline must not cost the address: so an attempt is
-        given up while there is time for another, and the last one has all the time there is.
+        A request that a server delays or a network loses before the deadline must not cost the address: so an attempt
+        is given up while there is time for another, and the last one has all the time there is.
         """
         if remaining_seconds <= LAST_SECONDS:
             return remaining_seconds

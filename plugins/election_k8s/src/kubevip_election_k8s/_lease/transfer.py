@@ -4,8 +4,8 @@ client-go knows `preferredHolder` for that, which API servers drop unless a feat
 annotations, which electors that do not know them leave alone. They may win all the same: a Lease that is released is
 anybody's.
 
-1. Somebody writes the name of a node: whoever was asked to move the Lease, or a preferred node that wants it back. A
-   holder that is unfit writes how fit a node has to be instead, whichever it is.
+1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next
+   holder. A holder that is unfit writes how fit a node has to be instead, whichever it is.
 2. A candidate that is meant, and fit, writes its identity: it is there, and ready. Nothing was released for nobody.
 3. The holder withdraws, and releases. Others than the heir wait longer than it takes the heir to hear of it.
 4. The next holder removes both; so does the present one when no heir has come forward, or when it is fit again.
@@ -29,14 +29,14 @@ PATIENCE_SECONDS = 5.0
 
 NOTHING: Mapping[str, str | None] = {TO: None, HEIR: None}
 
-#: Fit enough to hold something, and everything: who is less fit wants somebody who is fit enough.
+#: Fit enough to hold something, and everything: a holder below either level wants a successor that reaches it.
 SOME_FITNESS, WHOLE_FITNESS = 1, 50
 
 #: A Lease leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: An annotation that vanished is written again no sooner: something may remove it. No multiple of this is a
-#: usual retry period: who met a renewal on the way would meet the next one.
+#: An annotation that vanished is written again no sooner: something may remove it. No multiple of this is a usual retry
+#: period: a write that collided with one renewal would collide with the next.
 AGAIN_SECONDS = 0.3
 
 #: Written instead of a node's name when any node will do: no node is called so.
