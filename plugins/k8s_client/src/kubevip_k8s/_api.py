@@ -55,7 +55,7 @@ class Api(Protocol):
     def watch(
         self, path: str, *, query: Mapping[str, str], idle_seconds: float
     ) -> AbstractAsyncContextManager[AsyncIterator[JsonObject]]:
-        """Open a watch; what is iterated are its events (`type`, `object`), ERROR events included.
+        """Open a watch; iterating over it yields its events (`type`, `object`), ERROR events included.
 
         Entered when the server has accepted it. The iteration ends when the server ends the watch, and raises
         `TimedOut` when nothing, not even a bookmark, has come for `idle_seconds`.

@@ -107,7 +107,7 @@ class _ControlPlaneApi:
                     each=each,
                 )
             except (Forbidden, NoAccess) as error:
-                self._note(position, error)
+                self._record_refusal(position, error)
                 failures.append(error)
             else:
                 self._refused_at.pop(position, None)
@@ -126,7 +126,7 @@ class _ControlPlaneApi:
                     opening = self._apis[position].watch(path, query=query, idle_seconds=idle_seconds)
                     events = await stack.enter_async_context(opening)
                 except (Forbidden, NoAccess) as error:
-                    self._note(position, error)
+                    self._record_refusal(position, error)
                     failures.append(error)
                     continue
                 yield events
@@ -159,7 +159,7 @@ class _ControlPlaneApi:
         lately = {at for at, when in self._refused_at.items() if now - when < REFUSED_SECONDS}
         return sorted(range(len(self._apis)), key=lambda position: position in lately)
 
-    def _note(self, position: int, error: ApiError) -> None:
+    def _record_refusal(self, position: int, error: ApiError) -> None:
         if isinstance(error, Forbidden):
             self._refused_at[position] = current_time()
 

@@ -25,7 +25,7 @@ REQUEST_SECONDS = 5.0
 class EventWriter:
     """Creates Events, one after the other. Nobody waits for them; one that the server refuses is logged and forgotten.
 
-    :param controller: what reports: "kubevip.io/source-k8s".
+    :param controller: the reporting controller: "kubevip.io/source-k8s".
     :param node: the node that it runs on.
     """
 

@@ -44,7 +44,7 @@ class Notice:
 def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObject:
     """Return the Event to create.
 
-    :param controller: what reports it: "kubevip.io/source-k8s".
+    :param controller: the reporting controller: "kubevip.io/source-k8s".
     :param now: wall-clock time as "2026-11-22T10:15:02.123456Z".
     """
     namespace, name, uid = identity_of(notice.about)

@@ -1,7 +1,7 @@
 """Shares within this process whether a server answers, so that all parts go on as soon as an outage is over.
 
-Each part of kubevip has a connection of its own, and pauses of its own after a failure. Those of an election are
-short; what follows objects may wait for half a minute, and goes on as soon as the election was answered.
+Each part of kubevip has a connection of its own, and pauses of its own after a failure. Those of an election are short;
+a part that follows objects may wait for half a minute, and goes on as soon as the election was answered.
 """
 
 from __future__ import annotations
@@ -27,8 +27,8 @@ class Reachability:
     def __init__(self) -> None:
         self._answers, self._recovered = True, Event()
 
-    def note(self, *, is_answered: bool) -> None:
-        """Take note whether it answered a request, whatever it said; who says that it cannot work has not answered."""
+    def record_outcome(self, *, is_answered: bool) -> None:
+        """Record whether the server answered a request; every answer counts, except that it cannot work."""
         has_recovered, self._answers = is_answered and not self._answers, is_answered
         if has_recovered:
             self._recovered.set()

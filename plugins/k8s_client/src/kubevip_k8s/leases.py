@@ -1,4 +1,4 @@
-"""What all plugins that deal with Leases agree on: their names, as users write them and derived from a group's."""
+"""The names of Leases, which all plugins agree on: as users write them, and derived from a group's name."""
 
 from __future__ import annotations
 

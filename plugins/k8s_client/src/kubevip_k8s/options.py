@@ -1,4 +1,4 @@
-"""What users may set for several Kubernetes plugins. Imports nothing heavy: it is loaded by `kubevip check`."""
+"""User options for several Kubernetes plugins. Imports nothing heavy: it is loaded by `kubevip check`."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class Reflection(Generic[KeptT]):
         return [Change(kind=ChangeKind.ADDED, key=key, object=kept) for key, kept in self.objects.items()]
 
     def begin_list(self) -> None:
-        """Forget a list that was begun; what is copied stays until the next one is whole."""
+        """Forget a list that was begun; the current copy stays until the next one is whole."""
         self.version, self._listed, self._listed_versions = None, {}, {}
 
     def add_item(self, item: object) -> None:
@@ -119,7 +119,7 @@ class Reflection(Generic[KeptT]):
         """Take an event of a watch; None: nothing changed.
 
         :raises Gone: the server no longer has the version; list again.
-        :raises ApiError: what the server says went wrong with the watch.
+        :raises ApiError: the server reports an error of the watch.
         :raises BadAnswer: it is no event.
         """
         kind, found = event.get("type"), event.get("object")

@@ -59,8 +59,8 @@ class Reflector(Generic[KeptT]):
     may be old now, "" when it is followed. Objects are never changed, only replaced.
 
     :param keep: returns what is kept of an object; the rest, most of which nobody reads, is forgotten at once. Pure.
-    :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at
-        the start; what has changed since is told when it does.
+    :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at the
+        start; the changes since then are reported when it does.
     """
 
     def __init__(
@@ -152,7 +152,7 @@ class Reflector(Generic[KeptT]):
             query["continue"] = token
         changes = self._reflection.end_list()
         self._note_success()
-        await self._tell(changes, on_changes)
+        await self._report_changes(changes, on_changes)
 
     async def _begin_with_copy(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
         if (copy := self._recall()) is None:
@@ -160,15 +160,17 @@ class Reflector(Generic[KeptT]):
         version, objects = copy
         log.warning("%s: begins with the %d objects that it knew before", self._path, len(objects))
         self._has_been_away = True
-        await self._tell(self._reflection.restore(version, objects), on_changes)
+        await self._report_changes(self._reflection.restore(version, objects), on_changes)
 
-    async def _tell(self, changes: list[Change[KeptT]], on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
+    async def _report_changes(
+        self, changes: list[Change[KeptT]], on_changes: Callable[[Sequence[Change[KeptT]]], None]
+    ) -> None:
         """Tell the difference that a whole copy makes, a few changes at a time."""
         while len(changes) > SLICE_CHANGES:
             on_changes(changes[:SLICE_CHANGES])
             del changes[:SLICE_CHANGES]
             await checkpoint()
-        self.synced.set(True)  # whoever is told now has been told all
+        self.synced.set(True)  # the call below reports the last changes
         on_changes(changes)
 
     async def _watch(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:

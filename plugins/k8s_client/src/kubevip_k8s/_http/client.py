@@ -89,7 +89,7 @@ class HttpApi:
                     text = await _read_whole(what, response, MOST_ANSWER_BYTES)
                     return _decoded(what, text) if each is None else await _taken_apart(what, text, each)
         except TimeoutError:
-            self._sessions.note(is_answered=False)
+            self._sessions.record_outcome(is_answered=False)
             raise TimedOut(f"{what}: no complete answer within {round(timeout_seconds, 1):g} s") from None
 
     @asynccontextmanager
@@ -105,7 +105,7 @@ class HttpApi:
                         self._asked("GET", path, {**query, "watch": "true"}, None, JSON)
                     )
             except TimeoutError:
-                self._sessions.note(is_answered=False)
+                self._sessions.record_outcome(is_answered=False)
                 raise TimedOut(f"{what}: not accepted within {min(idle_seconds, ACCEPT_SECONDS):g} s") from None
             yield _Events(what, response, idle_seconds)
 
@@ -137,17 +137,17 @@ class HttpApi:
                     )
             except Unreachable:
                 self.answers["none"] += 1
-                self._sessions.note(is_answered=False)
+                self._sessions.record_outcome(is_answered=False)
                 raise
             self.answers[str(response.status)] += 1
-            self._sessions.note(is_answered=response.status < 500)
+            self._sessions.record_outcome(is_answered=response.status < 500)
             try:
                 if not 200 <= response.status < 300:
                     await self._refuse(what, response)
                 yield response
             finally:
-                # What was read to its end has given its connection back already. Any other is gone at once, and not
-                # when the other side agrees to end TLS.
+                # A response that was read to its end has given its connection back already. Any other is gone at once,
+                # and not when the other side agrees to end TLS.
                 if response.connection is not None and response.connection.transport is not None:
                     response.connection.transport.abort()
                 response.close()

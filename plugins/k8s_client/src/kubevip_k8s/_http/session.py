@@ -31,7 +31,7 @@ logger = logging.getLogger("kubevip.k8s")
 CONNECT_SECONDS = 5.0
 #: Files are looked at so often; so soon after a failed reading it is tried again.
 LOOK_SECONDS, RETRY_SECONDS = 5.0, 1.0
-#: Without a change of files credentials are read again after this time: what a command gives has an end of its own,
+#: Without a change of files credentials are read again after this time: a token from a command has an end of its own,
 #: 14 minutes at the shortest among the big clouds.
 STALE_SECONDS = 300.0
 
@@ -105,10 +105,10 @@ class Sessions:
         """Those in use now; None before they were read."""
         return self._session.credentials if self._session is not None else None
 
-    def note(self, *, is_answered: bool) -> None:
+    def record_outcome(self, *, is_answered: bool) -> None:
         """Take note whether the server answered a request."""
         if self._session is not None:
-            self._session.reachability.note(is_answered=is_answered)
+            self._session.reachability.record_outcome(is_answered=is_answered)
 
     def doubt(self) -> None:
         """Have the credentials read again now: a server has refused them."""

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s._login.kubeconfig import Provider
 
-#: What to do when an `auth-provider` gives no token: Kubernetes has replaced all of them by commands.
+#: The remedy when an `auth-provider` gives no token: Kubernetes has replaced all of them by commands.
 _INSTEAD = {
     "gcp": "let a command give the token (exec), such as gke-gcloud-auth-plugin",
     "azure": "let a command give the token (exec), such as Azure's kubelogin",
@@ -57,7 +57,7 @@ class Token:
 
 @frozen(kw_only=True)
 class _Renewed:
-    """What an issuer gave in place of the tokens that `provider` has."""
+    """The tokens that an issuer gave in place of those in `provider`."""
 
     provider: Provider
     token: Token

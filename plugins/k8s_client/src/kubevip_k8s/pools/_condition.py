@@ -1,4 +1,4 @@
-"""What the cloud provider gave a Service: a condition of its status, which users of Services cannot write."""
+"""The addresses that the cloud provider gave a Service: a status condition, which its users cannot write."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kubevip import Problem
     from kubevip_k8s.pools._ranges import AddressRange, Network
 
-#: What stands in a key for the namespaces that have none of their own.
+#: In a key, this word stands for all namespaces without a key of their own.
 GLOBAL = "global"
 
 
@@ -42,10 +42,11 @@ class Pool:
 
 @frozen(kw_only=True)
 class Pools:
-    """What the ConfigMap says.
+    """The pools and settings in the ConfigMap.
 
     `pools` are in the order of their keys. `sharing` and `interfaces` are by namespace, "global" for the rest.
-    `is_descending`: the highest free address is given first. `problems` are what is wrong and left out, and warnings.
+    `is_descending`: the highest free address is given first. `problems` are the invalid entries, which are left out,
+    and warnings.
     """
 
     pools: Mapping[str, Pool] = field(factory=dict[str, "Pool"])

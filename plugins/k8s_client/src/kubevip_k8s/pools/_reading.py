@@ -1,4 +1,4 @@
-"""Reads the ConfigMap of pools. What is wrong is left out and told; the rest counts."""
+"""Reads the ConfigMap of pools. An invalid entry is left out and reported; the rest counts."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 NAMESPACE = "kube-system"
 CONFIG_MAPS = ("plndr", "kubevip")
 
-#: What the cloud provider itself writes into a ConfigMap of the same name, in the namespace of each Service.
+#: The key that the cloud provider itself writes into a ConfigMap of the same name, in the namespace of each Service.
 _SERVICES_KEY = "plndr-services"
 #: strconv.ParseBool, which reads these values in kube-vip.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")

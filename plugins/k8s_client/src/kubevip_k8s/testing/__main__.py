@@ -55,7 +55,7 @@ async def _run_fake(arguments: argparse.Namespace, directory: Path, host: str, p
             file = directory / "kubeconfig"
             write_kubeconfig(file, place.url, cluster.admin_token, authority=trusted)
             await _make_services(file, arguments.services)
-            _tell(place.url, file, "fake")
+            _print_access(place.url, file, "fake")
             async for _ in signals:
                 return
 
@@ -67,7 +67,7 @@ def _run_real(arguments: argparse.Namespace, directory: Path, host: str, port: i
     signal.signal(signal.SIGTERM, stop)
     with run_real_server(directory, address=host, port=port, names=arguments.name) as server:
         anyio.run(_make_services, server.kubeconfig, arguments.services)
-        _tell(server.url, server.kubeconfig, server.version)
+        _print_access(server.url, server.kubeconfig, server.version)
         signal.pause()
 
 
@@ -83,7 +83,7 @@ async def _make_services(kubeconfig: Path, count: int) -> None:
             await api.request("POST", SERVICES.path("kube-system"), body=body, timeout_seconds=_REQUEST_SECONDS)
 
 
-def _tell(url: str, kubeconfig: Path, version: str) -> None:
+def _print_access(url: str, kubeconfig: Path, version: str) -> None:
     sys.stdout.write(json.dumps({"server": url, "kubeconfig": str(kubeconfig), "version": version}) + "\n")
     sys.stdout.flush()
 

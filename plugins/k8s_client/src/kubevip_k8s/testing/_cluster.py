@@ -61,7 +61,7 @@ class FakeCluster:
         self._watches: list[Watch] = []
         self._users: dict[str, User] = {}
         self._listeners: list[Callable[[], None]] = []
-        self.objects.on_change = self._tell
+        self.objects.on_change = self._notify_watches
         self.admin_token = self.add_token(ADMIN)
         for name in ("default", "kube-node-lease", "kube-public", "kube-system"):
             self.put(NAMESPACES, {"metadata": {"name": name}})
@@ -87,7 +87,7 @@ class FakeCluster:
             self.objects.write(key, None)
 
     def compact(self) -> None:
-        """Forget the past: whoever lists or watches from an earlier version is told 410."""
+        """Forget the past: a list or watch from an earlier version gets 410."""
         self.store.compact()
 
     def save(self) -> Backup:
@@ -147,7 +147,7 @@ class FakeCluster:
     # -- the driver's side
 
     def on_wake(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` whenever a watch may have something to tell; what is returned ends that."""
+        """Call `listener` whenever a watch may have something to tell; return a function that ends the calls."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -164,7 +164,7 @@ class FakeCluster:
             return Answer(status=refusal.status, body=refusal.document)
 
     def open_watch(self, request: Request) -> Watch:
-        """Open a watch; whoever serves it ends it with `close_watch`.
+        """Open a watch; the caller ends it with `close_watch`.
 
         :raises Refusal: as any other request is refused.
         """
@@ -207,7 +207,7 @@ class FakeCluster:
 
     # -- within
 
-    def _tell(self, change: Change) -> None:
+    def _notify_watches(self, change: Change) -> None:
         for watch in self._watches:
             watch.follow(change)
         self._wake()

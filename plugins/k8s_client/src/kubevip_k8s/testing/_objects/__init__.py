@@ -1,1 +1,1 @@
-"""What the server does with objects: defaults, rules, changes, versions."""
+"""The server's handling of objects: defaults, rules, changes, versions."""

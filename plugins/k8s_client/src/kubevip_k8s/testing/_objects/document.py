@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-#: A JSON object. Any: what a client sends is judged by `_validation`, not by a type checker.
+#: A JSON object. Any: `_validation` judges a client's input, which a type checker cannot.
 Document = dict[str, Any]
 
 

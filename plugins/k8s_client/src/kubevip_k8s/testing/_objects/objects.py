@@ -1,4 +1,4 @@
-"""Creating, replacing, patching and deleting: what the server does with an object before it stores it."""
+"""Creating, replacing, patching and deleting: the server's work on an object before it stores it."""
 
 from __future__ import annotations
 

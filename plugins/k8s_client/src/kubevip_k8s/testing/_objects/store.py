@@ -96,7 +96,7 @@ class Store:
         old = self._objects.get(key)
         if document is None:
             self._objects.pop(key, None)
-            if old is not None:  # what a watch says was deleted carries the version of its deletion
+            if old is not None:  # a deleted object in a watch carries the version of its deletion
                 old = old | {"metadata": old["metadata"] | {"resourceVersion": str(self.version)}}
         else:
             document["metadata"]["resourceVersion"] = str(self.version)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 _SUBDOMAIN = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 _LABEL = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")
 _DATA_KEY = re.compile(r"[-._a-zA-Z0-9]{1,253}")
-#: RFC 3339 with exactly six digits: what k8s.io/apimachinery's MicroTime reads, and nothing else.
+#: RFC 3339 with exactly six digits: the only form that k8s.io/apimachinery's MicroTime reads.
 _MICRO_TIME = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d\.\d{6}(Z|[+-]\d\d:\d\d)")
 _MICRO_TIME_LAYOUT = "2006-01-02T15:04:05.000000Z07:00"
 _LARGEST_CONFIG_MAP = 1 << 20

@@ -39,7 +39,7 @@ def _alternative(name: str) -> x509.GeneralName:
 
 
 class Authority:
-    """An authority of its own: who trusts `certificate` trusts the servers that it makes, and nothing else."""
+    """A certificate authority: a client that trusts `certificate` trusts only the servers that it makes."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())

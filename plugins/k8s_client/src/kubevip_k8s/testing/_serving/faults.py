@@ -1,4 +1,4 @@
-"""Faults: what becomes of a request instead of its answer."""
+"""Faults that the server can apply to a request in place of a normal answer."""
 
 from __future__ import annotations
 

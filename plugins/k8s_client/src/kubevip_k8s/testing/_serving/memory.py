@@ -38,7 +38,7 @@ class Cluster(Protocol):
 
 
 class Bell:
-    """Rung by the cluster; whoever waits for it looks again."""
+    """The cluster rings it to make waiting tasks look again."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._event = Event()
@@ -146,7 +146,7 @@ class MemoryApi:
             self._cluster.close_watch(watch)
 
     def _request(self, method: str, path: str, query: Mapping[str, str], body: object, content_type: str) -> Request:
-        body = json.loads(json.dumps(body))  # what is no JSON fails here, as it would on the wire
+        body = json.loads(json.dumps(body))  # a body that is no JSON fails here, as it would on the wire
         return Request(
             method=method, path=path, query=dict(query), content_type=content_type, body=body, token=self.token
         )

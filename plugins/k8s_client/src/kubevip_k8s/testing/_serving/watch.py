@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @mutable(kw_only=True, eq=False)
 class Watch:
-    """An open watch: whoever serves it takes `events`, and ends it after `timeout_seconds` or when it `is_over`."""
+    """An open watch: its server takes `events`, and ends it after `timeout_seconds` or when it `is_over`."""
 
     selection: Selection
     version: int
@@ -34,9 +34,9 @@ class Watch:
         self._pending.extend(_event("ADDED", document) for document in documents)
 
     def follow(self, change: Change) -> None:
-        """Take notice of a change: what comes into the selection was added, what leaves it was deleted.
+        """Queue the event for a change: an object that enters the selection is added, one that leaves it deleted.
 
-        What is not newer than what was asked for is never told (cacheWatcher.process), not even when versions go back.
+        Only changes newer than the requested version are reported (cacheWatcher.process), even when versions go back.
         """
         if change.version <= self.version:
             return
