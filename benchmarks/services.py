@@ -128,11 +128,11 @@ def measure_away(cluster: Cluster, crowd: Crowd, how: str, options: argparse.Nam
             silent |= find_silent(crowd)
             crowd.pause(max(now + 1 - time.monotonic(), 0))
         lost = before - holdings(cluster)
-        SHOW.say(f"{title}: {len(silent)} addresses missed a round, {len(lost)} were given up")
+        SHOW.report_progress(f"{title}: {len(silent)} addresses missed a round, {len(lost)} were given up")
         for fault in options.rounds * list(FAULTS):
             wait_until_spread(cluster, crowd)
             moves.append(move_addresses(cluster.lab, SHOW, crowd, fault, START_SECONDS))
-            SHOW.say(f"{title}: {moves[-1]}")
+            SHOW.report_progress(f"{title}: {moves[-1]}")
     rows = [
         row(f"{title}: missed a round", [len(silent)], "addresses"),
         row(f"{title}: given up", [len(lost)], "addresses"),
@@ -176,7 +176,7 @@ def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
         become_punctual()
         with open_crowd(cluster.lab.client, [FIRST_ADDRESS + number for number in range(count)]) as crowd:
             wait_for(crowd, "all addresses", lambda: not crowd.due and api.leases())
-            SHOW.say(f"{count} addresses are held")
+            SHOW.report_progress(f"{count} addresses are held")
             before, writes = api.leases(), api.lease_writes()
             crowd.pause(REST_SECONDS)
             is_quiet = api.leases() == before  # the server renews one of its own

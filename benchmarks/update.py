@@ -61,7 +61,7 @@ def run(directory: Path, before: str) -> list[dict[str, Any]]:
             crowd.begin(time.monotonic())
             for node in nodes:
                 crowd.pump(PAUSE_SECONDS)
-                SHOW.say(f"{crowd.unanswered()} addresses are silent; replacing the Pod of {node}")
+                SHOW.report_progress(f"{crowd.unanswered()} addresses are silent; replacing the Pod of {node}")
                 replace_pod(cluster, crowd, node)
             wait_for(crowd, "all addresses again", lambda: not crowd.unanswered() and not cluster.pods.trouble())
             crowd.pump(PAUSE_SECONDS)

@@ -158,7 +158,7 @@ def test_refusal_names_the_step_and_the_remedy(refused: int, step: str, monkeypa
 
     message = str(refusal.value)
     assert f"this machine refuses to {step}" in message
-    assert "what would help:" in message
+    assert "remedies:" in message
 
 
 def test_sandbox_refuses_a_kernel_without_namespaces(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,7 +32,7 @@ INTRODUCTIONS = {
     "soak": "An address moves again and again. No process should grow, and no page be wrong.",
     "up": "Machines in network namespaces run until you leave the shell.",
 }
-"""What a person reads first, by subcommand."""
+"""The text that a person reads first, by subcommand."""
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -49,7 +49,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         choices=FAULT_NAMES,
         required=True,
-        help="what happens to the node that holds the address; may be given more than once",
+        help="the fault that hits the node that holds the address; may be given more than once",
     )
     failover.add_argument("--against", choices=PEER_NAMES, help="measure this product as well")
     failover.add_argument(

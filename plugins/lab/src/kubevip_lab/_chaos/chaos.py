@@ -40,16 +40,16 @@ def run_chaos(
     """
     steps = schedule(seed, lab.nodes, seconds, len(vips))
     with open_witness(lab, vips) as witness:
-        show.say("waiting until every address is held and all nodes are ready")
-        if not witness.look(timeout, lambda: not witness.missing()):
+        show.report_progress("waiting until every address is held and all nodes are ready")
+        if not witness.watch_holders(timeout, lambda: not witness.missing()):
             raise KubevipError(f"the nodes were not ready within {timeout:.0f} s: {witness.missing()}")
         witness.begin()
         start = monotonic()
-        with _open_timetable(lab, witness, show.say) as timetable:
+        with _open_timetable(lab, witness, show.report_progress) as timetable:
             timetable.carry_out(steps, seconds)
             repaired = monotonic()
-            show.say("all damage is repaired; waiting until all nodes are ready")
-            is_whole = witness.look(timeout, lambda: not witness.missing())
+            show.report_progress("all damage is repaired; waiting until all nodes are ready")
+            is_whole = witness.watch_holders(timeout, lambda: not witness.missing())
         end = monotonic()
         return ChaosReport(
             subject=lab.subject.name,
@@ -90,7 +90,7 @@ class _Timetable:
             now = monotonic() - start
             due = self._due[0][0] if self._due else seconds
             if now < due:
-                self.witness.look(due - now)
+                self.witness.watch_holders(due - now)
                 self._look_for_ended()
                 continue
             _, _, step, is_repair = heappop(self._due)

@@ -1,4 +1,4 @@
-"""What a run of random faults showed: a verdict, figures, a picture of each address and its holders. Pure."""
+"""The report of a run of random faults: a verdict, figures, a picture of each address and its holders. Pure."""
 
 from __future__ import annotations
 

@@ -22,7 +22,7 @@ _WEIGHTS = {
     "freeze": 3,
     "cut": 2,
     "partition": 2,
-    "oneway": 1,  # what it sends to some others is dropped; what they send arrives
+    "oneway": 1,  # its packets to some others are dropped; theirs arrive
     "poweroff": 2,
     "move": 3,
 }

@@ -31,7 +31,7 @@ LIMIT_SECONDS = 100.0
 
 @frozen(kw_only=True)
 class Demonstration:
-    """What was seen: the backends that the client reached through the address, and a round for each fault."""
+    """The demo's result: the backends that the client reached through the address, and a round for each fault."""
 
     subject: str
     backends: tuple[str, ...]
@@ -67,8 +67,8 @@ def demonstrate(lab: Lab, show: Show) -> Demonstration:
         _at_most(LIMIT_SECONDS),
         open_watch(lab, INTERVAL_SECONDS) as watch,
     ):
-        show.say("waiting until a node holds the address and answers")
-        holder = wait_until_ready(lab, watch, START_SECONDS, show.say)
+        show.report_progress("waiting until a node holds the address and answers")
+        holder = wait_until_ready(lab, watch, START_SECONDS, show.report_progress)
         backends: set[str] = set()
 
         def are_all_seen() -> bool:
@@ -76,13 +76,13 @@ def demonstrate(lab: Lab, show: Show) -> Demonstration:
             return backends >= set(lab.backends)
 
         watch.pump(TIMEOUT_SECONDS, are_all_seen)
-        show.say(f"{holder} holds {VIP}; the client reaches {', '.join(sorted(backends))} through it")
+        show.report_progress(f"{holder} holds {VIP}; the client reaches {', '.join(sorted(backends))} through it")
         for name in FAULT_NAMES:
             holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
-            rounds.append(run_round(lab, watch, FAULTS[name], holder, TIMEOUT_SECONDS, say=show.say))
+            rounds.append(run_round(lab, watch, FAULTS[name], holder, TIMEOUT_SECONDS, say=show.report_progress))
             show.add(rounds[-1])
     result = Demonstration(subject=lab.subject.name, backends=tuple(sorted(backends)), rounds=tuple(rounds))
-    show.say(result.verdict)
+    show.report_progress(result.verdict)
     return result
 
 

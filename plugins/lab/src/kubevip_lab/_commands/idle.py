@@ -1,4 +1,4 @@
-"""`kubevip lab idle`: what every process of a cluster costs while nothing happens."""
+"""`kubevip lab idle` measures the cost of every process of a cluster while nothing happens."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, tim
     """
     with open_watch(lab, 0.01) as watch:
         holder = wait_until_ready(lab, watch, timeout)
-    show.say(f"{holder} holds the address; measuring for {seconds:.0f} s")
+    show.report_progress(f"{holder} holds the address; measuring for {seconds:.0f} s")
     settle_seconds = _SERVICES_SETTLE_SECONDS + services * _TOLD_SECONDS if services else _SETTLE_SECONDS
     time.sleep(settle_seconds)  # noqa: TID251 - there is no event loop here
     processes = {node: processes_of(lab, node) for node in lab.nodes}

@@ -36,12 +36,12 @@ SIGNS = {
     "elections": re.compile(r" INFO raft leading "),
     "lapses": re.compile(r" INFO leadership leading | INFO vip withdrawn | WARNING address fence: .* was silent "),
 }
-"""What the nodes write when a leader is elected; when a lease lapsed: it is given again, or was renewed too late."""
+"""The nodes' log lines for an elected leader, and for a lapsed lease (given again, or renewed too late)."""
 
 
 @frozen(kw_only=True)
 class UnderLoad:
-    """What happened in `seconds` of load.
+    """The result of `seconds` of load.
 
     `elections` and `lapses` count what the nodes wrote of; `signs` are these lines. `breaks` counts questions in a row
     that no node answered, as asked of the nodes themselves, `longest_break_ms` is the longest such time. None of them
@@ -88,19 +88,19 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
     :raises KubevipError: when the nodes are not ready within `timeout` seconds at the beginning.
     """
     with open_witness(lab, [VIP], asks_own=True) as witness:
-        if not witness.look(timeout, lambda: not witness.missing()):
+        if not witness.watch_holders(timeout, lambda: not witness.missing()):
             raise KubevipError(f"the nodes were not ready within {timeout:.0f} s: {witness.missing()}")
         processors = len(os.sched_getaffinity(0))
         logs = {node: daemon.log for node, daemon in lab.subject.daemons.items()}
         with _loaded(lab, witness, processors) as storms:
-            witness.look(1.0)  # the load is there
+            witness.watch_holders(1.0)  # the load is there
             written = {node: log.stat().st_size for node, log in logs.items()}
             witness.begin()
             start, begun = monotonic(), _answered(storms)
             while (left := start + seconds - monotonic()) > 0:
-                witness.look(min(left, _WORD_SECONDS))
+                witness.watch_holders(min(left, _WORD_SECONDS))
                 rate = (_answered(storms) - begun) / (monotonic() - start)
-                show.say(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
+                show.report_progress(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
             end, total = monotonic(), _answered(storms) - begun
         found = signs(logs, written)
         stretches, blind = without_blind_moments(witness.stretches(), witness.own.stretches())

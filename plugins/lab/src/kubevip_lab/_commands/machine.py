@@ -1,4 +1,4 @@
-"""What the machine itself is like, as far as figures depend on it: its disk, its clock tick, its processors."""
+"""The properties of this machine that figures depend on: its disk, its clock tick, its processors."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _CLOCK_MONOTONIC_COARSE = 6  # clock_gettime(2); not in the time module. It adva
 
 @frozen(kw_only=True)
 class Machine:
-    """`sync_p99_ms`: what one in a hundred `fdatasync` of the state directories' disk takes longer than, with no load.
+    """`sync_p99_ms`: the 99th percentile of `fdatasync` on the state directories' disk, with no load.
 
     `tick_ms` is the kernel's, in which lifetimes of kernel objects are counted.
     """

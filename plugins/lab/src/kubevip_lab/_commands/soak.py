@@ -28,10 +28,10 @@ if TYPE_CHECKING:
     from kubevip_lab._rounds.show import Show
     from kubevip_lab._watch.watch import Watch
 
-#: What moves the address and leaves all processes running: what grows in one is not forgotten with it. No link is cut,
-#: since a node that loses its link again and again is given an address less and less often.
+#: Faults that move the address and leave all processes running, so that no restart hides a leak. No link is cut, since
+#: a node that loses its link again and again is given an address less and less often.
 MOVES = ("move", "partition", "move", "freeze")
-#: What is read on each node: a word that is in every right answer, and the place.
+#: The pages to read on each node: a word that is in every right answer, and the place.
 PAGES = ("kubevip_vip_held{=http://127.0.0.1:2112/metrics", f"{VIP}=http://127.0.0.1:2113/")
 OBSERVERS = ("metrics", "web")
 
@@ -44,13 +44,13 @@ _GROWTH, _SPARE_MB, _SPARE_COUNT, _SAMPLES = 0.05, 2.0, 2, 12
 
 @define(eq=False)
 class Samples:
-    """What one process had after each takeover: memory of its own in megabytes, descriptors, threads."""
+    """The resources of one process after each takeover: memory of its own in megabytes, descriptors, threads."""
 
     memory: list[float] = field(factory=list[float])
     descriptors: list[int] = field(factory=list[int])
     threads: list[int] = field(factory=list[int])
 
-    def take(self, pid: int) -> None:
+    def sample_process(self, pid: int) -> None:
         """Look at the process.
 
         :raises OSError: when it has ended.
@@ -62,7 +62,7 @@ class Samples:
 
 @frozen(kw_only=True)
 class Grown:
-    """What a process had at the start and at the end."""
+    """The resources of a process at the start and at the end."""
 
     node: str
     process: str
@@ -72,7 +72,7 @@ class Grown:
 
     @property
     def trouble(self) -> str:
-        """What grew; "" when nothing did."""
+        """The resources that grew; "" when none did."""
         grown = list[str]()
         if self.memory_mb[1] > self.memory_mb[0] * (1 + _GROWTH) + _SPARE_MB:
             grown.append("memory")
@@ -86,7 +86,7 @@ class Grown:
 
 @frozen(kw_only=True)
 class Soaked:
-    """What `takeovers` in `seconds` left. `answers` were read from pages, of which `wrong` were wrong.
+    """The result of `takeovers` in `seconds`. `answers` were read from pages, of which `wrong` were wrong.
 
     `troubles` says what was not good about a takeover, which process ended, and what grew.
     """
@@ -135,7 +135,7 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
     troubles, outages, folder = list[str](), list[float](), Path(lab.subject.daemons[lab.nodes[0]].log).parent
     with ExitStack() as stack:
         watch = stack.enter_context(open_watch(lab, _INTERVAL_SECONDS))
-        holder = wait_until_ready(lab, watch, timeout, show.say)
+        holder = wait_until_ready(lab, watch, timeout, show.report_progress)
         for node in lab.nodes:
             command = [sys.executable, "-P", "-m", "kubevip_lab._programs.reader", *PAGES]
             output = stack.enter_context((folder / f"{node}.pages").open("wb"))
@@ -152,9 +152,9 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
             else:
                 outages.append(done.outage_ms)
                 troubles += [f"{done.at} {done.fault}: {done.trouble}"] * bool(done.trouble)
-            _take(lab, samples)
+            _sample_processes(lab, samples)
             if len(outages) % 30 == 0:
-                show.say(f"{monotonic() - began:.0f} s, {len(outages)} takeovers, {len(troubles)} troubles")
+                show.report_progress(f"{monotonic() - began:.0f} s, {len(outages)} takeovers, {len(troubles)} troubles")
             holder = _rest(lab, watch, next_at, timeout)
         took = monotonic() - began
         pages = [_last_word(folder / f"{node}.pages") for node in lab.nodes]
@@ -186,11 +186,11 @@ def _rest(lab: Lab, watch: Watch, until: float, timeout: float) -> str:
     return wait_until_ready(lab, watch, timeout)
 
 
-def _take(lab: Lab, samples: dict[tuple[str, str, int], Samples]) -> None:
+def _sample_processes(lab: Lab, samples: dict[tuple[str, str, int], Samples]) -> None:
     for node in lab.nodes:
         for pid, kind in processes_of(lab, node).items():
             try:
-                samples.setdefault((node, kind, pid), Samples()).take(pid)
+                samples.setdefault((node, kind, pid), Samples()).sample_process(pid)
             except OSError:  # it ended meanwhile, which the number of its samples says
                 continue
 

@@ -1,4 +1,4 @@
-"""What each subcommand of `kubevip lab` does inside the sandbox."""
+"""The part of each subcommand of `kubevip lab` that runs inside the sandbox."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ _ADVERT_SECONDS = 0.1  # of keepalived beside many addresses: the quick setting 
 
 
 class Result(Protocol):
-    """What came out of a subcommand."""
+    """The result of a subcommand."""
 
     @property
     def is_good(self) -> bool:
@@ -63,14 +63,14 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    with _lab(args, plan(_DEMO_NODES), directory, show.say) as lab:
+    with _lab(args, plan(_DEMO_NODES), directory, show.report_progress) as lab:
         return demonstrate(lab, show)
 
 
 def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure fault after fault, each in a lab of its own, so that none inherits anything; peers by turns."""
     machine = look_at_machine(directory)
-    show.say(machine.describe())
+    show.report_progress(machine.describe())
     peers = [None] if args.against is None else [None, args.against]
     cases = [(fault, peer) for fault in args.fault for peer in peers if peer is None or fault not in PEERS[peer].cannot]
     figures: list[Figures] = []
@@ -79,7 +79,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         place.mkdir(mode=0o700, exist_ok=True)
         what = plan(args.nodes, serves_on_nodes=peer is not None)
         least_timeout = 0.0 if peer is None else PEERS[peer].least_timeout_seconds
-        with _lab(args, what, place, show.say, peer) as lab:
+        with _lab(args, what, place, show.report_progress, peer) as lab:
             figures.append(
                 measure(
                     lab,
@@ -96,13 +96,13 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     result = Comparison(machine=machine, timing=args.timing, figures=tuple(figures))
     if len(figures) > 1:
         for line in result.table():
-            show.say(line)
+            show.report_progress(line)
     return result
 
 
 def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure how fast many addresses move, of kubevip and perhaps of keepalived."""
-    show.say(look_at_machine(directory).describe())
+    show.report_progress(look_at_machine(directory).describe())
     what = plan(args.nodes, backends=0, vips=args.addresses)
     what = evolve(what, is_one_group=args.groups == "one", is_filtered=args.br_netfilter)
     if args.ipv6:
@@ -113,7 +113,7 @@ def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         vips = tuple(FIRST_SERVICE + index for index in range(args.addresses))
     faults = (args.fault or ([] if args.stress else [*DONE])) * args.rounds
     measure_case = partial(measure_many, rest_seconds=args.rest, timeout=args.timeout, stress_seconds=args.stress)
-    with _lab(args, what, directory, show.say) as lab:
+    with _lab(args, what, directory, show.report_progress) as lab:
         cases = [measure_case(lab, show, vips, faults=faults)]
     if args.against:
         faults = [fault for fault in faults if fault != "kill"]  # its parent process starts it again
@@ -127,47 +127,49 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     seed = int.from_bytes(os.urandom(4), "big") if args.seed is None else args.seed
     what = plan(args.nodes, vips=args.vips)
     vips = [VIP + index for index in range(args.vips)]
-    show.say(look_at_machine(directory).describe())
-    with _lab(args, what, directory, show.say) as lab:
-        show.say(f"seed {seed}: `--seed {seed} --nodes {args.nodes} --vips {args.vips}` gives the same faults again")
+    show.report_progress(look_at_machine(directory).describe())
+    with _lab(args, what, directory, show.report_progress) as lab:
+        show.report_progress(
+            f"seed {seed}: `--seed {seed} --nodes {args.nodes} --vips {args.vips}` gives the same faults again"
+        )
         result = run_chaos(lab, show, vips, seed=seed, seconds=args.seconds, timeout=args.timeout)
     Path(args.picture).write_text(result.svg())
     for line in result.summary():
-        show.say(line)
-    show.say(f"{args.picture} shows which node held each address when")
+        show.report_progress(line)
+    show.report_progress(f"{args.picture} shows which node held each address when")
     return result
 
 
 def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Measure what a cluster costs at rest."""
-    show.say(look_at_machine(directory).describe())
+    show.report_progress(look_at_machine(directory).describe())
     what = evolve(plan(args.nodes), services=args.services)
-    with _lab(args, what, directory, show.say) as lab:
+    with _lab(args, what, directory, show.report_progress) as lab:
         result = measure_at_rest(
             lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing, services=args.services
         )
     for line in result.table():
-        show.say(line)
+        show.report_progress(line)
     return result
 
 
 def load(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Put the nodes under load and count lost addresses."""
-    show.say(look_at_machine(directory).describe())
-    with _lab(args, plan(args.nodes, is_load=True), directory, show.say) as lab:
+    show.report_progress(look_at_machine(directory).describe())
+    with _lab(args, plan(args.nodes, is_load=True), directory, show.report_progress) as lab:
         result = run_load(lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing)
     for line in result.summary():
-        show.say(line)
+        show.report_progress(line)
     return result
 
 
 def soak(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Move the address again and again, and see that nothing grows."""
-    show.say(look_at_machine(directory).describe())
-    with _lab(args, evolve(plan(args.nodes), observers=OBSERVERS), directory, show.say) as lab:
+    show.report_progress(look_at_machine(directory).describe())
+    with _lab(args, evolve(plan(args.nodes), observers=OBSERVERS), directory, show.report_progress) as lab:
         result = run_soak(lab, show, seconds=60.0 * args.minutes, every=args.every, timeout=args.timeout)
     for line in result.summary():
-        show.say(line)
+        show.report_progress(line)
     return result
 
 

@@ -24,7 +24,7 @@ _REAP_SECONDS = 1.0
 
 @define
 class Daemon:
-    """A program on `host` that may have children; what it says is appended to `log`."""
+    """A program on `host` that may have children; its output is appended to `log`."""
 
     host: Host
     arguments: Sequence[str]
@@ -41,7 +41,7 @@ class Daemon:
 
     @property
     def exit_status(self) -> int | None:
-        """What its first process ended with; None while it runs and before it was started."""
+        """The exit status of its first process; None while it runs and before it was started."""
         return None if self._process is None else self._process.poll()
 
     def start(self) -> None:

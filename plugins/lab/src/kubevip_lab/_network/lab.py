@@ -30,13 +30,13 @@ MOST_NODES = _FIRST_BACKEND - _FIRST_NODE
 
 @define
 class Plan:
-    """What is to be built: names and addresses of the hosts.
+    """The lab to build: names and addresses of the hosts.
 
     `more_vips` are for the native format: a group of its own each, or with `is_one_group` all in one; nothing balanced.
     `is_filtered`: the switch has br_netfilter. `serves_on_nodes`: a web server runs on every node, for a subject that
     balances nothing. `is_load`: the backends are a part of the load and run at ordinary priority. `services`: so many
     Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
-    listener. `observers`: what the nodes run beside, with its defaults.
+    listener. `observers`: the observers that the nodes run, with their defaults.
     """
 
     nodes: dict[str, IPv4Address]

@@ -174,7 +174,7 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
     :raises NotPermittedError: the kernel refuses bridges, virtual Ethernet or an address, or has none.
     """
     if os.getpid() != 1:
-        raise RuntimeError("a network is built inside a sandbox only: what is here belongs to the machine")
+        raise RuntimeError("a network is built inside a sandbox only: this namespace belongs to the machine")
     network = Network()
     with IPRoute() as route:
         plain: Any = route
@@ -187,8 +187,8 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
             network._route, network._bridge = plain, bridge
             yield network
         finally:
-            # A namespace goes with its last descriptor and process, its devices with it, but not at once: what is here
-            # goes now, so that another network can be built.
+            # A namespace goes with its last descriptor and process, its devices with it, but not at once: delete the
+            # devices here now, so that another network can be built.
             for host in network.hosts.values():
                 for name in (host.name, f"spy-{host.name}"):
                     for index in plain.link_lookup(ifname=name):

@@ -6,7 +6,7 @@ every process of the PID namespace, stopped ones too, and with the last of them 
 rules and mounts. Each of the three is killed when the one before it ends, so SIGKILL of the caller removes all as
 well. Nothing has a name in the file system, so there is nothing to clean up after a crash.
 
-Without root it is tried in a user namespace, where this user is root. What the machine refuses is a
+Without root it is tried in a user namespace, where this user is root. A step that the machine refuses raises a
 `NotPermittedError` that names the step and what would help.
 """
 
@@ -230,7 +230,7 @@ def remedies() -> tuple[str, ...]:
         found.append("in a container: start it with --privileged")
     if not found:
         found.append("run as root with CAP_SYS_ADMIN and CAP_NET_ADMIN; a container needs --privileged")
-    return ("what would help:", *(f"  {line}" for line in found))
+    return ("remedies:", *(f"  {line}" for line in found))
 
 
 def _setting(name: str) -> str:

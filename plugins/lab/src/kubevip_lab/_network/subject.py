@@ -1,4 +1,4 @@
-"""What the lab puts under test: a program that keeps a virtual IP on one of several nodes."""
+"""The subject of the lab's tests: a program that keeps a virtual IP on one of several nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class Subject(Protocol):
 
     @property
     def name(self) -> str:
-        """What it is called in tables."""
+        """The subject's name in tables."""
         ...
 
     @property

@@ -1,4 +1,4 @@
-"""The measuring instruments' priority: what is under test must be able to be late, they must not. Standard library."""
+"""Raises the priority of measuring instruments: the subject may be late, they must not. Standard library."""
 
 from __future__ import annotations
 

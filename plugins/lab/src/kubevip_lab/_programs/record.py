@@ -1,4 +1,4 @@
-"""What probers write to their pipe: fixed-size records. Standard library only.
+"""The fixed-size records that probers write to their pipe. Standard library only.
 
 A record is `kind, asker, number, sent, received, by`: which of the process's askers it is about (0 where there is one),
 the number of the question (questions are counted as they are asked, an interval apart unless the prober was kept from

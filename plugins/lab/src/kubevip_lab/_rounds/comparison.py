@@ -75,7 +75,7 @@ def _outages(rounds: Sequence[Round], asked: str) -> list[float]:
 
 @frozen(kw_only=True)
 class Comparison:
-    """Several faults, perhaps of two subjects; what counts is how the first subject fared."""
+    """Several faults, perhaps of two subjects; only the first subject decides the verdict."""
 
     machine: Machine
     timing: str

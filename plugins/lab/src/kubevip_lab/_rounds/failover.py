@@ -93,10 +93,12 @@ def measure(
         for number in range(rounds):
             holder = wait_until_ready(lab, watch, timeout if number else max(timeout, START_SECONDS))
 
-            def say(text: str, number: int = number) -> None:
-                show.say(f"round {number + 1} of {rounds}: {text}")
+            def report_round(text: str, number: int = number) -> None:
+                show.report_progress(f"round {number + 1} of {rounds}: {text}")
 
-            result = run_round(lab, watch, FAULTS[fault], holder, timeout, keep_open=keep_open, hold=hold, say=say)
+            result = run_round(
+                lab, watch, FAULTS[fault], holder, timeout, keep_open=keep_open, hold=hold, say=report_round
+            )
             done.append(result)
             if wire is not None and timelines is not None:
                 logs = [daemon.log for daemon in lab.subject.daemons.values()]
@@ -107,7 +109,7 @@ def measure(
             show.add(result)
     figures = Figures(fault=fault, subject=lab.subject.name, interval_ms=round(interval * 1000, 3), rounds=tuple(done))
     report = figures.report()
-    show.say(
+    show.report_progress(
         f"outage of ping: median {report['median_ms']} ms, worst {report['worst_ms']} ms;"
         f" of HTTP: median {report['tcp_median_ms']} ms, worst {report['tcp_worst_ms']} ms"
     )

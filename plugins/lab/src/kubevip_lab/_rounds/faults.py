@@ -1,4 +1,4 @@
-"""What can happen to the node that holds the address, and how it is put right afterwards.
+"""The faults that can hit the node that holds the address, and their repairs.
 
 Each fault is two functions of the lab and a node. After `repair` the nodes get ready again by themselves.
 """

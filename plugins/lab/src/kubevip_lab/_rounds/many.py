@@ -43,7 +43,7 @@ _PAUSE_SECONDS = 1.0  # between two questions to the nodes how they are: an answ
 
 @frozen(kw_only=True)
 class Move:
-    """What one fault did to the addresses of the node that held most.
+    """The effect of one fault on the addresses of the node that held most.
 
     `median_ms` and `worst_ms` are their silences. `missing` counts those that no other node answered for within half a
     minute. `two_holders_ms`: from the first to the last question that two nodes answered, 0 for none. `terms` counts
@@ -67,7 +67,7 @@ class Case:
     """One product. `held` addresses were held `held_seconds` after the start.
 
     `terms` and `log_lines` are until all nodes took part. `cpu_percent`: of one processor, what all processes of all
-    nodes used at rest. `problem`: what ended the measurement early, or "".
+    nodes used at rest. `problem`: why the measurement ended early, or "".
     """
 
     subject: str
@@ -83,7 +83,7 @@ class Case:
 
 @frozen(kw_only=True)
 class Many:
-    """What came out for so many addresses. Of `groups`, "one" or "own", only kubevip has a choice."""
+    """The results for so many addresses. Of `groups`, "one" or "own", only kubevip has a choice."""
 
     addresses: int
     groups: str
@@ -120,10 +120,10 @@ def measure_many(
     started, name = monotonic(), lab.subject.name
     become_punctual()
     with open_crowd(lab.client, addresses) as crowd:
-        show.say(f"{name}: waiting until {len(addresses)} addresses are held")
+        show.report_progress(f"{name}: waiting until {len(addresses)} addresses are held")
         crowd.pump(timeout, lambda: not crowd.due or bool(_ended(lab)))
         held, seconds = len(addresses) - len(crowd.due), max(max(crowd.came) - started, 0.0)
-        show.say(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
+        show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
             if problem := _ended(lab) or (f"{len(crowd.due)} addresses are held by no node" if crowd.due else ""):
@@ -132,16 +132,16 @@ def measure_many(
             case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))
             if rest_seconds:
                 case = evolve(case, cpu_percent=_at_rest(lab, crowd, rest_seconds))
-                show.say(f"{name}: at rest all nodes together use {case.cpu_percent} % of a processor")
+                show.report_progress(f"{name}: at rest all nodes together use {case.cpu_percent} % of a processor")
             if stress_seconds and isinstance(lab.subject, Kubevip):
                 case = evolve(case, stress=run_stress(lab.subject, lab.client, show, crowd, stress_seconds))
-                show.say(f"{name}: {case.stress}")
+                show.report_progress(f"{name}: {case.stress}")
             for fault in faults:
                 case = evolve(case, moves=(*case.moves, move_addresses(lab, show, crowd, fault, timeout)))
-                show.say(f"{name}: {_sentence(case.moves[-1])}")
+                show.report_progress(f"{name}: {_sentence(case.moves[-1])}")
         except KubevipError as error:
             case = evolve(case, problem=str(error), log_lines=case.log_lines or _log_lines(lab))
-            show.say(f"{name}: {error}")
+            show.report_progress(f"{name}: {error}")
         return case
 
 
@@ -221,7 +221,7 @@ def _wait_until_ready(lab: Lab, show: Show, crowd: Crowd, seconds: float) -> Non
         silent = crowd.unanswered()
         trouble = f"{silent} addresses do not answer" if silent else lab.subject.trouble()
         if trouble and (periods := int((monotonic() - start) / _SAY_SECONDS)) > said:
-            show.say(f"{lab.subject.name}: still waiting: {trouble}")
+            show.report_progress(f"{lab.subject.name}: still waiting: {trouble}")
             said = periods
     if trouble:
         raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")

@@ -40,7 +40,7 @@ _STAY_SECONDS = 3.0
 
 @frozen(kw_only=True)
 class Round:
-    """What one fault did, in milliseconds as the client saw it.
+    """The effect of one fault, in milliseconds as the client saw it.
 
     `outage_ms` is the longest time without an answer to ICMP between the fault and its repair, `tcp_outage_ms` the
     same for HTTP requests on new connections, `follower_outage_ms` for ICMP from the nodes that were not hit, the
@@ -78,7 +78,7 @@ class Round:
 
     @property
     def trouble(self) -> str:
-        """What was not good about it, for people; "" when it was."""
+        """The problem of this round, for people; "" when it was good."""
         if self.holder_after is None:
             return "no node took over"
         if self.two_holders_ms > 0:
@@ -123,7 +123,7 @@ def wait_until_ready(lab: Lab, watch: Watch, seconds: float, say: Callable[[str]
 def what_is_missing(lab: Lab, watch: Watch) -> str:
     """Return why the nodes are not ready, as far as can be seen from outside."""
     unread = watch.unread
-    if unread > _MOST_UNREAD:  # what it has read is old, and says nothing of now
+    if unread > _MOST_UNREAD:  # the answers read so far are out of date
         return f"this machine is too busy: the lab has not yet read {unread} answers"
     macs = watch.macs(_STEADY_SECONDS)
     if len(macs) != 1:

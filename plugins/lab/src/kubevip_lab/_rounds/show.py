@@ -1,4 +1,4 @@
-"""What a person sees while rounds run: lines in a pipe, a live table on a terminal, nothing with `--json`."""
+"""Shows progress while rounds run: lines in a pipe, a live table on a terminal, nothing with `--json`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _WIDTHS = (33, 6, 11, 11, 11)
 class Show(Protocol):
     """Where progress goes."""
 
-    def say(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Tell what is going on, one line."""
 
     def add(self, result: Round) -> None:
@@ -31,7 +31,7 @@ class Show(Protocol):
 class Quiet:
     """Shows nothing."""
 
-    def say(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Ignore it."""
 
     def add(self, result: Round) -> None:
@@ -45,7 +45,7 @@ class Lines:
         self._start = monotonic()
         self._has_heading = False
 
-    def say(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Write one line."""
         print(f"{monotonic() - self._start:5.1f} s  {text}", flush=True)
 
@@ -71,7 +71,7 @@ class Live:
         self._live = RichLive(auto_refresh=False)
         self._start = monotonic()
 
-    def say(self, text: str) -> None:
+    def report_progress(self, text: str) -> None:
         """Replace the line under the table."""
         status = self._text(f"{monotonic() - self._start:5.1f} s  {text}", style="dim")
         self._live.update(self._group(self._table, status) if self._table.rows else status, refresh=True)
@@ -79,7 +79,7 @@ class Live:
     def add(self, result: Round) -> None:
         """Add a row."""
         self._table.add_row(*_row(result), style="" if result.is_good else "bold red")
-        self.say("")
+        self.report_progress("")
 
     @contextmanager
     def shown(self) -> Generator[Live]:

@@ -90,7 +90,9 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: 
             crowd.pump(now + STATUS_SECONDS - monotonic())
             if now >= said_at + _SAY_SECONDS:
                 said_at = now
-                show.say(f"{nodes.name}: {now - began:.0f} s, {_count_lines(nodes, _LAPSE) - lapses} lapsed leases")
+                show.report_progress(
+                    f"{nodes.name}: {now - began:.0f} s, {_count_lines(nodes, _LAPSE) - lapses} lapsed leases"
+                )
     return Stress(
         seconds=round(monotonic() - began, 1),
         changes=_count_lines(nodes, _CHANGE) - changes,

@@ -1,4 +1,4 @@
-"""What went over the wire and what the nodes wrote, side by side: it shows where the time of a takeover went."""
+"""Lists the frames on the wire beside the nodes' logs, to show where the time of a takeover went."""
 
 from __future__ import annotations
 

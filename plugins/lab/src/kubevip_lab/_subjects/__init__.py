@@ -1,1 +1,1 @@
-"""What can be put under test: kubevip and other products, with the servers that they need."""
+"""The subjects of tests: kubevip and other products, with the servers that they need."""

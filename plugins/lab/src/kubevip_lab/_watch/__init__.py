@@ -1,1 +1,1 @@
-"""What is seen from outside: which host answers for an address, how long an outage is, what a process uses."""
+"""Observes from outside: which host answers for an address, how long an outage is, what a process uses."""

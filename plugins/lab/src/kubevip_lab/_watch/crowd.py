@@ -92,7 +92,7 @@ class Crowd:
         self.begin(monotonic())
 
     def begin(self, since: float) -> None:
-        """Count from this moment on; what happened before is forgotten."""
+        """Count from this moment on; forget earlier answers."""
         count = len(self.last)
         self.since = since
         self.due = set(self.places)
@@ -198,7 +198,7 @@ class Crowd:
                 if self.holders[place] != heard.holder and at - self.last[place] > FORGET_SECONDS:
                     self.holders[place] = heard.holder
             if heard.holder == self.holders[place]:
-                self._note(place, heard.holder, at)
+                self._record_answer(place, heard.holder, at)
 
     def _learn(self, place: int, holder: bytes) -> None:
         """Ask an address at once where it was announced, if that is elsewhere than before."""
@@ -207,7 +207,7 @@ class Crowd:
             self.awaited.add(place)
             self._send(place)
 
-    def _note(self, place: int, holder: bytes, at: float) -> None:
+    def _record_answer(self, place: int, holder: bytes, at: float) -> None:
         """Put down an answer that a client gets: from where it believes the address to be."""
         self.gaps[place] = max(self.gaps[place], at - max(self.last[place], self.since))
         self.last[place] = at

@@ -40,11 +40,11 @@ class Silence:
 def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Silence:
     """Return the longest time between two consecutive receipts that overlaps `start`..`end`.
 
-    What the asker felt, with nothing subtracted: with questions every millisecond an undisturbed run gives about a
-    millisecond. So it is never less than the time in which no question was answered, and more than it by at most what
-    the asker leaves between two questions. A silence that had begun before `start` counts from its beginning. Without
-    an answer before, it counts from `start`; without one after, to `end`: so ask only when the answers of some time
-    after `end` are in.
+    This is the silence as the asker saw it, with nothing subtracted: with questions every millisecond an undisturbed
+    run gives about a millisecond. So it is never less than the time in which no question was answered, and more than it
+    by at most what the asker leaves between two questions. A silence that had begun before `start` counts from its
+    beginning. Without an answer before, it counts from `start`; without one after, to `end`: so ask only when the
+    answers of some time after `end` are in.
     """
     receipts = sorted(answer.received for answer in answers)
     before = [moment for moment in receipts if moment <= start]

@@ -1,4 +1,4 @@
-"""What a process uses: processor time, memory, context switches, writes to a disk. From /proc."""
+"""The resources that a process uses: processor time, memory, context switches, writes to a disk. From /proc."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _NANOSECONDS = 1e9
 
 @frozen(kw_only=True)
 class Usage:
-    """What all threads of a process have used since they began, and the memory that it has now.
+    """The resources that all threads of a process have used since they began, and the memory that it has now.
 
     `switches` are context switches, voluntary or not. `written_bytes` were given to file systems that a disk is behind.
     Of memory, `resident_bytes` are all pages that it sees, `proportional_bytes` a page that n processes share by 1/n,

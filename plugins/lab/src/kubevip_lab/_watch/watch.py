@@ -38,7 +38,7 @@ ETH_P_ARP = 0x0806
 
 @define
 class Prober:
-    """What one prober has put on record, by kind and in the order of receipt, and what it leaves between questions."""
+    """One prober's records, by kind and in the order of receipt, and its interval between questions."""
 
     interval: float
     records: dict[bytes, list[Answer]] = field(
@@ -116,7 +116,7 @@ class Watch:
         end = monotonic() + seconds
         while not (is_done := until()) and (left := end - monotonic()) > 0:
             self._read(min(left, _WAKE_SECONDS))
-        self._read(0.0)  # what came while this process was kept from running
+        self._read(0.0)  # answers that came while this process was kept from running
         return is_done
 
     def _read(self, seconds: float) -> None:

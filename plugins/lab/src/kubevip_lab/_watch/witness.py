@@ -43,7 +43,7 @@ class Witness:
     late_seconds: float = 0.0
     _latest: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
 
-    def look(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
+    def watch_holders(self, seconds: float, until: Callable[[], bool] = lambda: False) -> bool:
         """Watch for some time, or until `until` holds, which is asked now and then; returns whether it did."""
         end = monotonic() + seconds
         while True:
