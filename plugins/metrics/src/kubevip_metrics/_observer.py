@@ -118,10 +118,10 @@ class Metrics:
 
 
 class _Scrape:
-    """What prometheus_client writes down: anything with `collect()`. Pauses now and then.
+    """A collector for prometheus_client, which accepts any object with `collect()`. Pauses now and then.
 
-    Of a thread that works for 100 ms without a pause the kernel takes the real-time scheduling, and with it that of the
-    whole process, which heartbeats need on a busy machine.
+    If a thread works for 100 ms without a pause, the whole process loses its real-time scheduling, which heartbeats
+    need on a busy machine.
     """
 
     def __init__(self, metrics: Metrics, status: Mapping[str, object]) -> None:

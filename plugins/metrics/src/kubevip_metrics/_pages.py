@@ -1,4 +1,4 @@
-"""What is served: `/metrics`, `/livez` and `/readyz`."""
+"""Serves `/metrics`, `/livez` and `/readyz`."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ _HEALTH = {"good": 1.0, "degraded": 0.5, "failed": 0.0}
 
 
 def state_metrics(status: Row) -> Iterator[Metric]:
-    """Yield all of them; what the status leaves open has no sample."""
+    """Yield all metrics of the state; a value that the status leaves open has no sample."""
     yield from _node(status)
     yield from _elections(rows(status, "elections"))
     yield _renewals(rows(status, "elections"))

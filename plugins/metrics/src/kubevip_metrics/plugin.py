@@ -1,4 +1,4 @@
-"""The observer "metrics": what this node does, for Prometheus, and probes for liveness and readiness."""
+"""The observer "metrics": this node's metrics for Prometheus, and probes for liveness and readiness."""
 
 from __future__ import annotations
 
