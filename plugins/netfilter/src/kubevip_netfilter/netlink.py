@@ -1,4 +1,4 @@
-"""Netlink messages and attributes as bytes: what all its protocols have in common. Pure, standard library only.
+"""Netlink messages and attributes as bytes: the parts that all its protocols share. Pure, standard library only.
 
 RFC 3549 2.2 and 2.3; the layouts are those of include/uapi/linux/netlink.h, in the machine's byte order.
 """

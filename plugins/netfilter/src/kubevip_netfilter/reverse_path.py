@@ -9,7 +9,7 @@ SYSCTLS = Path("/proc/sys/net/ipv4/conf")
 
 
 class StrictFilter(NamedTuple):
-    """What is so, what follows from it, and what to do; for people."""
+    """A fact, its consequence and its remedy, for people."""
 
     fact: str
     consequence: str
