@@ -1,1 +1,1 @@
-"""What observers that answer over HTTP share: a small server, where it listens, and a reader of the status."""
+"""Shared parts of observers that answer over HTTP: a small server, where it listens, and a reader of the status."""

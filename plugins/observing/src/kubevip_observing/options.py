@@ -1,4 +1,4 @@
-"""What users write into the section of an observer: where it listens, "127.0.0.1:2112" or "[::1]:2112"."""
+"""The setting in the section of an observer: where it listens, "127.0.0.1:2112" or "[::1]:2112"."""
 
 from __future__ import annotations
 

@@ -40,7 +40,7 @@ PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is 
 
 @frozen(kw_only=True)
 class Request:
-    """What a client asks for. `headers` have lower-case names; one that is sent twice is joined by ", "."""
+    """A client's request. `headers` have lower-case names; one that is sent twice is joined by ", "."""
 
     method: str = "GET"
     path: str = "/"
@@ -55,7 +55,7 @@ class Request:
 
 @frozen(kw_only=True)
 class Answer:
-    """What a client gets; `headers` are sent besides those of the type and the length."""
+    """The answer to a client; `headers` are sent besides those of the type and the length."""
 
     status: int = OK
     body: bytes = b"ok\n"
