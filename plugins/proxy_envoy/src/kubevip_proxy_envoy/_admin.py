@@ -1,4 +1,4 @@
-"""What Envoy says of itself, over its socket for administrators."""
+"""Reads Envoy's state from its socket for administrators."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Balancer:
-    """What Envoy is told of `listener`, and what it, and the workers before it, say.
+    """Envoy's configuration for `listener`, and the reports from Envoy and the workers in front of it.
 
     :param changed: called when Envoy has to be told something else.
     """
@@ -51,7 +51,7 @@ class Balancer:
         self._down: Mapping[str, str] = {}
         self._connections = 0
 
-    # What Envoy is told
+    # Envoy's configuration
 
     @property
     def files(self) -> Iterator[Path]:
@@ -94,9 +94,9 @@ class Balancer:
         self._backends = tuple(backends)
         self.version += 1
         self._changed()
-        self._tell()
+        self._report_health()
 
-    # What is said
+    # Reports
 
     @property
     def in_front(self) -> tuple[Backend, ...]:
@@ -111,16 +111,16 @@ class Balancer:
             if self.front is not None:
                 self.front.set_backends(self.in_front)
         self._down, self._problem = down, problem
-        self._tell()
+        self._report_health()
 
     def hear_front(self, health: ListenerHealth) -> None:
         """Take note of what the workers say: their one backend is Envoy."""
         self._connections = health.connections
         is_served = any(one.is_up for one in health.backends)  # else it is Envoy that has a problem
         self._front_problem = health.problem if is_served else ""
-        self._tell()
+        self._report_health()
 
-    def _tell(self) -> None:
+    def _report_health(self) -> None:
         problem = self._problem or self._front_problem
         self._health.tell(self._backends, self._down, connections=self._connections, problem=problem)
 

@@ -1,4 +1,4 @@
-"""What users set: for the provider, and for each load balancer under `envoy:`."""
+"""User settings: for the provider, and for each load balancer under `envoy:`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class EnvoyConfig:
 
 @frozen(kw_only=True)
 class EnvoyOptions:
-    """What one load balancer may say of how its requests are relayed."""
+    """One load balancer's options for relaying its requests."""
 
     http2: bool = False
     """Whether backends speak HTTP/2, as those of gRPC do. Clients choose by themselves."""
@@ -42,7 +42,7 @@ class EnvoyOptions:
     max_connections: int = 10_000
     """Clients that a listener has at a time; further ones wait in its queue until one leaves."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """Whose turn it is: each backend's as often as its weight says, or that of the one with the fewest requests."""
+    """How a backend is chosen: in turn, as often as its weight says, or the one with the fewest requests."""
     tls: FrontTls | None = None
     """The certificates with which clients are met; left out: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)

@@ -29,7 +29,7 @@ ASK_SECONDS, ASK_SOON_SECONDS = 1.0, 0.02
 #: Pause before an Envoy that ended is started again: doubles from the first of these up to the last.
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.1, 30.0
 
-#: Without hot restart, for which Envoys of one machine would need numbers; what is wrong is in its log, that is ours.
+#: Without hot restart, for which Envoys of one machine would need numbers; Envoy logs its errors into our log.
 _ARGUMENTS = ("--disable-hot-restart", "--log-level", "error")
 
 

@@ -31,7 +31,7 @@ _numbers = count(1)
 def own_folder(state_dir: Path) -> Generator[Path]:
     """Make a folder for one Envoy, which nobody else may read, as it has keys; it goes with the body.
 
-    What a process before this one has left goes as well: it was killed.
+    Folders of an earlier process are removed as well: that process was killed.
     """
     prefix = f"envoy-{os.getpid()}-"
     for left in state_dir.glob("envoy-*"):
@@ -69,7 +69,7 @@ class Files:
                     known = basis, balancer.resources(content, self._authorities)
             except OSError as error:
                 reason = (error.strerror or "").lower()
-                problems[balancer.name] = f"{error.filename} cannot be read ({reason}): what it had before counts"
+                problems[balancer.name] = f"{error.filename} cannot be read ({reason}): its old content stays in use"
             if known is not None:
                 made[balancer.name] = known
         self.problems = problems

@@ -1,1 +1,1 @@
-"""What Envoy is told, as its files have it (API version 3). Pure."""
+"""Envoy's configuration, as its files have it (API version 3). Pure."""

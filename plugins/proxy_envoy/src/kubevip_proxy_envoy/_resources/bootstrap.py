@@ -1,4 +1,4 @@
-"""What Envoy starts with; all else is in files that it watches."""
+"""Envoy's bootstrap configuration; all else is in files that it watches."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.options import FrontTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
-#: Protocols that a client may change to: what browsers and kubectl ask for.
+#: Protocols that a client may change to: those that browsers and kubectl ask for.
 _UPGRADES = ("websocket", "SPDY/3.1")
 
 #: How long clients may remember that there is HTTP/3.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-#: Any: what JSON holds; Envoy itself knows the shape.
+#: Any: a JSON value; Envoy itself knows the shape.
 Resource = dict[str, Any]
 
 
