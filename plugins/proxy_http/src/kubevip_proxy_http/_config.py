@@ -1,4 +1,4 @@
-"""What users set: for the provider, and for each load balancer under `http:`."""
+"""User settings: for the provider, and for each load balancer under `http:`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Route:
     path: str = "/"
     """The path that they ask for, with what is below it."""
     backends: tuple[str, ...]
-    """Who serves them: backends of this load balancer, as `ADDRESS:PORT`."""
+    """The backends of this load balancer that serve these requests, as `ADDRESS:PORT`."""
 
     def __attrs_post_init__(self) -> None:
         if not self.path.startswith("/"):
@@ -57,7 +57,7 @@ class AccessLog:
 
 @frozen(kw_only=True)
 class HttpOptions:
-    """What one load balancer may say of how its requests are relayed."""
+    """One load balancer's options for relaying its requests."""
 
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept before the next one is tried. A lost first packet costs a second."""
@@ -83,8 +83,10 @@ class HttpOptions:
     max_header_bytes: int = 32_768
     """Longest header of a request; the client of a longer one gets a 431."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """Whose turn it is: each backend's as often as its weight says, or that of the one with the fewest clients for its
-    weight, which suits connections of very different length. Each worker counts its own."""
+    """How a backend is chosen: in turn, as often as its weight says, or by the fewest clients for its weight.
+
+    The latter suits connections of very different length. Each worker counts its own clients.
+    """
     backend_limit: BackendLimit | None = None
     """How many requests one backend gets at a time, and how long others wait; left out: as many as come."""
     slow_start: Duration = field(default=Duration(0.0))

@@ -23,7 +23,7 @@ _is_forbidden = re.compile(
 class Chunks:
     """Follows a chunked body from chunk to chunk; it is passed on as it comes.
 
-    What is passed on was looked at: the beginning of a line waits until its end is there.
+    Only checked bytes are passed on: the beginning of a line waits until its end is there.
     """
 
     __slots__ = ("_is_behind_data", "_left", "is_complete")

@@ -1,4 +1,4 @@
-"""The fields of a head: what they say about the message and the connection, and what of them goes on."""
+"""The fields of a head: their meaning for the message and the connection, and which of them are forwarded."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _ESSENTIAL = frozenset((b"content-length", b"host", b"transfer-encoding", b"cont
 
 
 class Fields:
-    """What the fields of a head say. Never changed once it is made."""
+    """The parsed fields of a head. Never changed once it is made."""
 
     __slots__ = (
         "connection",
@@ -58,14 +58,14 @@ class Fields:
         self.is_chunked = False
         self.host: bytes | None = None
         self.connection: frozenset[bytes] = frozenset()
-        """What `Connection` lists, in lower case."""
+        """The options that `Connection` lists, in lower case."""
         self.ends_1_0, self.ends_1_1 = True, False
         """Whether the connection ends with the message, in either version (RFC 9112 9.3)."""
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty when `Connection` does not say that it counts."""
         self.expects_continue = self.takes_trailers = False
         self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_proto = b""
-        """What a proxy before this one, or the client itself, says of the request's way. None of it is in `text`."""
+        """The request's hops so far, as an earlier proxy or the client states it. None of it is in `text`."""
 
 
 def read_fields(lines: bytes) -> Fields:

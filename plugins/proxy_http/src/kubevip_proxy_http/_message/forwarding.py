@@ -1,4 +1,4 @@
-"""What a request and a response say when they go on: their own fields, and those of this connection and this proxy."""
+"""The heads of forwarded requests and responses: their own fields, and those of this connection and this proxy."""
 
 from __future__ import annotations
 
@@ -18,8 +18,8 @@ _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
 class Forwarding:
     """Says to backends which client a request is from, and how it came.
 
-    What the request itself says of that is believed only when it comes from a proxy that is trusted; else it is
-    replaced, because anybody can write it.
+    The request's own account of that is believed only when it comes from a proxy that is trusted; else it is replaced,
+    because anybody can write it.
 
     :param host: the client's address.
     :param trusts: says of an address whether what comes from there is believed; None: nobody is.
@@ -47,7 +47,7 @@ class Forwarding:
         self._is_trusted = trusts is not None and trusts(host)
         self._node = b'"[%b]"' % self._address if ":" in host else self._address  # RFC 7239 6
         self._fields: Fields | None = None
-        self._passed = b""  # what becomes of `_fields`: most clients send the same ones again and again
+        self._passed = b""  # the forwarded form of `_fields`: most clients send the same ones again and again
         self.source = host
         """Where the last request came from, which is not `host` if that is a proxy that is trusted."""
         self.request_id = b""

@@ -1,8 +1,8 @@
 """The bytes that messages are made of, and what is wrong with a message that is refused.
 
 The grammar is RFC 9112's without everything that two servers may read in different ways: a message that means one thing
-here and another behind the proxy is how requests are smuggled. What llhttp (Node.js) and h11 do not both accept is
-refused; `tests/plugins/proxy_http/test_differential.py` holds that against both.
+here and another behind the proxy is how requests are smuggled. A message passes only if both llhttp (Node.js) and h11
+accept it; `tests/plugins/proxy_http/test_differential.py` holds that against both.
 """
 
 from __future__ import annotations

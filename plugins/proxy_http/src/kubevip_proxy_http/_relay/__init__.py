@@ -1,1 +1,1 @@
-"""The data path, in worker processes: what clients send goes to backends, and what these answer comes back."""
+"""The data path, in worker processes: relays requests to backends, and their responses back to clients."""

@@ -50,7 +50,7 @@ class AccessLog:
         return self._date
 
     def flush(self) -> None:
-        """Write what waits; what cannot be written is lost, and `problem` says why."""
+        """Write the waiting lines; if that fails they are lost, and `problem` says why."""
         if not self._lines:
             return
         data = "".join(self._lines).encode()

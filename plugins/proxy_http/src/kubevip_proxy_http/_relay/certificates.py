@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Certificates:
-    """What clients are shown, by the name that they ask for (SNI); the first one is for all others.
+    """The server certificates, by the name that a client asks for (SNI); the first one is for all others.
 
     Files that cannot be used leave in force what was read before, and are named in `problem`.
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._relay.listener import HttpListener
     from kubevip_proxy_http._relay.server import Server
 
-#: What the access log tells of a request whose client left, or was reset, before it was answered (as nginx does).
+#: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
 
 
@@ -65,13 +65,13 @@ class Client(Wire):
         )
         self._began_at = 0.0
         self.request: Request | None = None
-        self._message = b""  # what of the request was received with its head, as it goes on
+        self._message = b""  # the head and the bytes received with it, as they are forwarded
         self.is_repeatable = False
         """Whether the request can be sent again: its method allows that, and `_message` has all of it."""
         self._tried: tuple[Target, ...] = ()
         self._why = ""
         self.server: Server | None = None
-        """What carries the request."""
+        """The backend connection that carries the request."""
         self._tunnel: Tunnel | None = None
         self._is_last = False  # the connection ends with this response
         self.is_leaving = False  # it was told so, and what it sends is thrown away
@@ -119,7 +119,7 @@ class Client(Wire):
     def try_next(self, why: str = "") -> None:
         """Have a backend carry the request that has not tried it yet, as soon as one has room.
 
-        :param why: what was wrong with the one before, if that is worth telling.
+        :param why: the problem with the previous backend, if that is worth telling.
         """
         self._why = why
         self._listener.find_backend(self)
@@ -305,7 +305,7 @@ class Client(Wire):
             if has_begun:
                 self.reset()
                 return
-        self.has_more = True  # whatever it sends is thrown away
+        self.has_more = True  # its further bytes are discarded
         self.refuse(error.status, error.reason)
 
     def on_end(self) -> None:
@@ -336,7 +336,7 @@ class Client(Wire):
             server.close()
         self._listener.forget(self)
 
-    # What the listener asks and says
+    # Calls from the listener
 
     @property
     def target(self) -> Target | None:

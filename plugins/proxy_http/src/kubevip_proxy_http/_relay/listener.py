@@ -45,7 +45,7 @@ class HttpListener(BalancedListener[HttpSettings]):
     ) -> None:
         self._idle: dict[Target, list[Server]] = {}
         self.certificates: Certificates | None = None
-        """What clients are shown; None: they are met without TLS."""
+        """The server certificates; None: clients connect without TLS."""
         if settings.tls is not None:
             from kubevip_proxy_http._relay.certificates import Certificates
 

@@ -105,7 +105,7 @@ class Server(Wire):
             super().on_events(events)
 
     def on_no_encryption(self, reason: str) -> None:
-        """Give the backend up: who it is, or what it says, is not sure."""
+        """Give the backend up: its identity or its answers cannot be trusted."""
         why = "there is no TLS with the backend"
         if "certificate" in reason:
             why = "the backend's certificate cannot be verified"
@@ -186,7 +186,7 @@ class Server(Wire):
         self.release()
         self.response = None
         if response.is_last or self.rest or self.has_hung_up or client.left != 0 or self.unsent:
-            self.close()  # what is behind a response is none that anybody asked for
+            self.close()  # no request asked for the bytes after a response
         else:
             self._listener.keep(self)
         client.on_answered(response.status, self.passed, self.target)

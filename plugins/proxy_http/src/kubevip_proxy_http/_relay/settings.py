@@ -1,4 +1,4 @@
-"""What the options of a load balancer come to in a worker."""
+"""The options of a load balancer, as a worker uses them."""
 
 from __future__ import annotations
 

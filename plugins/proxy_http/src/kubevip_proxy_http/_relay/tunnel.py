@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 class Tunnel:
     """Relays between `client` and `server`, whose sockets it takes over. A `kubevip_dataplane.worker.Pair`.
 
-    :param to_client: what the client gets first.
-    :param to_server: what it sent already.
+    :param to_client: the bytes that the client gets first.
+    :param to_server: the bytes that the client has sent already.
     """
 
     __slots__ = ("_client", "_idle_seconds", "_listener", "_server", "_whose", "active_at", "is_over", "target")

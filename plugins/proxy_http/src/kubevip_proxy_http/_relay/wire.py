@@ -39,7 +39,7 @@ HEAD_BYTES = 4 << 10
 #: Bytes that have to be left of a body for a pipe to be worth it.
 SPLICE_FROM_BYTES = 32 << 10
 
-#: What `Wire.left` is in a chunked body: the chunks say where that ends.
+#: The value of `Wire.left` in a chunked body: the chunks say where that ends.
 AS_CHUNKS_SAY = -1
 
 _NONE = bytes(4)  # an int that is 0
@@ -91,12 +91,12 @@ class Wire:
         self.counted_for = NOBODY
         """The backend for which the bytes count that are sent here."""
         self.mask = 0
-        """What the loop watches it for; 0: not yet."""
+        """The events that the loop watches it for; 0: not yet."""
         self.has_more = self.has_hung_up = self.is_closed = False
         self.unsent: bytes | memoryview = b""
-        """What the socket did not take yet."""
+        """The bytes that the socket did not take yet."""
         self.rest = b""
-        """What was received and is not dealt with yet."""
+        """The received bytes that are not handled yet."""
         self.left: int | None = 0
         """Bytes of the body still to come; None: all until the connection ends; `AS_CHUNKS_SAY`; 0: a head is due."""
         self.chunks: Chunks | None = None
@@ -111,7 +111,7 @@ class Wire:
         self._in_pipe = 0
         self._is_queued = False
 
-    # What a side of an exchange does in its own way
+    # Methods that each side of an exchange overrides
 
     def may_read(self) -> bool:
         """Whether what would be read now has a place to go."""
@@ -147,7 +147,7 @@ class Wire:
     # Events
 
     def watch(self, mask: int) -> None:
-        """Have the loop watch the socket for `mask`; what is already there is reported."""
+        """Have the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
             self._shop.loop.modify(self.fd, mask)
         else:
@@ -166,7 +166,7 @@ class Wire:
         self.mask = WATCH_TLS
 
     def on_encrypted(self) -> None:
-        """Begin: what was sent behind the handshake may have been read with it."""
+        """Begin: bytes sent after the handshake may have been read with it."""
         self._shop.loop.hand_over(self.fd, self)
         self.on_events(select.EPOLLIN | select.EPOLLOUT)
 
@@ -257,7 +257,7 @@ class Wire:
         self.left, self.chunks = AS_CHUNKS_SAY, Chunks()
 
     def pass_body(self, data: bytes | memoryview) -> None:
-        """Pass on what `data` has of the body that is coming; what is behind it waits in `rest`.
+        """Pass on the part of `data` that belongs to the current body; later bytes wait in `rest`.
 
         :raises Refused: when a chunk is not well formed.
         """
@@ -402,7 +402,7 @@ class Wire:
             self._shop.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
-        """Close the socket with a RST: what was not delivered is lost, and its peer is told so."""
+        """Close the socket with a RST: undelivered bytes are lost, and its peer is told so."""
         self.send_reset()
         self.close()
 
