@@ -129,7 +129,7 @@ def test_full_table_of_connections_is_named_until_it_has_room(monkeypatch: pytes
     monkeypatch.setattr(settings, "read_conditions", lambda: Conditions(tracked=next(seen), most_tracked=1000))
     watched = settings.Settings(Machine, lambda: told.append(watched.problem(balanced(0, 1))))
     for _ in range(6):
-        watched.look()
+        watched.refresh_settings()
     assert told == [
         "it drops new ones when the table is full, because the kernel tracks nearly as many connections as it can "
         "(1,000): sysctl -w net.netfilter.nf_conntrack_max=2000",

@@ -1,4 +1,4 @@
-"""What the kernel has to be set to so that it can balance, for `kubevip status` and `kubevip doctor`. Pure."""
+"""The kernel settings that balancing needs, for `kubevip status` and `kubevip doctor`. Pure."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ NEARLY_FULL, EMPTIER = 0.9, 0.8
 
 @frozen(kw_only=True)
 class Conditions:
-    """What was read. `forwards`, by the version of IP; a version that the kernel lacks is left out."""
+    """The settings read from the kernel.
+
+    `forwards`, by the version of IP; a version that the kernel lacks is left out.
+    """
 
     forwards: Mapping[int, bool] = field(factory=dict[int, bool])
     tracked: int = 0

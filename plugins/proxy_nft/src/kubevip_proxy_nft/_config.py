@@ -1,4 +1,4 @@
-"""What users set: for the provider, and for each load balancer under `nft:`."""
+"""User settings: for the provider, and for each load balancer under `nft:`."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ class NftConfig:
 
 @frozen(kw_only=True)
 class NftOptions:
-    """What one load balancer may say of how its connections are led."""
+    """One load balancer's options for directing its connections."""
 
     balance: Literal["random", "roundRobin"] = "random"
-    """Whose turn it is: that of a random backend, as often as its weight says, or that of the next one."""
+    """How a backend is chosen: at random, as often as its weight says, or in turn."""
     client_affinity: bool = False
     """Whether all connections of one client address go to one backend for as long as that is up. All nodes choose the
     same."""

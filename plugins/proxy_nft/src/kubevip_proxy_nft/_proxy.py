@@ -73,7 +73,7 @@ class NftProxy:
 
     def _tell_all(self) -> None:
         for served in self._served:
-            served.tell()
+            served.report_health()
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
@@ -90,7 +90,7 @@ class NftProxy:
         async with AsyncExitStack() as stack:
             if listener.protocol == "udp":
                 reserve_datagrams(listener, place)
-            else:  # nobody listens: whoever comes while there is no backend is refused by the kernel
+            else:  # nobody listens: the kernel refuses clients while there is no backend
                 stack.callback(close_sockets, await reserve_port(listener))
             served = KernelListener(self._table, self._endings, self._pool, listener, options, self._settings, report)
             self._served[served] = None

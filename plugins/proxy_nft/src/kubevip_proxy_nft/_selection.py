@@ -28,7 +28,7 @@ def select(
 
     Backups have their turn while no other one is up, as in user space.
 
-    :param down: what is known of them already.
+    :param down: the reasons that are known already.
     :param versions: those of IP in which clients come; the kernel translates none into the other.
     """
     reasons = dict(down)

@@ -73,7 +73,7 @@ class KernelListener:
             sources=options.source_ranges,
         )
         self.key = key_of(self._balanced)
-        """What the table knows it by."""
+        """The listener's key in the table."""
         self._tally = Tally()
         self._place = (self._balanced.transport, address, listener.port)
         self._drain_seconds = 0.0 if listener.is_bound else listener.drain_seconds
@@ -85,7 +85,7 @@ class KernelListener:
         self._down: dict[str, str] = {}
         self._has_changed = Event()
 
-    # What the core says
+    # Calls from the core
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
@@ -169,7 +169,7 @@ class KernelListener:
         """Return the connections that this listener led: on every address, others lead some, too."""
         return [one for one in await self._endings.connections(self._balanced) if one.backend in self._had]
 
-    # What the kernel is told
+    # Updates of the kernel
 
     def _update(self) -> None:
         """Tell the kernel who gets new connections, and the core how things are."""
@@ -184,7 +184,7 @@ class KernelListener:
         self._balanced = evolve(self._balanced, targets=targets, former=former)
         self._table.put(self._place, self, elements_of(self._balanced, ORDERS[self._balanced.draws]))
         self._has_changed.set()
-        self.tell()
+        self.report_health()
 
     def _note_ends(self, used: set[End]) -> None:
         """Note when the connections to those end that were removed, or that do not answer datagrams any more."""
@@ -205,9 +205,9 @@ class KernelListener:
     def count(self, counts: Mapping[bytes, Counted]) -> None:
         """Take note of what the kernel has counted, by the keys of backends."""
         if self._tally.add(counts):
-            self.tell()
+            self.report_health()
 
-    def tell(self) -> None:
+    def report_health(self) -> None:
         """Tell the core how things are, if that changed."""
         if self._is_leaving:
             return

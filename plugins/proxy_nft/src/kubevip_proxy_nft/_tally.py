@@ -1,4 +1,7 @@
-"""What a listener's backends had since it listens. The kernel's counters begin anew with its table. Pure."""
+"""The traffic of a listener's backends since it began to listen.
+
+The kernel's counters begin anew with its table. Pure.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,1 @@
-"""What speaks with the kernel."""
+"""The modules that talk to the kernel."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 @define
 class Counted:
-    """What was read of one backend of one listener."""
+    """The counters of one backend of one listener."""
 
     connections: int = 0
     accepted: int = 0

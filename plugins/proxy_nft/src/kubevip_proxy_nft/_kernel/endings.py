@@ -30,7 +30,9 @@ class _Listing:
 
 
 class Endings:
-    """Lists and ends connections. What the kernel refuses is logged once: they end by themselves, only later.
+    """Lists and ends connections.
+
+    A refusal by the kernel is logged once: the connections then end by themselves, only later.
 
     To list them the kernel goes through all that it tracks. So those of a thousand listeners that are left at the same
     moment, with their address, are listed together.

@@ -40,7 +40,7 @@ def read_conditions() -> Conditions:
 
 
 class Settings:
-    """What the kernel is set to; knows for each listener what is in its way.
+    """Follows the kernel's settings, and knows which of them hinder each listener.
 
     :param machine: reads the devices.
     :param changed: called when `problem` may say something else.
@@ -80,12 +80,12 @@ class Settings:
         while True:
             for _ in range(LOOKS_PER_MACHINE):
                 await sleep(LOOK_SECONDS)
-                self.look()
+                self.refresh_settings()
             self._machine = _subnets(await to_thread.run_sync(self._read_machine))
             self._strict.clear()
             self._changed()
 
-    def look(self) -> None:
+    def refresh_settings(self) -> None:
         """Read them, and tell of what changed."""
         before, self._conditions = self._conditions, read_conditions()
         was_nearly_full = self._is_nearly_full

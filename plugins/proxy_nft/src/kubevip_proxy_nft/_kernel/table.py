@@ -59,7 +59,7 @@ class Table:
         return len(self._wanted)
 
     def put(self, place: Place, owner: object, elements: Wanted) -> None:
-        """Have `elements` for the listener at `place`, soon; whoever was the owner before has no say any more."""
+        """Have `elements` for the listener at `place`, soon; the previous owner has no say any more."""
         self._wanted[place] = owner, elements
         self._change(place)
 

@@ -1,1 +1,1 @@
-"""What the kernel is told, and what it says: pure."""
+"""Builds the messages to the kernel and reads its answers. Pure."""

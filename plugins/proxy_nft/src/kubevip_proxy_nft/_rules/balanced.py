@@ -1,4 +1,4 @@
-"""What the kernel is to do for one listener, and how its turns are shared out among backends."""
+"""The kernel's task for one listener, and how its turns are shared out among backends."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ class Balanced:
     is_masqueraded: bool = True
     """Whether backends see this machine as the client, so that their answers come back here."""
     draws: Literal["random", "turns", "source"] = "random"
-    """Whose turn it is for a new connection: a random one's, the next one's, or that of its client's address."""
+    """How a new connection gets its backend: at random, in turn, or by its client's address."""
     sources: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Whose clients are let in; without any everybody's."""
+    """The networks whose clients are let in; empty: all clients."""
     former: frozenset[Target] = frozenset()
     """Backends that get no new connections, whose bytes still count."""
 

@@ -1,4 +1,4 @@
-"""What the chains of the table do with a packet, as rules of nf_tables.
+"""The rules of nf_tables with which the table's chains handle a packet.
 
 Chains that draw a turn are called `draw4_at_random_10_all`: the version of IP, the place of their listeners, how they
 draw, among how many turns, and whose clients are let in. All listeners of which the same is true share one. One whose
@@ -26,7 +26,7 @@ _FROM, _TO = 0, 1
 
 @frozen
 class Family:
-    """What differs between the versions of IP."""
+    """The constants that differ between the versions of IP."""
 
     protocol: int
     size: int
@@ -55,7 +55,7 @@ def is_of_one_listener(chain: str) -> bool:
 
 
 def rules_that_draw(chain: str) -> Sequence[bytes]:
-    """Return the rules of such a chain: who is not let in ends here; others get a backend, which counts them."""
+    """Return the rules of such a chain: barred clients end here; others get a backend, which counts them."""
     start, place, draws, turns, clients = chain.split("_")[:5]
     return _rules_that_draw(int(start.removeprefix("draw")), place, draws, int(turns), has_sources=clients == "some")
 

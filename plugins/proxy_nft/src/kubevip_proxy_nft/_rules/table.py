@@ -4,16 +4,16 @@ The table is called `kubevip_balance_INSTANCE`, of the family inet. For each ver
 
     map listeners4_at    transport, address and port of a listener -> the chain that draws a turn for it
     map backends4_at     the same, and a turn -> a backend and its port
-    set sources4_at      the same, and ranges of clients: who is let in, where not everybody is
+    set sources4_at      the same, and ranges of clients: the only clients that are let in, if any
     set masquerade4_at   the same, where backends answer to this machine
     set connections4_at  the same, a backend and its port: counts connections
     set bytes4_at        the same: counts bytes
 
 and the same without the address, called `..._any`, for listeners on every address of this machine; there the masquerade
 has the backends, too. A connection costs the same however many listeners there are, and a change costs what it changes.
-Packets of connections that began are translated by the kernel's connection tracking: whatever is changed, they go on.
+Packets of connections that began are translated by the kernel's connection tracking: they survive every change.
 
-Only what is for this machine is balanced. So whoever loses an address balances nothing for it any more, at once.
+Only traffic for this machine is balanced. So a node that loses an address stops balancing for it at once.
 
 The table belongs to the socket that made it (NFT_TABLE_F_OWNER, Linux 5.12): nobody else can change or flush it, and
 the kernel removes it with its process, however that ends.
@@ -61,7 +61,7 @@ class Last:
     key: bytes
 
 
-#: What the elements of a set or map lead to, by their keys: a chain, a value, or nothing in a set.
+#: The targets of the elements of a set or map, by their keys: a chain, a value, or nothing in a set.
 Elements = Mapping[bytes, str | bytes | Last | None]
 
 
