@@ -1,4 +1,4 @@
-"""What users set: for the provider, and for each load balancer under `tcp:`."""
+"""User settings: for the provider, and for each load balancer under `tcp:`."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class TcpConfig:
 
 @frozen(kw_only=True)
 class TcpOptions:
-    """What one load balancer may say of how it is relayed."""
+    """One load balancer's options for relaying its connections."""
 
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept before the next one is tried. A lost first packet costs a second."""
@@ -41,8 +41,10 @@ class TcpOptions:
     """Connections that a listener relays at a time; further clients wait in its queue until one ends. Each takes two
     file descriptors."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """Whose turn it is: each backend's as often as its weight says, or that of the one with the fewest clients for its
-    weight, which suits connections of very different length. Each worker counts its own."""
+    """How a backend is chosen: in turn, as often as its weight says, or by the fewest clients for its weight.
+
+    The latter suits connections of very different length. Each worker counts its own clients.
+    """
     backend_limit: BackendLimit | None = None
     """How many connections one backend gets at a time, and how long others wait; left out: as many as come."""
     slow_start: Duration = field(default=Duration(0.0))

@@ -1,4 +1,4 @@
-"""What the workers are told of a listener's options."""
+"""Encodes a listener's options for the workers."""
 
 from __future__ import annotations
 
