@@ -81,7 +81,7 @@ class NativeHealthCheck:
                 raise ValueError(f"expected {key} of 1-100, got {count}")
 
 
-#: What the sections of health checks share; the rest is the provider's.
+#: The keys that the sections of health checks share; the rest is the provider's.
 HEALTH_CHECK_KEYS = ("type", "interval", "timeout", "rise", "fall")
 
 
@@ -143,7 +143,7 @@ class NativeLoadBalancer:
     health_check: Mapping[str, object] | None = None
 
 
-#: What cannot be the name of a section with options.
+#: These keys cannot be the name of a section with options.
 LOAD_BALANCER_KEYS = ("name", "type", "port", "bindTo", "proxy", "backends", "drain", "healthCheck")
 
 

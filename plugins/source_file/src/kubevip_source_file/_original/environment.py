@@ -110,7 +110,7 @@ def override(
             continue
         target = _first_load_balancer(data) if path[0] == "loadBalancers" else data
         if target is None:
-            continue  # what stands there is no list of mappings, and is refused for that
+            continue  # the file's value is no list of mappings, and is refused for that
         for known in [known for known in inner if known[: len(path)] == path]:
             del inner[known]
         value = target[cast("str", path[-1])] = read(text)

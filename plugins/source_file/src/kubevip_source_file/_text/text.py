@@ -15,11 +15,11 @@ Finding = tuple[int, str]
 
 _FENCE = re.compile(r"\s*(```|~~~)")
 _COMMENT = re.compile(r"(^|\s)#.*")
-#: What Helm, Ansible, Jinja, shells, envsubst and ERB replace.
+#: The placeholders that Helm, Ansible, Jinja, shells, envsubst and ERB replace.
 _PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{%.*?%\}|<%.*?%>|\$\{[^}]*\}")
 _CURLY_QUOTES = re.compile("[\u2018\u2019\u201c\u201d\u201e\u00ab\u00bb]")
 
-#: What parsers say, and what it means for somebody who wrote the line.
+#: Messages of parsers, each with its meaning for the author of the line.
 _EXPLANATIONS: tuple[tuple[str, str], ...] = (
     ("mapping values are not allowed", 'a ":" too many: quote the text that has it, or mend the indentation'),
     ("unexpected end of stream|while scanning a quoted scalar", "a quote that begins here is not closed"),
