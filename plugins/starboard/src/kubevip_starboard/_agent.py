@@ -31,10 +31,10 @@ class Starboard:
         self._wanted = pools.ranges if pools is not None else Latest(ranges)
         self._limiter = CapacityLimiter(1)  # a backend is used by one thread at a time
         self._problem = ""
-        self._is_removed = False  # whatever a process before this one left
+        self._is_removed = False  # an earlier process may have left rules
 
     async def run(self, report: Callable[[Health], None]) -> None:
-        """Keep the ranges until cancelled; what does not work is reported, and tried again."""
+        """Keep the ranges until cancelled; report each failure, and try again."""
         async with create_task_group() as tg:
             if self._pools is not None:
                 tg.start_soon(self._pools.run)

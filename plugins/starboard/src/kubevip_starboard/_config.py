@@ -11,7 +11,7 @@ from kubevip_k8s.options import PoolOptions
 
 
 class BackendKind(enum.Enum):
-    """What keeps the ranges."""
+    """The packet filter that keeps the ranges."""
 
     AUTO = "auto"
     NFTABLES = "nftables"

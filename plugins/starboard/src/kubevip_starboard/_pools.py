@@ -40,7 +40,7 @@ class PoolRanges:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """What is wrong with the pools, and why they may be old."""
+        """The problems of the pools, and why they may be old."""
         return (*(it.problem for it in self._reflectors if it.problem), *self._found)
 
     async def run(self) -> None:

@@ -1,4 +1,4 @@
-"""What a backend does, and how it says that it cannot."""
+"""The interface of a backend, and the error with which it declines."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Backend(Protocol):
 
     @property
     def name(self) -> str:
-        """What `kubevip status` shows."""
+        """The name that `kubevip status` shows."""
         ...
 
     @property

@@ -1,1 +1,1 @@
-"""What is wanted in the packet filter against what is there, for each backend. Pure."""
+"""Compares the wanted rules with those in the packet filter, for each backend. Pure."""

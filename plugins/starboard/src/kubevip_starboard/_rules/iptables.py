@@ -1,4 +1,4 @@
-"""The rules of iptables for the ranges: what `iptables-save` shows against what is wanted.
+"""The rules of iptables for the ranges: compares the output of `iptables-save` with the wanted rules.
 
 The table `nat` has a chain of the instance, `KUBEVIP-POOLS-INSTANCE`, with a rule for each network. `PREROUTING` and
 `OUTPUT` begin with a jump to it, so that it comes before kube-proxy's `KUBE-SERVICES`. The rules accept: that ends the
@@ -28,7 +28,7 @@ def chain_name(instance: str) -> str:
 def restore_text(saved: str, chain: str, networks: Iterable[tuple[str, Network]]) -> str:
     """Return what `iptables-restore --noflush` has to be told so that the networks are accepted; "" if nothing.
 
-    :param saved: what `iptables-save -t nat` printed.
+    :param saved: the output of `iptables-save -t nat`.
     :param networks: of one family, each with the key that names it.
     """
     wanted = [_accept(chain, key, network) for key, network in networks]

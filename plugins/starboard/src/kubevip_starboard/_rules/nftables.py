@@ -1,4 +1,4 @@
-"""The table of nf_tables with the ranges: what it is made of, and whether one that is there is as wanted.
+"""The table of nf_tables with the ranges: its parts, and whether an existing table is as wanted.
 
 The table is called `kubevip_pools_INSTANCE`, of the family inet. It has
 
