@@ -1,1 +1,1 @@
-"""A page that shows a running kubevip to people: who holds which address, members, load balancers, takeovers."""
+"""A page that shows a running kubevip to people: the holder of each address, members, load balancers, takeovers."""

@@ -1,4 +1,4 @@
-"""Who may see the page: whoever knows the token, or was given a cookie for it; without a token, this machine.
+"""Admits clients that have the token, or a cookie for it; without a token, only clients on this machine.
 
 A cookie says until when it is good, and is signed with the token: so all nodes that have the same token accept it, as
 does a node that was restarted, and a new token ends it. It says nothing of the token that helps to find it, as long as

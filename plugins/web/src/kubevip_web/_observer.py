@@ -86,6 +86,6 @@ async def _keep_sampling(site: Site, history: History) -> None:
     """Look at the connections from time to time, until cancelled."""
     while True:
         began = current_time()
-        look = await site.look()
+        look = await site.read_node()
         history.connections = await to_thread.run_sync(history.connections.followed_by, look.status)
         await sleep(max(SAMPLE_SECONDS, (current_time() - began) / SHARE))

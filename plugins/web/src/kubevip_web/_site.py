@@ -53,7 +53,7 @@ TYPES = {"css": "text/css; charset=utf-8", "js": "text/javascript; charset=utf-8
 
 @frozen(kw_only=True, eq=False)
 class Look:
-    """One look at the node: what it said of itself, and what was remembered then. It is fresh `until` that time."""
+    """One look at the node: its status and its history at that moment. It is fresh `until` that time."""
 
     until: float
     status: Mapping[str, object]
@@ -96,10 +96,14 @@ class Site:
             token = await to_thread.run_sync(self._token, limiter=self._thread)
         except KubevipError as error:
             logger.warning("%s", error)
-            return self._say(503, "Nobody can sign in", "The token cannot be read; the log of this node says why.")
+            return self._render_message(
+                503, "Nobody can sign in", "The token cannot be read; the log of this node says why."
+            )
         if token is None:
             if not access.is_of_this_machine(request.header("host")):
-                return self._say(403, "Not by this name", "Ask for 127.0.0.1, or set a tokenFile to use other names.")
+                return self._render_message(
+                    403, "Not by this name", "Ask for 127.0.0.1, or set a tokenFile to use other names."
+                )
         elif (request.method, request.path) == ("POST", "/sign-in"):
             return await self._sign_in(request, token)
         elif not access.is_signed_in(request.headers, token, time()):
@@ -109,16 +113,16 @@ class Site:
             case "GET", "/":
                 return await self._page(request, token)
             case "GET", "/report":
-                body = await to_thread.run_sync(packed, (await self.look()).own, limiter=self._thread)
+                body = await to_thread.run_sync(packed, (await self.read_node()).own, limiter=self._thread)
                 return Answer(body=body, content_type="application/x-ndjson", headers=(("Cache-Control", "no-store"),))
             case "POST", "/sign-out":
                 return _to_the_page(("Set-Cookie", access.no_cookie()))
             case "GET", "/sign-in" | "/sign-out":
                 return _to_the_page()
             case _:
-                return self._say(404, "There is no such page", f"{request.path[:100]} is none of this site.")
+                return self._render_message(404, "There is no such page", f"{request.path[:100]} is none of this site.")
 
-    async def look(self) -> Look:
+    async def read_node(self) -> Look:
         """Return how the node does now, or did a moment ago."""
         async with self._looking:
             if self._look is None or current_time() > self._look.until:
@@ -132,7 +136,7 @@ class Site:
     async def _look_around(self, token: str | None) -> tuple[Look, Sequence[Report]]:
         """Return how this node does, and what the others say of themselves."""
         async with self._looking_around:
-            look = await self.look()
+            look = await self.read_node()
             if look is not self._looked_around[0]:
                 others = await self._peers.ask(look.status, access.cookie(token or "", time()).partition(";")[0])
                 self._looked_around = look, others
@@ -175,13 +179,13 @@ class Site:
     def _send_to_sign_in(self) -> Answer:
         """Have the browser ask for the form.
 
-        Whoever follows a link from the page of another node is signed in here, perhaps: the browser keeps its cookie
-        back from such a request (SameSite=Strict), and sends it with the next one, which this page itself makes.
+        A visitor who follows a link from the page of another node is signed in here, perhaps: the browser keeps its
+        cookie back from such a request (SameSite=Strict), and sends it with the next one, which this page itself makes.
         """
         said = message_page(self._node, self._assets, "Sign in", "This page wants a token.", to="/sign-in")
         return _html(401, said.encode(errors="replace"), ("WWW-Authenticate", "Bearer"))
 
-    def _say(self, status: int, title: str, said: str) -> Answer:
+    def _render_message(self, status: int, title: str, said: str) -> Answer:
         return _html(status, message_page(self._node, self._assets, title, said).encode(errors="replace"))
 
 

@@ -22,7 +22,7 @@ async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
     """Remember what happens, and answer requests, until left."""
     from anyio import to_thread
 
-    # What it needs takes some time to import, in which the event loop would renew no lease.
+    # The observer's modules take some time to import, in which the event loop would renew no lease.
     await to_thread.run_sync(import_module, "kubevip_web._observer")
     from kubevip_web._observer import open_observer
 

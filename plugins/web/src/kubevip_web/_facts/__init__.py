@@ -1,1 +1,1 @@
-"""What the page says, worked out of the status and of what happened before; nothing here reads a clock or a socket."""
+"""The page's facts, derived from the status and the history; nothing here reads a clock or a socket."""

@@ -19,7 +19,7 @@ MOST_TAKEOVERS = 200
 MOST_SAMPLES = 120
 MOST_GROUPS = 10_000
 MOST_LISTENERS = 1000  # of more the connections are not remembered one by one
-TOGETHER_SECONDS = 2.0  # what one node takes over within this time, for one reason, is one takeover
+TOGETHER_SECONDS = 2.0  # groups that one node takes within this time, for one reason, are one takeover
 NAMED = 3  # groups of a takeover that are remembered by name
 
 
@@ -46,7 +46,7 @@ class Takeover:
 
 @frozen(kw_only=True)
 class Led:
-    """Who leads a group, and since when; `is_older` if it did so before this process began to look."""
+    """A group's leader, and since when it leads; `is_older` if it led before this process began to look."""
 
     holder: str
     since: float
@@ -81,7 +81,7 @@ class Samples:
 
 @frozen(kw_only=True, eq=False)
 class Past:
-    """What is remembered, as it was at one moment; `began_at` is a wall-clock time, `led` has a name for each group."""
+    """The history at one moment; `began_at` is a wall-clock time, `led` has a name for each group."""
 
     began_at: float = 0.0
     takeovers: tuple[Takeover, ...] = ()

@@ -28,7 +28,7 @@ FEW_SERVERS, MOST_SERVERS = 24, 1000  # backends that are shown, of one load bal
 
 @frozen(kw_only=True)
 class Wish:
-    """What somebody wants to see: rows that contain all words of `words`, at most `most` of each table."""
+    """A visitor's filter: rows that contain all words of `words`, at most `most` of each table."""
 
     words: str = ""
     most: int = FEW_ROWS
@@ -52,8 +52,8 @@ class Table(Generic[T_co]):
 class Overview:
     """The whole page; `now` is a wall-clock time.
 
-    `connections` are the open ones of all listeners, from `connections_since` until now.
-    `silent` names members whose pages say nothing of themselves: what only they know is missing.
+    `connections` are the open ones of all listeners, from `connections_since` until now. `silent` names members whose
+    pages say nothing of themselves: the facts that only they know are missing.
     """
 
     node: str
@@ -89,7 +89,7 @@ def overview(
 ) -> Overview:
     """Put together what this node knows of the group, and what each node knows of itself.
 
-    :param led: who leads each group as this node saw it, and `takeovers` what it saw, also of nodes that say nothing.
+    :param led: each group's leader as this node saw it; `takeovers` are those that it saw, also of silent nodes.
     """
     reports, node = (own, *others), text(status, "node")
     config, now = part(status, "config"), number(status, "time") or 0.0
@@ -148,7 +148,7 @@ def overview(
 def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Problem, ...]:
     """Return the problems of all nodes, each once and with those that tell it, the urgent ones first.
 
-    What nobody holds comes behind what may be the reason.
+    An address without a holder comes after the problems that may explain it.
     """
     nodes: dict[Problem, list[str]] = {}
     for report in reports:

@@ -1,4 +1,4 @@
-"""What a node alone knows of itself, for its own page and those of the others.
+"""The facts that a node alone knows of itself, for its own page and those of the others.
 
 Every node knows who holds which address. Since when and why, how the load balancers there do, and what went wrong,
 only the holder knows; so the pages ask each other, and each shows the whole group.
@@ -29,7 +29,7 @@ MOST_BYTES = 1 << 24
 
 @frozen(kw_only=True, eq=False)
 class Report:
-    """What one node says of itself; `vips` are the rows of those that it holds, `listeners` all of its own.
+    """One node's report on itself; `vips` are the rows of those that it holds, `listeners` all of its own.
 
     `connections` are the open ones of all its listeners from time to time, the newest last, and `samples` has those of
     each. `began_at` is the wall-clock time since when it remembers takeovers, `sampled_since` that of the first sample.
@@ -76,7 +76,7 @@ def packed(report: Report) -> bytes:
 
 
 def unpacked(data: bytes) -> Report:
-    """Return the report that another node sent; what is missing there, as from another version, is unknown.
+    """Return the report that another node sent; a missing field, as from another version, is unknown.
 
     :raises ValueError: when it is none.
     """

@@ -93,7 +93,7 @@ class Part:
 def address(vip: Row, led: Led | None, node: str) -> Address:
     """Read a virtual IP: from the row of its holder, or from that of another node, which knows less.
 
-    :param led: what this node remembers of its group.
+    :param led: this node's record of its group's leader.
     """
     holder, is_told_by_holder = text(vip, "holder"), bool(vip.get("is_held"))
     since, is_older = number(vip, "held_since") if is_told_by_holder else None, False

@@ -1,1 +1,1 @@
-"""What the page looks like: from facts to HTML and SVG."""
+"""Renders the page: from facts to HTML and SVG."""

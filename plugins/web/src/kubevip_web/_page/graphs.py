@@ -33,7 +33,7 @@ def bars(heights: Sequence[int], titles: Sequence[str], label: str) -> Markup:
 
 
 def line(samples: Sequence[int], label: str, *, is_filled: bool = False) -> Markup:
-    """Return a line through the samples, the newest at the right; what is below it may be filled."""
+    """Return a line through the samples, the newest at the right; the area below it may be filled."""
     if len(samples) < 2:
         return _graph(1, label)
     highest = max(1, *samples)

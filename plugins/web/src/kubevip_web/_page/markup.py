@@ -16,7 +16,7 @@ class Markup(str):
 
 
 Content: TypeAlias = "str | Markup | int | None"
-"""What stands within an element: text is escaped, markup is not, None is left out."""
+"""The content of an element: text is escaped, markup is not, None is left out."""
 
 
 def element(tag: str, /, *content: Content, **attributes: str | int | bool | None) -> Markup:
@@ -37,7 +37,7 @@ def join(*content: Content) -> Markup:
 
 
 def _text(value: object, *, quote: bool = False) -> str:
-    """Escape a text; what a peer or a backend put into it shows as a box if it is a control character."""
+    """Escape a text; a control character, which a peer or a backend may have put there, shows as a box."""
     text = escape(str(value), quote=quote)
     if text.isprintable():
         return text

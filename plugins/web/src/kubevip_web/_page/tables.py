@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> Markup:
-    """Who holds which address, since when and why."""
+    """Return the table of addresses: the holder of each, since when and why."""
     found = tuple(rows)
     longest = max((it.outage_total_ms or 0 for it in found), default=0)
     return table(
@@ -45,7 +45,7 @@ def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
 
 
 def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -> Markup:
-    """What moved, and how long clients waited for it; the newest first."""
+    """Return the table of takeovers, with how long clients waited for each; the newest first."""
     longest = max((it.total_ms or 0 for it in found), default=0)
     return table(
         ("When", "What", "To", "Why", "Outage"),
