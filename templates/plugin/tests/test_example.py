@@ -80,7 +80,7 @@ async def test_the_announcer_keeps_its_duties(site: Site) -> None:
     )
 
 
-async def test_an_address_of_a_running_node_is_up_and_goes_down_with_it(site: Site) -> None:
+async def test_node_raises_its_address_and_drops_it_when_it_stops(site: Site) -> None:
     section = Section(provider="example", data={"program": str(site.program)})
     desired = Desired(
         instances=(Instance(kind=Kind.ANNOUNCER, name="example", section=section),),

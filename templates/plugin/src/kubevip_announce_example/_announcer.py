@@ -58,7 +58,7 @@ class ProgramAnnouncer:
                 report(Health(level=Level.DEGRADED, reason=str(error)))
 
     async def _call(self, verb: str, vip: VirtualIP) -> None:
-        """Call the program and wait for it, also when cancelled: what it began must not go on beside the next call."""
+        """Call the program and wait for it, also when cancelled: its work must not overlap the next call."""
         failed = f"virtual IP {vip.name}: {self._config.program} {verb} {vip.address}"
         try:
             with fail_after(self._config.timeout, shield=True):

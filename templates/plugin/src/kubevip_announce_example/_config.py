@@ -1,4 +1,4 @@
-"""What users write."""
+"""The settings that users write."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_example(config: ExampleConfig, host: Host) -> AsyncGenerator[Announcer]:
     """Open an instance. Connections, tables and clients that all addresses share belong here."""
-    from kubevip_announce_example._announcer import ProgramAnnouncer  # what is heavy is imported when it is used
+    from kubevip_announce_example._announcer import ProgramAnnouncer  # import heavy modules only when they are used
 
     yield ProgramAnnouncer(config)
 
