@@ -104,7 +104,7 @@ class Proxy(Protocol):
 
 
 class ConfigSource(Protocol):
-    """Says what is wanted."""
+    """Publishes the desired state."""
 
     async def run(self, feed: Feed) -> None:
         """Publish whole snapshots until cancelled; return when nothing will change again; raise to be restarted."""
@@ -118,7 +118,7 @@ class Agent(Protocol):
 
 
 class Observer(Protocol):
-    """Is told what happens."""
+    """Receives the node's events."""
 
     def notify(self, event: Event) -> None:
         """Take note of `event`. Must not block; the core logs and ignores its exceptions."""
@@ -206,7 +206,7 @@ class SupportsStatus(Protocol):
 
 @runtime_checkable
 class SupportsTakeover(Protocol):
-    """An announcer that cannot fall silent at once when its process hangs: nothing but time ends what it holds."""
+    """An announcer that cannot fall silent at once when its process hangs: its addresses only expire in time."""
 
     @property
     def soonest_takeover_seconds(self) -> float:
@@ -348,11 +348,11 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     protocols: tuple[str, ...] = ()
     """Proxies: the load-balancer types that it serves ("tcp", "http")."""
     checks_backends: bool = False
-    """Proxies: whether it asks backends what `Listener.health_check` says; else a load balancer with one is refused."""
+    """Proxies: whether it runs `Listener.health_check` on backends; else a load balancer with one is refused."""
     describe: Callable[[ConfigT, Outlook], Description] | None = None
     """Says what it would do here, for `kubevip check` and `kubevip plan`; touches nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None
-    """How this machine, and what an instance needs to reach, do now, for `kubevip doctor`.
+    """Examines this machine and everything that an instance needs to reach, for `kubevip doctor`.
 
     It may ask the network, and measure; it leaves nothing behind, disturbs no daemon that runs, and has 15 s."""
     sockets: Callable[[ConfigT], Iterable[Socket]] | None = None
@@ -379,7 +379,7 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     the source's section if they have no line.
     """
     cleanup: Callable[[str, Path], Sequence[str]] | None = None
-    """`cleanup(instance, state_dir)` removes what a process of that instance left behind that no longer runs.
+    """`cleanup(instance, state_dir)` removes the leftovers of a dead process of that instance.
 
     Returns one line per thing removed ("address 192.0.2.1 from eth0"); raises a KubevipError when it may not.
     """

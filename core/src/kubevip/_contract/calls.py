@@ -31,7 +31,7 @@ class Listener:
 
     `address` None means every address of the machine, IPv4 and IPv6. `tenure` is set on a listener that is bound to a
     virtual IP: ask it before binding. `options` is the provider's structured options of the item, or None.
-    `health_check` is what backends are to be asked; it is set only for a provider that `checks_backends`.
+    `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
     """
 
     name: str
@@ -69,7 +69,7 @@ class Serving(Protocol):
 class Standby(Serving, Protocol):
     """A bound listener that is ready to listen, any number of times; its duties are those of `Proxy.serve`.
 
-    While it listens, `set_drain` and `set_backends` are about what it serves; before that, about what it will.
+    While it listens, `set_drain` and `set_backends` apply at once; before that, they apply when it listens.
     """
 
     def listen(self, tenure: Tenure) -> None:
@@ -82,7 +82,7 @@ class Standby(Serving, Protocol):
         """Serve the clients that come: the address is there. Returns at once."""
 
     async def close(self) -> None:
-        """Stop listening, reset what is relayed or let it drain; returns when that is done, also when cancelled."""
+        """Stop listening, reset the connections or let them drain; returns when that is done, also when cancelled."""
 
 
 class Will(Protocol):
@@ -175,7 +175,7 @@ class Feed:
     `SupportsLoad` or before it was restarted, and which stands; when it begins with the same it need not say it. "" if
     there is nothing of that kind. `judge(desired)`: the errors for which `kubevip check` would refuse that, called in
     any thread. It is for a source that is refused as a whole, like a file that a person writes: one mistake must not
-    take away what runs.
+    take away running items.
     """
 
     publish: Callable[[Desired], None]

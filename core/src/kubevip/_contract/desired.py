@@ -214,7 +214,7 @@ class LoadBalancer:
     """A port that is balanced over backends.
 
     `bind_to` names virtual IPs: the listener is there while this node holds them; empty: every address of every node,
-    always. `protocol` is what the user calls type ("tcp"); `proxy` names the proxy instance.
+    always. `protocol` is the user's `type` ("tcp"); `proxy` names the proxy instance.
     """
 
     name: str

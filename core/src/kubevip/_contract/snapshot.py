@@ -21,7 +21,7 @@ class Outage:
     """The last time that an address was without a holder, as this node measured it when it took over.
 
     `parts` are the milliseconds that detecting, electing, adding and announcing took; empty where they are not known.
-    `how` says what else there is to say: "moved".
+    `how` adds a remark: "moved".
     """
 
     milliseconds: float
@@ -105,7 +105,7 @@ def _by_socket(
 class Snapshot:
     """Everything at one moment.
 
-    Snapshots share what did not change: there may be thousands of virtual IPs, and a snapshot ten times a second.
+    Snapshots share unchanged rows: there may be thousands of virtual IPs, and a snapshot ten times a second.
     """
 
     node: str = ""
@@ -143,6 +143,6 @@ class Snapshot:
     def vips_since(self, before: Snapshot) -> dict[str, VipStatus | None]:
         """Return the virtual IPs that are otherwise than in `before`, None where one is gone; without their holders.
 
-        Costs what differs, however many there are, where one snapshot came of the other.
+        If one snapshot was derived from the other, the cost depends only on the number of differences.
         """
         return {name: self._vips.get(name) for name in self._vips.changed_since(before._vips)}

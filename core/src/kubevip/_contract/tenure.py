@@ -148,7 +148,7 @@ class Tenure:
     def valid_until(self) -> float:
         """The end as known now, in `anyio.current_time()`. May be read from any thread.
 
-        Once leadership has ended it moves no more: minus infinity, or until when what hangs on it may be withdrawn.
+        Once leadership has ended it moves no more: minus infinity, or until when its addresses may be withdrawn.
         """
         return min(self._ends_at, self._lease.valid_until)
 
@@ -179,7 +179,7 @@ class Tenure:
             self._stop_following = None
 
     def _move(self, valid_until: float) -> None:
-        """Move the end and tell the followers; for whoever made this tenure."""
+        """Move the end and tell the followers; only the tenure's owner calls this."""
         if self._has_own_lease:
             self._lease._move(valid_until)
         else:

@@ -138,7 +138,7 @@ class _Stream(io.TextIOBase):
 
 
 def configure_logging(level: str, form: str, environment: Mapping[str, str]) -> LogThread:
-    """Send to stderr what is logged, and what this process prints there, without waiting for whoever reads it.
+    """Send log records and this process's own output to stderr, without waiting for its reader.
 
     :param level: "debug", "info", "warning" or "error", for kubevip itself; libraries log from warning on.
     :param form: "text" or "json".

@@ -1,4 +1,4 @@
-"""Ports for whoever has to name one before anything listens there."""
+"""Ports for tests that have to name one before anything listens there."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import secrets
 import socket
 from contextlib import ExitStack
 
-#: Below those that the kernel gives to outgoing connections and to whoever asks for any (ip_local_port_range): of these
+#: Below those that the kernel gives to outgoing connections and to binds of port 0 (ip_local_port_range): of these
 #: another test may have one the moment after it was found free.
 _PORTS = range(12_000, 32_000)
 

@@ -1,4 +1,4 @@
-"""Writing lines to stderr without ever waiting for whoever reads it: a keeper that waits keeps nothing."""
+"""Writing lines to stderr without ever waiting for its reader: a keeper that waits keeps nothing."""
 
 from __future__ import annotations
 

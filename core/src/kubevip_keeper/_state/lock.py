@@ -24,7 +24,7 @@ class LockHeldError(Exception):
 
 
 class Lock:
-    """The held lock; it belongs to the open descriptor, so whoever inherits `fd` holds it as well."""
+    """The held lock; it belongs to the open descriptor, so a process that inherits `fd` holds it as well."""
 
     def __init__(self, path: str) -> None:
         """Take the lock.

@@ -58,7 +58,7 @@ class Latest(Generic[T]):
         A checkpoint comes first and nothing is awaited after the accepted test, so the value returned is still the
         value of the cell when the caller goes on. Values that are replaced before the reader runs are not seen.
 
-        :param test: must not raise, wait, or change anything: it is asked by whoever sets a value, so that a value
+        :param test: must not raise, wait, or change anything: the task that sets a value calls it, so that a value
             that nobody waits for wakes nobody.
         """
         await checkpoint()
