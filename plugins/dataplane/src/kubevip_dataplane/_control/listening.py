@@ -104,7 +104,7 @@ def stop_listening(sockets: Sequence[socket.socket]) -> None:
     """End the listening at once, whatever a worker is doing: the port is free. They can listen again.
 
     One that does not listen is left alone: the kernel would refuse, and remember all the same that it is shut, so that
-    whoever connects to it later is cut off.
+    a client that connects to it later is cut off.
     """
     for opened in sockets:
         with contextlib.suppress(OSError):

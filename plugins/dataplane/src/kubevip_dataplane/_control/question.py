@@ -56,7 +56,7 @@ class Question:
         with self._theirs:
             try:
                 found = socket.getaddrinfo(self._name, None, type=socket.SOCK_STREAM)
-            except Exception as error:  # for whoever waits
+            except Exception as error:  # for the waiting task
                 self._error = error
             else:
                 self._answer = [str(answer[4][0]) for answer in found]
