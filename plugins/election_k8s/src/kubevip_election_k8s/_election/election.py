@@ -84,7 +84,7 @@ class LeaseElection:
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true: an unfit holder hands its Lease to whoever comes forward, and keeps it while nobody does."""
+        """Always true: an unfit holder hands its Lease to a node that is ready, and keeps it while nobody does."""
         return True
 
     def marks(self, group: str) -> Sequence[str]:

@@ -1,7 +1,7 @@
 """Finds Leases of groups that are gone, to be deleted. No input or output, no clock.
 
 With `scope: service` each group leaves a Lease behind. One that somebody holds is renewed every few seconds, and one
-that nobody holds is taken within seconds by whoever stands for it: so one that has not changed for a long time is
+that nobody holds is taken within seconds by one of its candidates: so one that has not changed for a long time is
 nobody's. It is deleted as it is known; a node that stands for the group again finds no Lease, as if there had never
 been one.
 """
