@@ -41,12 +41,12 @@ IDLE_SECONDS = 75.0
 WATCH_SECONDS = 300.0
 #: The first and the longest pause after a failure, each jittered to between half of it and the whole.
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 30.0
-#: When a server answers again, whoever waits goes on within this time, each at another moment.
+#: When a server answers again, waiting reflectors go on within this time, each at another moment.
 RECOVERY_SECONDS = 1.0
 #: A watch that ended in good order before this time counts as a failure, or it would be opened hundreds of times a
 #: second where something in between closes it at once.
 SHORTEST_WATCH_SECONDS = 1.0
-#: So many changes of a list are told in one go, about 2 ms of work for whoever is told; then others have their turn.
+#: So many changes of a list are told in one go, about 2 ms of work for the receiver; then others have their turn.
 SLICE_CHANGES = 25
 #: Where there is a copy of before, the server has so long to give a newer one.
 RECALL_SECONDS = 3.0

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 #: An answer is a page of a list at most. An event is one object: etcd stores 1.5 MiB of it, JSON may be longer.
 MOST_ANSWER_BYTES, MOST_EVENT_BYTES, MOST_REFUSAL_BYTES = 64 * 2**20, 8 * 2**20, 2**20
 _CHUNK_BYTES = 2**16
-#: A watch is accepted at once by whoever can; it may have to wait for a list that the server makes of etcd first.
+#: A server accepts a watch at once if it can; it may have to wait for a list that the server makes of etcd first.
 ACCEPT_SECONDS = 30.0
 
 

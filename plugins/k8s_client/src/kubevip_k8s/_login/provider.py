@@ -65,7 +65,7 @@ class _Renewed:
 
 
 _renewed: dict[tuple[Path, str], _Renewed] = {}
-_renewing = Lock()  # an issuer may take a refresh token once, and distrust whoever shows it twice
+_renewing = Lock()  # an issuer may take a refresh token once, and distrust a client that shows it twice
 
 
 async def read_token(provider: Provider, authority: str, refused: str = "") -> Token:
