@@ -38,7 +38,7 @@ OBSERVERS = ("metrics", "web")
 _INTERVAL_SECONDS = 0.02  # of the probers: the soak is to cost little
 _WARM_UP = 0.1  # of the samples; caches are filled then
 #: A process grows when it has more than this beyond what it had in the first samples: memory by the median, descriptors
-#: and threads by the most, as whoever holds the address has some more.
+#: and threads by the most, as the holder of the address has some more.
 _GROWTH, _SPARE_MB, _SPARE_COUNT, _SAMPLES = 0.05, 2.0, 2, 12
 
 
