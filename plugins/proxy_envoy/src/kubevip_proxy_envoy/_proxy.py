@@ -1,6 +1,6 @@
 """The proxy in the control process: workers accept the clients, and pass their connections on to Envoy.
 
-So a listener comes and goes with its address like any other: at once, and with a reset for whoever is connected.
+So a listener comes and goes with its address like any other: at once, and with a reset for connected clients.
 """
 
 from __future__ import annotations
