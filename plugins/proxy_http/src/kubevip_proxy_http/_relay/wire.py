@@ -7,7 +7,7 @@ Rules of this module
 * At most one buffer, or pipe, waits for a socket; while it does, nothing is read that would go there.
 * Small pieces are copied through one buffer that all connections share; long bodies go through a pipe (splice(2)),
   where neither side is encrypted. A pipe never outlasts its body, and the bytes in it count as `left`.
-* What cannot be dealt with yet, because its end is missing or its turn has not come, waits in `rest`.
+* Input that cannot be dealt with yet, because its end is missing or its turn has not come, waits in `rest`.
 """
 
 from __future__ import annotations
