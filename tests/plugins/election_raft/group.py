@@ -19,7 +19,7 @@ from kubevip_election_raft._consensus.values.entries import (
     SetGuests,
     SetMembers,
 )
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, PromiseRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
 
@@ -201,7 +201,7 @@ class Group:
     def say(self, sender: Process | str, to: str, message: Message) -> Ready:
         """Let `to` receive a message."""
         process = Process(name=sender, incarnation=1) if isinstance(sender, str) else sender
-        return self.do(to, lambda node, now: node.hear(process, (message,), now))
+        return self.do(to, partial(receive, process, message))
 
     def meet(self, one: str, other: str) -> None:
         """Let two nodes introduce themselves to each other, as they are now."""
@@ -254,6 +254,13 @@ class Group:
         incarnation = member.node.process.incarnation + 1
         self.members[name] = Member(self._new_node(name, incarnation, member.disk), member.disk)
         self.offer(name, fitness)
+
+
+def receive(sender: Process, message: Message, node: Node, now: float) -> Ready:
+    """Give a message to a node as its transport does: by the short path, if the node takes that."""
+    if isinstance(message, PromiseRequest) and (response := node.renew(sender, message, now)) is not None:
+        return Ready(messages=(Outgoing(sender.name, response),))
+    return node.hear(sender, (message,), now)
 
 
 def _meet(process: Process, introduction: Introduction, node: Node, now: float) -> Ready:

@@ -55,6 +55,8 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Holding, Outgoing, Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
 
+from .group import receive
+
 #: How far a clock may be slewed to either side.
 LARGEST_RATE_ERROR = 0.083
 
@@ -430,7 +432,7 @@ class World:
                 self._agreed_to[to, message.asked].add(sender.name)
             if isinstance(message, AppendResponse):
                 self._answered_at[to][sender.name] = self.now
-            self._do(machine, lambda node, now: node.hear(sender, (message,), now))
+            self._do(machine, partial(receive, sender, message))
 
     def _greet(self, machine: Machine, incarnation: int, name: str, connected: int) -> None:
         """Let a machine and another one introduce themselves when it connects: again and again until it is welcome.

@@ -7,29 +7,34 @@ from random import Random
 import pytest
 from attrs import evolve
 from tests.plugins.election_raft.group import Group
+from tests.plugins.election_raft.test_guests import lead
 
 from kubevip_election_raft._consensus import node
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import AppendResponse
-from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError
+from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError, encode_repeat
 
 
-def play(seed):
+def play(seed, guests):
     """Return all that members say while links break, fitness changes and groups are moved."""
     rng, lines = Random(seed), []
     group = Group(rng.choice((1, 3, 5)), groups=("a", "b"), told=lambda *line: lines.append(line))
+    if guests:
+        group = lead(*guests, groups=("a", "b"), told=lambda *line: lines.append(line))
     for _ in range(20):
         group.advance(rng.choice((0.03, 0.06, 0.2, 0.7)))
-        one, other = rng.choices(group.names, k=2)
+        one, other = rng.choices([*group.members], k=2)
         match rng.randrange(5):
             case 0:
-                group.blocked |= {(name, one) for name in group.names}
+                group.blocked |= {(name, one) for name in group.members}
             case 1:
                 group.blocked.add((one, other))
             case 2:
                 group.offer(one, rng.choice((None, 0, 50, 100)))
             case 3:
-                group[one].move("a", other, group.now)
+                for leader in group.leaders:
+                    group[leader].move("a", other, group.now)
+                    group.do(leader, node.Node.tick)
             case _:
                 group.blocked.clear()
     return lines
@@ -37,13 +42,16 @@ def play(seed):
 
 @pytest.mark.parametrize("seed", range(12))
 def test_leader_at_rest_says_what_it_would_work_out(seed, monkeypatch):
-    resting = play(seed)
+    guests = ("n4", "n5") if seed % 2 else ()
+    resting = play(seed, guests)
     monkeypatch.setattr(node, "REST_SECONDS", 0.0)
-    assert resting == play(seed)
+    monkeypatch.setattr(node.Node, "renew", lambda *arguments: None)
+    assert resting == play(seed, guests)
 
 
-def test_leader_at_rest_works_out_few_heartbeats():
-    group, worked_out = Group(3), []
+@pytest.mark.parametrize("guests", [(), ("n4", "n5", "n6")])
+def test_leader_at_rest_works_out_few_heartbeats(guests):
+    group, worked_out = lead(*guests), []
     group.advance(1.0)
     leader = group[group.leaders[0]]
     beat = leader._beat
@@ -60,3 +68,36 @@ def test_decoder_checks_the_round_of_a_repeated_message():
     assert [frame.message for frame in frames] == [first, evolve(first, round=2)]
     with pytest.raises(FrameError, match="round"):
         decoder.feed(envelope.enclose_changes(first, first.again(2**53 + 1)))
+
+
+def test_decoder_reads_only_whole_repeats_by_the_short_path():
+    envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1), version=2), Decoder()
+    first = AppendResponse(term=3, round=1, matched=7)
+    repeat = encode_repeat(first, first.again(2))
+    assert repeat == envelope.enclose_changes(first, first.again(2))
+    assert encode_repeat(first, evolve(first, matched=8)) is None
+    assert decoder.read_repeats(repeat) is None
+    decoder.feed(envelope.enclose(first))
+    assert decoder.read_repeats(2 * repeat) == 2 * [evolve(first, round=2)]
+    for data in (repeat[:-1], repeat + b"\0", b"\0\0\0\1" + repeat[4:], encode_repeat(first, first.again(2**53 + 1))):
+        assert decoder.read_repeats(data) is None
+    decoder.feed(repeat[:5])
+    assert decoder.read_repeats(repeat) is None
+
+
+@pytest.mark.parametrize(("holder", "interval"), [("n2", 0.05), ("g0", 0.115)])
+def test_holder_takes_over_at_once_and_renews_in_step(holder, interval):
+    group = lead(*[f"g{number}" for number in range(23)])
+    group.advance(1.017)
+    group["n1"].move("g", holder, group.now)
+    group.do("n1", node.Node.tick)
+    group.stabilize()
+    assert group.holders == [holder]
+    group["n1"]._leader.beat_at += 0.013
+    group.advance(1.5)
+    said = []
+    group._told = lambda name, line: said.append((name, line, round(group.now, 6)))
+    group.advance(2.3)
+    asked = [at for name, line, at in said if name == holder and line.startswith("-> n1: PromiseRequest")]
+    assert len(asked) == pytest.approx(2.3 / interval, abs=1)
+    assert {*asked} <= {at for name, line, at in said if line.startswith("-> n3: AppendEntries")}

@@ -149,6 +149,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             seal=will.seal,
             listed=endpoints_of(listed),
             takes_in=finds_itself,
+            reply=lambda sender, message: driver.reply(sender, message),
         )
         known, agreed = (node.records, node.guests), node.state.agreed.members
         notices = Notices(finds_itself=finds_itself)
@@ -186,7 +187,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             notices.look(node, identity.own, clock.now())
             election.changed(state)
 
-        driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
+        driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
         stack.push_async_callback(departure.begin_anew, storage, process.name, listed)
         async with create_task_group() as tg:
             tg.start_soon(departure.leave)

@@ -15,49 +15,31 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
-from typing import assert_never
 
 from attrs import evolve
 
 from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
-from kubevip_election_raft._consensus.self_organizing import SelfOrganizing
+from kubevip_election_raft._consensus.receiver import Receiver
 from kubevip_election_raft._consensus.state.introductions import Met
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
-from kubevip_election_raft._consensus.values.entries import Place, Placed, Process
+from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import (
-    AppendEntries,
-    AppendResponse,
-    Goodbye,
-    InstallSnapshot,
     Introduction,
     MembersRequest,
-    MembersResponse,
     Message,
     MoveRequest,
-    MoveResponse,
     Offer,
-    Offers,
-    OffersResponse,
-    PreVoteRequest,
-    PreVoteResponse,
     PromiseRequest,
     PromiseResponse,
-    Release,
     Repeated,
-    TimeoutNow,
-    VoteRequest,
-    VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
-
-#: Nobody can have missed so many terms: at one a millisecond they take a month and a half.
-MOST_TERMS_AHEAD = 2**32
 
 #: A leader at rest repeats its heartbeat for so long; then it looks at what the passing of time alone may change.
 REST_SECONDS = 0.5
 
 
-class Node(SelfOrganizing):
+class Node(Receiver):
     """A member to which things happen. Not thread-safe."""
 
     _deadline: float | None = None  # None: to be worked out anew
@@ -70,7 +52,7 @@ class Node(SelfOrganizing):
         return self._deadline
 
     def _find_deadline(self) -> float:
-        moment = min(self._holder.beat_at, self._voter.promises.free_at)
+        moment = min(self._cadence.ask_at(self._holder.beat_at), self._voter.promises.free_at)
         if not self._voter.is_entitled:
             moment = min(moment, self._found_at)
         if self._leader is not None:
@@ -126,10 +108,10 @@ class Node(SelfOrganizing):
         return self._finish_step(now)
 
     def _tick_as_leader(self, leader: Leader, now: float) -> None:
+        if self._silence_at is not None and now + self.timing.heartbeat_seconds >= self._silence_at:
+            self._silence_at = None  # those that were heard since it was worked out are silent later: no alarm for them
         is_due = now >= leader.beat_at
         if not (is_due and now < self._rests_until and now < self._place_at and self._repeat_beat(leader, now)):
-            if self._silence_at is not None and now >= self._silence_at:
-                self._silence_at = None  # those that were heard since it was worked out are silent later
             if now >= self._place_at or (self._placer is not None and self._gone(now) != self._placer.gone):
                 self._place_and_tell(now)
             if now < leader.beat_at:
@@ -154,6 +136,24 @@ class Node(SelfOrganizing):
             if not isinstance(message, Repeated):
                 self._rests_until = -math.inf
         return self._finish_step(now, is_heartbeat=True)
+
+    def renew(self, sender: Process, request: PromiseRequest, now: float) -> PromiseResponse | None:
+        """Answer a request that repeats a granted one, as `hear` would; None: call that instead.
+
+        Most of what a voter hears of guests is this. The answer may leave at once; state, disk and deadline stay.
+        """
+        peer = self.peers.get(sender.name)
+        if peer is None or peer.promised is not request.claims or now >= self.deadline or not self._is_known(sender):
+            return None
+        if (peer.process is not sender and peer.process != sender) or self._is_back(sender):
+            return None
+        if not peer.promise_seconds == request.seconds <= self._voter.hard_state.promise_seconds:
+            return None
+        response = self._voter.promise(sender, request, self._agreed.placements, now)
+        if response is None or response.refused:
+            return None
+        peer.heard_at = now
+        return response
 
     def meet(self, process: Process, introduction: Introduction, now: float, source: str = "") -> Ready:
         """Take how a member introduced itself, or somebody who wants to be one.
@@ -235,38 +235,6 @@ class Node(SelfOrganizing):
             self._send(self._leader_name, evolve(self.offers, request=request))
         return self._finish_step(now)
 
-    def move(self, group: str, to: str, now: float) -> str:
-        """Place `group` on the member `to`; return why not, or "" when it is decided.
-
-        What there is to send comes with the next Ready.
-        """
-        if self._leader is None or self._placer is None:
-            return f"{self.process.name} does not lead" + (f"; {self._leader_name} does" if self._leader_name else "")
-        if to not in self.members and to not in self.guests:
-            return f"{to} is not a member (members: {', '.join((*self.members, *self.guests))})"
-        if to in self._witnesses:
-            return f"{to} is a witness: it votes, but never holds an address"
-        stands = self._stands(now)
-        if to not in stands:
-            return f"{to} does not answer; it {self._last_heard(to, now)}"
-        refusal = self._placer.refusal(group, to, stands)
-        if not refusal and ((wanted := self._placer.wanted.get(group)) is None or wanted.process != stands[to].process):
-            self._propose(Place(placed=(Placed(group=group, process=stands[to].process, why="moved"),)), now)
-            self._beat(self._leader, now)
-        return refusal
-
-    def decide(self, request: MoveRequest | MembersRequest, now: float) -> MoveResponse | MembersResponse:
-        """Answer what is asked of the leader; who asks a member that leads no more may ask again soon.
-
-        What there is to send comes with the next Ready.
-        """
-        if isinstance(request, MembersRequest):
-            answer = self.change_members(request.member, is_removal=request.is_removal, now=now)
-            return evolve(answer, request=request.request)
-        wait_seconds = self.timing.ask_seconds if self._leader is None else 0.0
-        refusal = self.move(request.group, request.to, now)
-        return MoveResponse(request=request.request, refusal=refusal, wait_seconds=wait_seconds)
-
     def request(self, to: str, request: MoveRequest | MembersRequest, now: float) -> Ready:
         """Pass a request to `to`, which is believed to lead."""
         self._send(to, request)
@@ -304,93 +272,6 @@ class Node(SelfOrganizing):
             self._resign(self._successors_by_log(self._leader, now), f"{self.process.name} stopped", now)
         return self._finish_step(now)
 
-    # Messages
-
-    def _handle(self, sender: Process, message: Message, now: float) -> None:
-        peer = self.peers.get(sender.name)
-        if peer is None and isinstance(message, AppendEntries | InstallSnapshot) and self._may_lead(sender, message):
-            self._on_append(sender, message, now)
-        if peer is None or not self._is_known(sender) or self._voter.promises.is_dead(sender):
-            return
-        if isinstance(message, Goodbye):
-            self._on_goodbye(sender, now)
-            return
-        if peer.process is not None and sender.incarnation < peer.process.incarnation:
-            return  # of a run that is over
-        if getattr(message, "term", 0) > self.term + MOST_TERMS_AHEAD:
-            return  # whoever says this is broken; there would be no term left for anybody
-        if peer.hear(sender, now):  # it was restarted
-            self._rests_until = -math.inf
-            if self._placer is not None and self._placer.held[sender.name] > 0:
-                self._place_and_tell(now)
-        match message:  # those of a heartbeat first
-            case AppendEntries() | InstallSnapshot():
-                self._on_append(sender, message, now)
-            case AppendResponse():
-                self._on_append_response(sender, message, now)
-            case PromiseRequest():
-                self._on_promise_request(sender, message, now)
-            case PromiseResponse():
-                asked_at = self._holder.answer(sender.name, message, now)
-                if asked_at is not None and self._leader is None:
-                    peer.round_trip_seconds = now - asked_at
-            case Introduction():
-                self._meet(Met(process=sender, introduction=message, source="", at=now), now)
-            case Release():
-                self._on_release(sender, message, now)
-            case PreVoteRequest():
-                self._on_pre_vote(sender, message, now)
-            case VoteRequest():
-                self._on_vote(sender, message, now)
-            case PreVoteResponse() | VoteResponse():
-                self._on_answer(sender, message, now)
-            case TimeoutNow():
-                self._on_timeout_now(sender, message, now)
-            case Offers():
-                self._on_offers(sender, message, now)
-            case MoveRequest() | MembersRequest():
-                self._send(sender.name, self.decide(message, now))
-            case OffersResponse() | MoveResponse() | MembersResponse():
-                pass  # for the caller, who asked
-            case _:
-                assert_never(message)
-
-    def _may_lead(self, sender: Process, message: AppendEntries | InstallSnapshot) -> bool:
-        """Return whether somebody leads whom only the newest list leaves out, which is not agreed on (4.1)."""
-        agreed = [it for it in self._agreed.members or self._seeds if it.name == sender.name]
-        is_agreed = any(it.birth in (0, sender.birth) and self.introductions.is_proven(it) for it in agreed)
-        is_alive = not self._voter.promises.is_dead(sender)
-        return is_agreed and is_alive and self.term <= message.term <= self.term + MOST_TERMS_AHEAD
-
-    def _meet(self, met: Met, now: float) -> None:
-        self.introductions.note(met)
-        if self._leader is not None:
-            self._leader.ask_again(met.process.name)
-        self._handle_introduction(met, now)
-
-    def _on_promise_request(self, sender: Process, request: PromiseRequest, now: float) -> None:
-        self.peers[sender.name].promise_seconds = request.seconds
-        response = self._voter.promise(sender, request, self._agreed.placements, now)
-        if response is not None:
-            self._send(sender.name, response)
-
-    def _on_release(self, sender: Process, message: Release, now: float) -> None:
-        for claim in message.claims:
-            self._holder.note_let_go(claim.group, now)
-        self._answer(self._voter.release(sender, message.claims, self._agreed.placements, now), now)
-
-    def _on_goodbye(self, sender: Process, now: float) -> None:
-        """The process `sender` is dead, and its keeper has taken down all that it held."""
-        peer = self.peers[sender.name]
-        is_newest = peer.process is None or sender.incarnation >= peer.process.incarnation
-        if is_newest:
-            peer.hear(sender, now)
-        self._answer(self._voter.promises.end_promises_to(sender, self._agreed.placements, now), now)
-        if self._leader is not None:
-            self._place_and_tell(now)
-        elif is_newest and sender.name == self._leader_name:
-            self._succeed_leader(self._election_timer.first_successor, now)
-
     # Small things
 
     @property
@@ -416,7 +297,9 @@ class Node(SelfOrganizing):
         """Do what became due meanwhile, and hand out what there is to do. Any step but a heartbeat's ends the rest."""
         if not is_heartbeat:
             self._rests_until = -math.inf
-        if self._holder.beat_at <= now and (request := self._holder.ask(now)) is not None:
+        if self._cadence.ask_at(self._holder.beat_at) <= now and (request := self._holder.ask(now)) is not None:
+            if self.guests:
+                self._plan_renewal(now)
             self._send_early(self.other_voters, request)
             own = self._voter.promise(self.process, request, self._agreed.placements, now)
             if own is not None:
@@ -426,13 +309,16 @@ class Node(SelfOrganizing):
         self._deadline = None
         return self._ready()
 
+    def _plan_renewal(self, now: float) -> None:
+        due, heartbeat_seconds = self._holder.beat_at, self.timing.heartbeat_seconds
+        if self.is_guest:
+            self._cadence.plan_as_guest(due, self.holding_timing.heartbeat_seconds, heartbeat_seconds)
+        else:
+            self._cadence.plan_as_voter(due, heartbeat_seconds, now)
+
     def _mark_spent(self, offer: Offer) -> Offer:
         """Add to an offer that its group is placed here by a grant that was given back."""
         placement, spent = self._agreed.placements.get(offer.group), None
         if placement is not None and placement.process == self.process:
             spent = placement.grant if self._holder.is_spent(offer.group, placement.grant) else None
         return offer if offer.spent == spent else evolve(offer, spent=spent)
-
-    def _last_heard(self, name: str, now: float) -> str:
-        heard_at = self.peers[name].heard_at
-        return "was never heard" if heard_at == -math.inf else f"was last heard {now - heard_at:.1f} s ago"

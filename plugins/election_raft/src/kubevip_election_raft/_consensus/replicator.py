@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 from kubevip_election_raft._consensus.elector import Elector
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
@@ -75,10 +76,17 @@ class Replicator(Elector):
         heirs, unknown = self._successors(now), self._unknown(now)
         for name in unknown:
             leader.ask_again(name)
+        alike = self._send_round(leader, (*self.other_voters, *leader.take_due_guests(now)), round_, heirs, unknown)
+        leader.plan_beat(now)
+        leader.repeatable = alike[0] if len(alike) == 1 and not unknown else None
+
+    def _send_round(
+        self, leader: Leader, names: Iterable[str], round_: int, heirs: tuple[str, ...], unknown: tuple[str, ...]
+    ) -> list[AppendEntries]:
+        """Send these followers what each lacks; return the different messages with parts of the log."""
         alike: dict[tuple[int, int], AppendEntries] = {}  # followers that are equally far get the same message
-        for name, follower in leader.followers.items():
-            if not leader.is_due(name, now):
-                continue
+        for name in names:
+            follower = leader.followers[name]
             if follower.next_index <= self._log.snapshot.index:
                 self._send_early((name,), self._snapshot(round_, heirs))
                 continue
@@ -88,22 +96,28 @@ class Replicator(Elector):
                 message = alike[part] = self._entries_of(part, round_, heirs, unknown)
             self._send_early((name,), message)
             follower.next_index += len(message.entries)
-        leader.plan_beat(now)
-        leader.repeatable = next(iter(alike.values())) if len(alike) == 1 and not (unknown or self.guests) else None
+        return list(alike.values())
 
     def _repeat_beat(self, leader: Leader, now: float) -> bool:
-        """Send the last heartbeat again, if every follower has just confirmed it; return whether that was so.
+        """Send the last heartbeat again, if every voter has just confirmed it; return whether that was so.
 
-        The caller knows that nothing else has happened since, so the heirs are the same and nobody is gone.
+        The caller knows that nothing else has happened since, so the heirs are the same and no holder is gone.
         """
         last = leader.repeatable
         if last is None or last.previous_index != self._log.last_index or last.seconds != self.timing.promise_seconds:
             return False
         since = now - CONFIRMED_HEARTBEATS * self.timing.heartbeat_seconds
-        for follower in leader.followers.values():
+        for name in self.other_voters:
+            follower = leader.followers[name]
             if follower.contact < since or follower.matched != last.previous_index:
                 return False
-        self._send_early(leader.followers, last.again(leader.begin_round(now)))
+        message = last.again(leader.begin_round(now))
+        self._send_early(self.other_voters, message)
+        for name in leader.take_due_guests(now) if self.guests else ():
+            if leader.followers[name].next_index > last.previous_index:
+                self._send_early((name,), message)
+            else:
+                self._send_round(leader, (name,), message.round, last.heirs, ())
         leader.plan_beat(now)
         return True
 
@@ -182,8 +196,10 @@ class Replicator(Elector):
         if leader is None or response.term != self.term:
             return
         peer = self.peers[sender.name]
-        has_returned = now - peer.alive_at > CONFIRMED_HEARTBEATS * self.timing.heartbeat_seconds
-        has_moved = response.matched != leader.followers[sender.name].matched
+        is_guest = sender.name in self.guests
+        usual_seconds = GUEST_SILENCE_SECONDS if is_guest else CONFIRMED_HEARTBEATS * self.timing.heartbeat_seconds
+        has_returned = now - peer.alive_at > usual_seconds
+        has_moved = not is_guest and response.matched != leader.followers[sender.name].matched
         if has_returned or has_moved or response.offers_version != peer.offers_version:
             self._rests_until = -math.inf
         peer.answer(now, GUEST_SILENCE_SECONDS)
@@ -246,6 +262,11 @@ class Replicator(Elector):
             self._restore(message, now)
             matched: int | None = message.snapshot.index
         else:
+            if self.guests and not message.entries and message.commit == self._log.commit:
+                self._cadence.note_heartbeat(now)
+                if self._holder.claims and not self.is_guest:  # its request leaves with its answer
+                    self._holder.beat_at = now
+                    self._cadence.forget_plan()
             matched = self._merge(message, now)
             if not message.entries:  # at rest
                 self._compact()

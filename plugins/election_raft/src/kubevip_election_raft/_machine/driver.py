@@ -22,7 +22,7 @@ import anyio.lowlevel
 from anyio import CapacityLimiter, Event, create_task_group, to_thread
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.messages import AppendEntries, Message, Process, Release
+from kubevip_election_raft._consensus.values.messages import AppendEntries, Message, Process, PromiseRequest, Release
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 
@@ -110,6 +110,12 @@ class Driver:
             self._inbox.update((_about(sender, message), partial(_hear, sender, (message,))) for message in messages)
         else:
             self._attend_to(sender, partial(_hear, sender, messages))
+
+    def reply(self, sender: Process, message: Message) -> Message | None:
+        """Return the answer to a message that only prolongs promises; None: it has to be heard as any other."""
+        if not isinstance(message, PromiseRequest) or self.is_busy:
+            return None
+        return self.node.renew(sender, message, self._clock.now())
 
     @property
     def is_busy(self) -> bool:

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from anyio import CancelScope, Event, move_on_after, wait_writable
 from attrs import Factory, define, field
 
-from kubevip_election_raft._wire.codec import VERSIONS, Payload, Ping
+from kubevip_election_raft._wire.codec import FIRST_WITH_CHANGES, VERSIONS, Payload, Ping, encode_repeat
 from kubevip_election_raft._wire.connection import Connection
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -81,7 +81,7 @@ class Link:
         if connection is None:
             return
         if connection.is_clear and not self._unsent:
-            if connection.write(b"".join([self._encode(message) for message in messages])):
+            if connection.write(b"".join(map(self._encode, messages))):
                 return
         else:
             for message in messages:
@@ -99,9 +99,10 @@ class Link:
     def _encode(self, message: Payload) -> bytes:
         """Return the bytes to write next: what they leave out is what was written before."""
         kind, self._has_spoken = type(message), True
-        data = self.encode(message, self.version, self._written.get(kind))
-        self._written[kind] = message
-        return data
+        before, self._written[kind] = self._written.get(kind), message
+        if before is not None and self.version >= FIRST_WITH_CHANGES and (data := encode_repeat(before, message)):
+            return data
+        return self.encode(message, self.version, before)
 
     def flush(self) -> bool:
         """Send what waits; return whether nothing waits any more."""

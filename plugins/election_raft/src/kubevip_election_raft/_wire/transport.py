@@ -101,6 +101,7 @@ class Transport:
         seal: str = "",
         listed: Mapping[str, Endpoint] | None = None,
         takes_in: bool = False,
+        reply: Callable[[Process, Message], Message | None] = lambda sender, message: None,
     ) -> None:
         """Prepare; nothing is opened yet.
 
@@ -115,11 +116,12 @@ class Transport:
         :param seal: by which peers are to believe that this process is dead.
         :param listed: where peers may be found that are not where `peers` has them.
         :param takes_in: the leader takes in whoever proves its name, which is refused only until it has done so.
+        :param reply: returns the answer to a repeated message that came alone; None: it goes to `receive`.
         """
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
         self._greeting = Greeting(identity, introduce=introduce, met=met, superseded=superseded, object_to=object_to)
-        self._listed, self._takes_in = listed or {}, takes_in
+        self._listed, self._takes_in, self._reply = listed or {}, takes_in, reply
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
@@ -143,7 +145,8 @@ class Transport:
 
     def send(self, to: str, message: Payload) -> None:
         """Send a message to a peer, or drop it; never blocks."""
-        self.send_all([(to, message)])
+        if (link := self.links.get(to)) is not None:
+            link.send(message)
 
     def send_all(self, messages: Iterable[tuple[str, Payload]]) -> None:
         """Send messages, those to one peer together. To who is no peer any more nothing is sent."""
@@ -340,7 +343,13 @@ class Transport:
             data = connection.receive()
             if data:
                 self._heard_at[sender.name] = self._clock()
-                self._handle_frames(sender, decoder.feed(data))
+                repeats = decoder.read_repeats(data)  # of frames whose sender, cluster and epoch were checked
+                if repeats is None:
+                    self._handle_frames(sender, decoder.feed(data))
+                elif len(repeats) == 1 and (answer := self._reply(sender, repeats[0])) is not None:
+                    self.send(sender.name, answer)
+                else:
+                    self._receive(sender, repeats)
             return data == b""
 
         try:

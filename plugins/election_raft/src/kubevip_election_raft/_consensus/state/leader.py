@@ -110,20 +110,20 @@ class Leader:
         """Return up to where a follower is to have the log: a guest needs only what is committed."""
         return self._log.commit if name in self._guests else self._log.last_index
 
-    def is_due(self, name: str, now: float) -> bool:
-        """Return whether a follower is to hear this heartbeat; if so, it is taken note of for guests."""
-        guest = self._guests.get(name)
-        if guest is None:
-            return True
-        if self._log.snapshot.index < guest.next_index <= self._log.commit:
-            guest.retries = GUEST_RETRIES
-        elif now >= guest.beat_at:
-            guest.beat_at = max(guest.beat_at + GUEST_BEAT_SECONDS, now)
-        elif guest.retries:
-            guest.retries -= 1
-        else:
-            return False
-        return True
+    def take_due_guests(self, now: float) -> list[str]:
+        """Return the guests that are to hear this heartbeat, and note that they do."""
+        due, compacted, commit = list[str](), self._log.snapshot.index, self._log.commit
+        for name, guest in self._guests.items():
+            if compacted < guest.next_index <= commit:
+                guest.retries = GUEST_RETRIES
+            elif now >= guest.beat_at:
+                guest.beat_at = max(guest.beat_at + GUEST_BEAT_SECONDS, now)
+            elif guest.retries:
+                guest.retries -= 1
+            else:
+                continue
+            due.append(name)
+        return due
 
     def set_timing(self, timing: Timing, before: Timing) -> None:
         """Lead with other time spans from now on. Followers did not mention promises that `before` was longer than."""
@@ -167,7 +167,8 @@ class Leader:
         sent_at = self._sent.get(response.round)
         if sent_at is not None:
             follower.contact = max(follower.contact, sent_at)
-            self.ends_at = self._when_it_ends()
+            if name not in self._guests:
+                self.ends_at = self._when_it_ends()
         if response.matched is not None:
             matched = min(response.matched, self._log.last_index)
             follower.next_index = max(follower.next_index, matched + 1)

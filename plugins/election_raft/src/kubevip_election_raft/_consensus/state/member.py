@@ -17,6 +17,7 @@ from kubevip_election_raft._consensus.choices.placement import Placer
 from kubevip_election_raft._consensus.promise.holder_side import Holder
 from kubevip_election_raft._consensus.promise.voter_side import Answer
 from kubevip_election_raft._consensus.state.ballot import Ballot
+from kubevip_election_raft._consensus.state.cadence import Cadence
 from kubevip_election_raft._consensus.state.election_timer import ElectionTimer
 from kubevip_election_raft._consensus.state.introductions import Introductions, Membership
 from kubevip_election_raft._consensus.state.leader import Leader
@@ -91,7 +92,7 @@ class Member:
         self._log = Log(saved.snapshot, saved.entries)
         self._agreed = saved.snapshot.state
         self._voter = Voter(hard_state=hard_state, log=self._log, promise_seconds=timing.promise_seconds, now=now)
-        self._holder = Holder(process, timing)
+        self._holder, self._cadence = Holder(process, timing), Cadence()
         self._election_timer = ElectionTimer(process.name, position_of(process.name, self.members), timing, rng)
         self._election_timer.form(self._voter.silent_until, stands_first=stands_first)
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from attrs import define
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Offers
+from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Claim, Offers
 
 
 @define(kw_only=True)
@@ -23,6 +23,7 @@ class Peer:
     `fitness_among_guests` how fit it is to lead where there are guests.
     `promise_seconds`: how long the promises are that it asks for; 0 if it never did. `placed_at`: when a leader decided
     last that it is to hold something; since then it is to be heard asking for promises.
+    `promised`: the claims of its last request, if none was refused.
     """
 
     heard_at: float = -math.inf
@@ -31,6 +32,7 @@ class Peer:
     round_trip_seconds: float = math.nan
     promise_seconds: float = 0.0
     placed_at: float = -math.inf
+    promised: tuple[Claim, ...] | None = None
     process: Process | None = None
     offers: Offers | None = None
     offers_version: int = 0
