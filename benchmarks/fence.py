@@ -13,7 +13,8 @@ from pathlib import Path
 
 from report import Row, arguments, enter_network_namespace, measure, publish, row
 
-from kubevip_announce_arp._fence.fence import TICK_SECONDS, Fence
+from kubevip_announce_arp._fence.fence import Fence
+from kubevip_announce_arp._fence.keys import TICK_SECONDS
 from kubevip_announce_arp._fence.tables import FenceTables, table_name
 from kubevip_announce_arp._netlink.route_socket import AddressSocket
 from kubevip_announce_arp._upkeep.kernel import Kernel, Place, Work

@@ -11,7 +11,8 @@ import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
-from kubevip_announce_arp._fence.fence import MARGIN_SECONDS, TICK_SECONDS, Fence, FenceError, Renewal, _lifetime_ms
+from kubevip_announce_arp._fence.fence import Fence, FenceError
+from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, TICK_SECONDS, Renewal, _lifetime_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -287,7 +288,7 @@ class _RenewsWhatRanOut(Fence):
             self._netlink.commit(anew + self._tables.switch([key], []))
             if self._clock() + lifetime / 1000 + TICK_SECONDS <= end:
                 return Renewal(opened=frozenset(until))
-        self._close(until)
+        self._keys.close(until)
         return Renewal(opened=frozenset())
 
 
@@ -297,8 +298,8 @@ class _LooksAtTheClockOnce(Fence):
     def renew(self, until: Mapping[str, float]) -> Renewal:
         now = self._clock()
         lifetimes = {name: ms for name, end in until.items() if (ms := _lifetime_ms(end - now))}
-        opened = self._switch(list(lifetimes)) if lifetimes and self._begin(lifetimes) else []
-        self._close(name for name in until if name not in opened)
+        opened = self._keys._switch(list(lifetimes)) if lifetimes and self._keys._begin(lifetimes) else []
+        self._keys.close(name for name in until if name not in opened)
         return Renewal(opened=frozenset(opened))
 
 

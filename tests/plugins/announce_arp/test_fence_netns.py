@@ -13,8 +13,9 @@ from typing import Any
 
 import pytest
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES, Fence, Renewal
-from kubevip_announce_arp._fence.tables import FenceTables, table_name
+from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
+from kubevip_announce_arp._fence.keys import Renewal
+from kubevip_announce_arp._fence.tables import GATES, FenceTables, table_name
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 pytestmark = pytest.mark.netns
@@ -119,9 +120,13 @@ def test_killed_holder_is_silent_when_its_lease_ends(wire: Wire, tmp_path: Path)
     assert max(at for at, _ in watch.answers) <= until
 
 
-def make_fence(instance: str = "test") -> Fence:
+with_own_and_shared_chains = pytest.mark.parametrize("others", [0, GROUPS_WITH_CHAINS], ids=["own", "shared"])
+
+
+def make_fence(instance: str = "test", others: int = 0) -> Fence:
     fence = Fence(FenceTables(table_name(instance)), NftablesSocket())
     fence.install()
+    fence.add((f"other{n}", b"") for n in range(others))
     fence.add([("api", PACKED["10.9.0.100"]), ("api", PACKED["2001:db8:9::100"])])
     return fence
 
@@ -180,8 +185,9 @@ def test_fence_leaves_other_addresses_alone(wire: Wire) -> None:
     assert wire.answers("2001:db8:9::1") == {"ndp", "ping"}
 
 
-def test_fence_passes_traffic_that_a_follower_routes(wire: Wire, shell: Shell) -> None:
-    make_fence()
+@with_own_and_shared_chains
+def test_fence_passes_traffic_that_a_follower_routes(wire: Wire, shell: Shell, others: int) -> None:
+    make_fence(others=others)
     shell("sysctl -q -w net.ipv4.ip_forward=1; ip neighbour replace 10.9.0.100 lladdr 02:00:00:00:00:99 dev e0")
     wire.send(wire.echo("10.9.0.100"))
     deadline = time.monotonic() + 2
@@ -235,8 +241,9 @@ def test_fence_takes_a_thousand_addresses_in_one_transaction(wire: Wire, shell: 
     assert shell("nft list set arp kubevip_fence_test claims").count("10.20.") == 1000
 
 
-def test_one_renewal_opens_all_groups_of_a_lease(wire: Wire, shell: Shell) -> None:
-    fence = make_fence()
+@with_own_and_shared_chains
+def test_one_renewal_opens_all_groups_of_a_lease(wire: Wire, shell: Shell, others: int) -> None:
+    fence = make_fence(others=others)
     fence.add([("web", socket.inet_aton("10.9.0.101"))])
     shell("ip address add 10.9.0.100/32 dev e0; ip address add 10.9.0.101/32 dev e0")
     shell("ip address add 2001:db8:9::100/128 dev e0 nodad")
@@ -256,8 +263,9 @@ def test_one_renewal_opens_all_groups_of_a_lease(wire: Wire, shell: Shell) -> No
     assert wire.answers("10.9.0.101") == set()
 
 
-def test_groups_of_a_lease_pass_after_tables_were_removed(wire: Wire, shell: Shell) -> None:
-    fence = make_fence()
+@with_own_and_shared_chains
+def test_groups_of_a_lease_pass_after_tables_were_removed(wire: Wire, shell: Shell, others: int) -> None:
+    fence = make_fence(others=others)
     shell("ip address add 10.9.0.100/32 dev e0")
     fence.lead({"api": GATE})
     fence.renew({GATE: time.monotonic() + 5})
@@ -267,11 +275,27 @@ def test_groups_of_a_lease_pass_after_tables_were_removed(wire: Wire, shell: She
     assert fence.installs == 2
 
 
-def test_fence_takes_a_thousand_groups_of_one_lease(wire: Wire, shell: Shell) -> None:
-    fence = make_fence()
-    fence.add((f"g{n}", socket.inet_aton(f"10.20.{n // 250}.{n % 250 + 1}")) for n in range(1000))
-    fence.lead({f"g{n}": GATE for n in range(1000)})
-    assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}
-    assert shell("nft list set inet kubevip_fence_test led0").count("0x") == 1000
+def test_fence_needs_few_chains_for_thousands_of_groups(wire: Wire, shell: Shell) -> None:
+    """With chains for each group, the tables would not fit the one transaction that puts them back."""
+    fence = make_fence(others=GROUPS_WITH_CHAINS)
+    fence.add((f"g{n}", socket.inet_aton(f"10.20.{n // 250}.{n % 250 + 1}")) for n in range(3000))
+    fence.lead({f"g{n}": GATE for n in range(3000)})
+    fence.install()
     fence.close(f"g{n}" for n in range(1000))
-    assert shell("nft list set inet kubevip_fence_test led0").count("0x") == 0
+    listing = shell("nft list table arp kubevip_fence_test")
+    assert listing.count(f"goto g{GATES[0]}") == 2000
+    assert listing.count("chain g") == GROUPS_WITH_CHAINS + 3
+
+
+def test_next_version_closes_a_parked_address_of_a_gate(wire: Wire, shell: Shell) -> None:
+    before = make_fence(others=GROUPS_WITH_CHAINS)
+    shell("ip address add 10.9.0.100/32 dev e0")
+    before.park({PACKED["10.9.0.100"]: True})
+    before.lead({"api": GATE})
+    before.renew({GATE: time.monotonic() + 5})
+    after = Fence(FenceTables(table_name("test")), NftablesSocket())
+    assert after.adopt(before.describe())
+    assert "arp" in wire.answers("10.9.0.100")
+    after.close(["api"])
+    assert "arp" not in wire.answers("10.9.0.100")
+    assert "10.9.0.100" not in shell("nft list map inet kubevip_fence_test group4")

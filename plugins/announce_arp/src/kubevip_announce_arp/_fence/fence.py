@@ -7,68 +7,36 @@ When somebody removes the tables nothing is fenced until `check` or the next ren
 
 from __future__ import annotations
 
-import errno
 import time
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any
 
-from attrs import asdict, define, field
+from attrs import asdict
 
-from kubevip_announce_arp._fence.tables import FAMILIES, GATES, LAYOUT, FenceTables, Key, base_rules
+from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, TICK_SECONDS, FencedGroup, Keys, Renewal
+from kubevip_announce_arp._fence.tables import (
+    FAMILIES,
+    GATES,
+    LAYOUT,
+    SHARING_LAYOUT,
+    FenceTables,
+    base_rules,
+)
 from kubevip_netfilter.nftables import ARP, INET, keys_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterable, Mapping
 
     from kubevip_netfilter.nftables import Change
     from kubevip_netfilter.nftables_socket import NftablesSocket
 
-#: One jiffy of the kernel in seconds: 1, 4 or 10 ms. Lifetimes are counted in it.
-TICK_SECONDS = time.clock_getres(6)  # CLOCK_MONOTONIC_COARSE, which the time module does not name
-#: How much earlier than asked an element ends: the kernel's rounding, and room for a commit that takes its time.
-MARGIN_SECONDS = 2 * TICK_SECONDS + 0.002
-#: No element lives longer, so that a tenure without an end is renewed as well.
-LONGEST_SECONDS = 5.0
-_SHORTEST_SECONDS = 2 * TICK_SECONDS  # kernels before 6.12 take less than a tick for "without end"
 #: The gates, as `renew` and `lead` know them.
 GATE_NAMES = ("lease #1", "lease #2")
-_TRIES = 3
+#: So many groups get chains of their own from the start; the others when they are first renewed without a gate.
+GROUPS_WITH_CHAINS = 16
 _PROBE = "probe"
 #: The group of what a process before this one fenced. Nobody opens it; no configured group can have such a name.
 _LEFT = "left #1"
 _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
-
-
-@define
-class _FencedGroup:
-    """A group: its number, its addresses, the slot that counts (None: closed), the slots that may have an element.
-
-    `is_settled` is false while it is not known what the kernel made of the last switch.
-    """
-
-    number: int
-    addresses: set[bytes] = field(factory=set[bytes])
-    slot: int | None = None
-    dirty: set[int] = field(factory=set[int])
-    is_settled: bool = True
-    gate: int | None = None
-    """The gate that opens it, too; None: it has to be renewed itself."""
-
-    @property
-    def spare(self) -> int:
-        """The slot that does not count."""
-        return 0 if self.slot is None else self.slot ^ 1
-
-    @property
-    def spare_key(self) -> Key:
-        """The key that does not count."""
-        return self.number, self.spare
-
-
-class Renewal(NamedTuple):
-    """Which groups are open after a renewal, and which of them had run out before it reached the kernel."""
-
-    opened: frozenset[str]
-    lapsed: frozenset[str] = frozenset()
 
 
 class FenceError(Exception):
@@ -86,6 +54,8 @@ class Fence:
     ) -> None:
         self._tables, self._netlink, self._clock = tables, netlink, clock
         self._groups = _gates()
+        self._keys = Keys(self._groups, tables, netlink, clock, self._restore)
+        self._has_shared_chains = False
         self._parked: set[bytes] = set()
         self._generation = 0
         self.installs = 0
@@ -98,7 +68,7 @@ class Fence:
         """
         self._parked.update(parked)
         if self._parked:
-            self._groups[_LEFT] = _FencedGroup(number=0, addresses=set(self._parked))
+            self._groups[_LEFT] = FencedGroup(number=0, addresses=set(self._parked))
 
     def describe(self) -> dict[str, object]:
         """Return what `adopt` needs to go on with the tables, JSON-compatible."""
@@ -106,7 +76,11 @@ class Fence:
             name: {**asdict(group), "addresses": [it.hex() for it in group.addresses], "dirty": [*group.dirty]}
             for name, group in self._groups.items()
         }
-        return {"layout": LAYOUT, "groups": groups, "parked": [it.hex() for it in self._parked]}
+        if not self._has_shared_chains:  # versions that know only `LAYOUT` can go on with these tables
+            for group in groups.values():
+                del group["has_chains"]
+        layout = SHARING_LAYOUT if self._has_shared_chains else LAYOUT
+        return {"layout": layout, "groups": groups, "parked": [it.hex() for it in self._parked]}
 
     def adopt(self, described: Mapping[str, Any]) -> bool:
         """Go on with the tables that a process before this one left open; False: they are others, and nothing changed.
@@ -116,10 +90,10 @@ class Fence:
         :raises OSError: when the kernel refuses to say what is there.
         """
         generation = self._netlink.generation() - self._netlink.commits
-        if described["layout"] != LAYOUT or not self._is_whole():
+        if described["layout"] not in (LAYOUT, SHARING_LAYOUT) or not self._is_whole():
             return False
         groups = {
-            name: _FencedGroup(
+            name: FencedGroup(
                 **{**group, "addresses": {*map(bytes.fromhex, group["addresses"])}, "dirty": {*group["dirty"]}}
             )
             for name, group in described["groups"].items()
@@ -127,7 +101,8 @@ class Fence:
         first, second = GATE_NAMES
         if any(group.gate == groups[second].number for group in groups.values()):
             groups[first], groups[second] = groups[second], groups[first]  # the next lease gets the first one
-        self._groups, self._generation = groups, generation
+        self._groups.update(groups)
+        self._generation, self._has_shared_chains = generation, described["layout"] == SHARING_LAYOUT
         self._parked = {*map(bytes.fromhex, described["parked"])}
         return True
 
@@ -137,12 +112,14 @@ class Fence:
         :raises OSError: when the kernel refuses.
         """
         changes = self._tables.install()
+        if self._has_shared_chains:
+            changes += self._tables.add_shared_chains()
         for group in self._groups.values():
-            if group.number not in GATES:
+            if group.has_chains and group.number not in GATES:
                 changes += self._tables.add_group(group.number)
-        members = [(group.number, packed) for group in self._groups.values() for packed in group.addresses]
+        members = [(group.chains, packed) for group in self._groups.values() for packed in group.addresses]
         changes += self._take_in(members)
-        led = [(group.number, group.gate) for group in self._groups.values() if group.gate is not None]
+        led = [(it.number, it.gate) for it in self._groups.values() if it.has_chains and it.gate is not None]
         if led:
             changes += self._tables.lead(led)
         generation = self._netlink.generation() - self._netlink.commits
@@ -160,23 +137,17 @@ class Fence:
         :raises OSError: when the kernel lacks something.
         """
         self.add([(_PROBE, b"")])
-        group = self._groups[_PROBE]
         for seconds in _PROBE_SECONDS:  # on a busy machine a short one may be over before it is open
             if _PROBE in self.renew({_PROBE: self._clock() + seconds + MARGIN_SECONDS}).opened:
                 break
         else:
             raise FenceError("an element of a timed set cannot be renewed")
         sleep(seconds + 3 * TICK_SECONDS + 0.01)
-        self._begin({_PROBE: 1000})
         try:
-            self._netlink.commit(self._tables.switch([group.spare_key], [(group.number, group.spare ^ 1)]))
-        except OSError as error:
-            if error.errno != errno.ENOENT:
-                raise
-        else:
-            raise FenceError("an element of a timed set does not run out")
+            if self._keys.is_alive(_PROBE):
+                raise FenceError("an element of a timed set does not run out")
         finally:
-            self._close([_PROBE])
+            self._keys.close([_PROBE])
             del self._groups[_PROBE]
 
     def add(self, members: Iterable[tuple[str, bytes]]) -> None:
@@ -189,18 +160,23 @@ class Fence:
         for name, packed in members:
             group = self._groups.get(name)
             if group is None:
-                group = self._groups[name] = _FencedGroup(number=len(self._groups) - len(GATES))
-                changes += self._tables.add_group(group.number)
+                number = len(self._groups) - len(GATES)
+                group = self._groups[name] = FencedGroup(number=number, has_chains=number < GROUPS_WITH_CHAINS)
+                if group.has_chains:
+                    changes += self._tables.add_group(number)
+                elif not self._has_shared_chains:
+                    self._has_shared_chains = True
+                    changes += self._tables.add_shared_chains()
             if packed and packed not in group.addresses:
                 group.addresses.add(packed)
-                new.append((group.number, packed))
+                new.append((group.chains, packed))
                 left = self._groups.get(_LEFT)
                 if left is not None and packed in left.addresses:
                     left.addresses.discard(packed)
                     changes += self._tables.unsilence([(left.number, packed)])
         changes += self._take_in(new)
         if changes:
-            self._commit_or_install(changes)
+            self._keys.commit(changes)
 
     def park(self, changes: Mapping[bytes, bool]) -> None:
         """Let packets to addresses pass that another program keeps on this machine (True), or not any more (False).
@@ -213,12 +189,12 @@ class Fence:
         self._parked.update(packed for packed, is_parked in changes.items() if is_parked)
         self._parked.difference_update(packed for packed, is_parked in changes.items() if not is_parked)
         changed = self._parked ^ before
-        fenced = [(group.number, packed) for group in self._groups.values() for packed in changed & group.addresses]
+        fenced = [(group.chains, packed) for group in self._groups.values() for packed in changed & group.addresses]
         passing = [member for member in fenced if member[1] in self._parked]
         stopped = [member for member in fenced if member[1] not in self._parked]
         if fenced:
             try:
-                self._commit_or_install(self._tables.let_packets_pass(passing) + self._tables.stop_packets(stopped))
+                self._keys.commit(self._tables.let_packets_pass(passing) + self._tables.stop_packets(stopped))
             except OSError:
                 self._parked = before
                 raise
@@ -237,7 +213,7 @@ class Fence:
             return
         self.add((name, b"") for name in new)
         self.close(name for name in new if self._groups[name].gate is not None or self._groups[name].slot is not None)
-        self._set_gates(new, self._tables.lead((self._groups[name].number, gate) for name, gate in new.items()))
+        self._set_gates(new)
 
     def members(self, addresses: Collection[bytes]) -> list[tuple[str, bytes]]:
         """Return those of these addresses that are fenced, each with its group."""
@@ -254,13 +230,13 @@ class Fence:
             group = self._groups.get(name)
             if group is not None and packed in group.addresses:
                 group.addresses.discard(packed)
-                old.append((group.number, packed))
+                old.append((group.chains, packed))
         parked = [member for member in old if member[1] in self._parked]
         changes = self._tables.unsilence(parked) if parked else []
         if others := [member for member in old if member[1] not in self._parked]:
             changes += self._tables.remove_addresses(others)
         if changes:
-            self._commit_or_install(changes)
+            self._keys.commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
         """Let each group through until its time; a time that is too near, or past, closes it.
@@ -269,38 +245,11 @@ class Fence:
         :param longest_seconds: no group is open for longer.
         :raises OSError: when the kernel refuses for another reason than that something ran out or is gone.
         """
-        if len(until) == 1:
-            ((name, end),) = until.items()
-            if name in self._groups and self._keep_open(self._groups[name], end, longest_seconds):
-                return Renewal(frozenset(until))
-        names = [name for name in until if name in self._groups]
-        opened: set[str] = set()
-        lapsed: set[str] = set()
-        slack = 0.0
-        for _ in range(_TRIES):
-            if unsettled := [name for name in names if not self._groups[name].is_settled]:
-                self._close(unsettled)
-            began = self._clock()
-            left = {name: until[name] - began - slack for name in names if name not in opened}
-            lifetimes = {
-                name: ms
-                for name, seconds in left.items()
-                if (ms := _lifetime_ms(min(seconds, longest_seconds + MARGIN_SECONDS)))
-            }
-            if not lifetimes:
+        for name in until:
+            if name in self._groups and not self._groups[name].has_chains:
+                self._give_chains(until)
                 break
-            if not self._begin(lifetimes):
-                continue
-            now = self._clock()
-            slack = 2 * (now - began)  # should this have taken too long, the next try expects it
-            sound = [name for name, ms in lifetimes.items() if _ends_in_time(now, ms, until[name])]
-            switched = self._switch(sound)
-            opened.update(switched)
-            if len(opened) == len(names):  # nearly always
-                return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
-            lapsed.update(name for name in sound if name not in switched)
-        self._close(name for name in names if name not in opened and self._groups[name].slot is not None)
-        return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
+        return self._keys.renew(until, longest_seconds)
 
     def close(self, names: Iterable[str]) -> None:
         """Let nothing through for these groups any more, whatever opened them.
@@ -308,11 +257,10 @@ class Fence:
         :raises OSError: when the kernel refuses.
         """
         known = [name for name in names if name in self._groups]
-        led = {name: gate for name in known if (gate := self._groups[name].gate) is not None}
-        if led:
-            changes = self._tables.stop_leading((self._groups[name].number, gate) for name, gate in led.items())
-            self._set_gates(dict.fromkeys(led), changes)
-        self._close(name for name in known if name not in led)
+        by_own_keys = [name for name in known if self._groups[name].gate is None and self._groups[name].has_chains]
+        if led := [name for name in known if self._groups[name].gate is not None]:
+            self._set_gates(dict.fromkeys(led))
+        self._keys.close(by_own_keys)
 
     def check(self) -> None:
         """Put the tables back, closed, if somebody removed or emptied them. Cheap otherwise.
@@ -336,7 +284,8 @@ class Fence:
         """
         parked = {packed for group in self._groups.values() for packed in group.addresses & self._parked}
         if parked:
-            self._groups = _gates()
+            self._groups.clear()
+            self._groups.update(_gates())
             self.inherit(parked)
             self.install()
         else:
@@ -357,96 +306,48 @@ class Fence:
             changes += self._tables.silence(parked)
         return changes
 
-    def _set_gates(self, gates: Mapping[str, int | None], changes: list[Change]) -> None:
-        """Carry out changes after which groups have these gates, also in new tables if the old ones are gone."""
-        before = {name: self._groups[name].gate for name in gates}
-        for name, gate in gates.items():
-            self._groups[name].gate = gate
+    def _set_gates(self, gates: Mapping[str, int | None]) -> None:
+        """Have gates open these groups, or none (None); also in new tables if the old ones are gone."""
+        groups = [self._groups[name] for name in gates]
+        before = [group.gate for group in groups]
+        left = [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
+        for group, gate in zip(groups, gates.values(), strict=True):
+            group.gate = gate
+        led = [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
+        changes = self._tables.stop_leading(left) + self._tables.lead(led)
+        changes += self._redirect(group for group in groups if not group.has_chains)
         try:
-            self._commit_or_install(changes)
+            if changes:
+                self._keys.commit(changes)
         except OSError:
-            for name, gate in before.items():
-                self._groups[name].gate = gate
+            for group, gate in zip(groups, before, strict=True):
+                group.gate = gate
             raise
 
-    def _keep_open(self, group: _FencedGroup, until: float, longest_seconds: float) -> bool:
-        """Take both steps of a renewal for one open group or gate: all that a heartbeat needs at rest.
-
-        Return False at the first surprise; `renew` then goes on from what is noted in `group`.
-        """
-        slot, spare = group.slot, group.spare
-        if slot is None or not group.is_settled or spare in group.dirty:
-            return False
-        if not (ms := _lifetime_ms(min(until - self._clock(), longest_seconds + MARGIN_SECONDS))):
-            return False
-        key = group.number, spare
-        group.dirty.add(spare)
-        if not self._commit_or_install(self._tables.begin({key: ms})) or not _ends_in_time(self._clock(), ms, until):
-            return False
-        group.is_settled = False
+    def _give_chains(self, names: Iterable[str]) -> None:
+        """Give chains of their own, closed, to those of these groups that have none."""
+        lacking = {name: group for name in names if (group := self._groups.get(name)) and not group.has_chains}
+        self.close(lacking)
+        changes: list[Change] = []
+        for group in lacking.values():
+            group.has_chains = True
+            changes += self._tables.add_group(group.number)
         try:
-            self._netlink.commit(self._tables.switch([key], [(group.number, slot)]))
-        except OSError as error:
-            if error.errno != errno.ENOENT:
-                raise
-        else:
-            group.dirty.discard(slot)
-            group.slot = spare
-        group.is_settled = True
-        return group.slot == spare
+            self._keys.commit(changes + self._redirect(lacking.values()))
+        except OSError:
+            for group in lacking.values():
+                group.has_chains = False
+            raise
 
-    def _begin(self, lifetimes: Mapping[str, int]) -> bool:
-        """Let the spare keys live; return False if the tables had to be put back instead."""
-        groups = {self._groups[name].spare_key: self._groups[name] for name in lifetimes}
-        dirty = [key for key, group in groups.items() if group.spare in group.dirty]
-        for group in groups.values():
-            group.dirty.add(group.spare)
-        changes = self._tables.begin(dict(zip(groups, lifetimes.values(), strict=True)))
-        return self._commit_or_install([*self._tables.discard(dirty), *changes] if dirty else changes)
+    def _redirect(self, groups: Iterable[FencedGroup]) -> list[Change]:
+        """Return the changes that lead the addresses of groups to the chains that these use now."""
+        return self._tables.redirect([(it.chains, packed) for it in groups for packed in it.addresses], self._parked)
 
-    def _switch(self, names: list[str]) -> list[str]:
-        """Make the spare keys count; return whose did. One transaction for all, singly where one of them ran out."""
-        if not names:
-            return []
-        groups = [self._groups[name] for name in names]
-        counting = [(group.number, group.slot) for group in groups if group.slot is not None]
-        for group in groups:
-            group.is_settled = False
-        try:
-            self._netlink.commit(self._tables.switch([group.spare_key for group in groups], counting))
-        except OSError as error:
-            if error.errno != errno.ENOENT:
-                raise
-            for group in groups:
-                group.is_settled = True
-            if not self._is_whole():
-                self.install()
-                return []
-            if len(names) > 1:
-                return [done for name in names for done in self._switch([name])]
-            self._close(names)
-            return []
-        for group in groups:
-            if group.slot is not None:
-                group.dirty.discard(group.slot)
-            group.slot, group.is_settled = group.spare, True
-        return names
-
-    def _close(self, names: Iterable[str]) -> None:
-        groups = [self._groups[name] for name in names]
-        if groups and self._commit_or_install(self._tables.close(group.number for group in groups)):
-            for group in groups:
-                group.slot, group.is_settled = None, True
-
-    def _commit_or_install(self, changes: Sequence[Change]) -> bool:
-        """Commit; where the tables are gone put all of them back, closed, and return False."""
-        try:
-            self._netlink.commit(changes)
-        except OSError as error:
-            if error.errno not in (errno.ENOENT, errno.EEXIST) or self._is_whole():
-                raise
-            self.install()
+    def _restore(self) -> bool:
+        """Put the tables back, closed, if they are gone; return whether they were."""
+        if self._is_whole():
             return False
+        self.install()
         return True
 
     def _is_whole(self) -> bool:
@@ -466,16 +367,5 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
     return [key for elements in listed for key in keys_of(elements)]
 
 
-def _gates() -> dict[str, _FencedGroup]:
-    return {name: _FencedGroup(number=number) for name, number in zip(GATE_NAMES, GATES, strict=True)}
-
-
-def _ends_in_time(now: float, lifetime_ms: int, until: float) -> bool:
-    """Return whether an element that began before `now` has ended by `until`; a tick is for the kernel's rounding."""
-    return now + lifetime_ms / 1000 + TICK_SECONDS <= until
-
-
-def _lifetime_ms(seconds: float) -> int:
-    """Return for how long an element may live when so much is left; 0 when it is not worth it."""
-    seconds -= MARGIN_SECONDS
-    return int(seconds * 1000) if seconds >= _SHORTEST_SECONDS else 0
+def _gates() -> dict[str, FencedGroup]:
+    return {name: FencedGroup(number=number) for name, number in zip(GATE_NAMES, GATES, strict=True)}

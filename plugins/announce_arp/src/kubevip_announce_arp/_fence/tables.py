@@ -11,7 +11,8 @@ A fence is two tables of one name, `arp NAME` and `inet NAME`. In each
                                    else drops
 
 Where one lease holds a thousand groups, a gate opens all of them: it has two keys as a group has, and a renewal is that
-of one group.
+of one group. The kernel goes through all chains at each transaction, so most of a thousand groups have none. Their
+addresses lead to shared chains: those of their gate, or closed ones.
 
 Opening and renewing take two steps, which alternate between the two keys of a group (its slots):
 
@@ -38,17 +39,21 @@ from kubevip_netfilter.netlink import attribute
 from kubevip_netfilter.nftables import ARP, INET, Change, Transaction
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
 Key = tuple[int, int]  # the number of a group, and a slot: 0 or 1
 _Memberships = dict[int, tuple[tuple[int, str, str], ...]]
 
 #: What the tables look like. A version that makes them differently has another number, and replaces those it finds.
 LAYOUT = 1
+#: The same with shared chains.
+SHARING_LAYOUT = 2
 
 FAMILIES = (ARP, INET)
 #: The numbers of the gates: two, since a new lease may begin before the last group of the one before is closed.
 GATES = (1 << 30, (1 << 30) + 1)
+#: The number of the shared chains that let nothing pass.
+CLOSED = (1 << 30) + 2
 PRIORITY = -400  # before raw, defragmentation, connection tracking and any destination NAT
 _CHUNK = 500
 #: While the same groups are held, a renewal is one of few steps: two switches, and a lifetime of some milliseconds for
@@ -100,6 +105,7 @@ _ANSWERS: _Memberships = {
     20: ((INET, "linktarget6", "n"),),
 }
 _PACKETS: _Memberships = {4: ((INET, "group4", "g"),), 16: ((INET, "group6", "g"),), 20: ((INET, "link6", "g"),)}
+_ANSWER_MAPS: _Memberships = {size: tuple(it for it in sets if it[2]) for size, sets in _ANSWERS.items()}
 # What a host with the address says of its own accord would win back its neighbours: an ARP request that names the VIP
 # as its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
 _RULES_OUT = {
@@ -129,6 +135,10 @@ _DROPS = nft.verdict(nft.DROP)
 _DROPS_FOR_THIS_HOST = nft.is_for_this_host() + _DROPS
 
 _NAME = "kubevip_fence_"
+
+
+def _passes_by_keys(group: int) -> list[bytes]:
+    return [nft.constant(group << 1 | slot) + _PASSES for slot in (0, 1)]
 
 
 def table_name(instance: str) -> str:
@@ -201,8 +211,14 @@ class FenceTables:
     def add_group(self, group: int) -> list[Change]:
         """Add the chains of a group, closed."""
         own = nft.constant(group)
-        passes = [nft.constant(group << 1 | slot) + _PASSES for slot in (0, 1)]
-        passes += [own + rest for rest in _PASSES_BY_GATES]
+        return self._chains(group, _passes_by_keys(group) + [own + rest for rest in _PASSES_BY_GATES])
+
+    def add_shared_chains(self) -> list[Change]:
+        """Add the chains of the gates, and the closed ones."""
+        gates = [change for gate in GATES for change in self._chains(gate, _passes_by_keys(gate))]
+        return gates + self._chains(CLOSED, [])
+
+    def _chains(self, group: int, passes: list[bytes]) -> list[Change]:
         return [
             *self._chain(ARP, f"g{group}", (*passes, _DROPS)),
             # without `fib` a follower that routes traffic for the address would drop it
@@ -235,6 +251,15 @@ class FenceTables:
     def let_packets_pass(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
         """Take back what `stop_packets` did; refused (ENOENT) when that was not done."""
         return self._members(nft.DELSETELEM, _PACKETS, members)
+
+    def redirect(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes]) -> list[Change]:
+        """Lead fenced addresses to other chains: (number of the chains, key). Packets to `parked` ones still pass."""
+        stopped = [member for member in members if member[1] not in parked]
+        return [
+            change
+            for kind in (nft.DELSETELEM, nft.NEWSETELEM)
+            for change in self._members(kind, _ANSWER_MAPS, members) + self._members(kind, _PACKETS, stopped)
+        ]
 
     def lead(self, members: Iterable[tuple[int, int]]) -> list[Change]:
         """Let groups pass whenever a gate does: (group, gate)."""
@@ -306,11 +331,15 @@ class FenceTables:
 
     def _members(self, kind: int, memberships: _Memberships, members: Iterable[tuple[int, bytes]]) -> list[Change]:
         flags = nft.CREATE if kind == nft.NEWSETELEM else 0
-        sorted_out: dict[tuple[int, str], list[bytes]] = {}
+        alike: dict[tuple[int, int], list[bytes]] = {}
         for group, packed in members:
-            for family, name, goto in memberships[len(packed)]:
-                chain = f"{goto}{group}" if goto and kind == nft.NEWSETELEM else None
-                sorted_out.setdefault((family, name), []).append(nft.element(packed, goto=chain))
+            alike.setdefault((group, len(packed)), []).append(packed)
+        sorted_out: dict[tuple[int, str], list[bytes]] = {}
+        for (group, size), keys in alike.items():
+            for family, name, goto in memberships[size]:
+                chain, gap = f"{goto}{group}" if goto and kind == nft.NEWSETELEM else None, b"\xff" * size
+                head, _, tail = nft.element(gap, goto=chain).partition(gap)  # encoded once for all of them
+                sorted_out.setdefault((family, name), []).extend([head + key + tail for key in keys])
         return [
             Change(family, kind, flags, self._table + nft.text(2, name) + nft.nested(3, *chunk))
             for (family, name), elements in sorted_out.items()

@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING
 from anyio import current_time
 from attrs import define, frozen
 
-from kubevip_announce_arp._fence.fence import GATE_NAMES, LONGEST_SECONDS
+from kubevip_announce_arp._fence.fence import GATE_NAMES
+from kubevip_announce_arp._fence.keys import LONGEST_SECONDS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Mapping
