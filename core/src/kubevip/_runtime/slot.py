@@ -52,25 +52,29 @@ class Slot(Generic[T]):
             self._to_tell.extend(turn.set for turn in self._waiting)
             self._waiting.clear()
         if tell_now:
-            self._tell_some()  # before those who merely look on: they go on in the order in which they are told
+            self.tell_some()  # before those who merely look on: they go on in the order in which they are told
         self.content.set(thing)
 
-    async def usher(self, *, pause_seconds: float = 0.0, until: Event | None = None) -> None:
+    async def usher(self, *, pause_seconds: float = 0.0) -> None:
         """Tell all users that have not been told what became of the thing, some in each turn of the event loop.
 
         :param pause_seconds: how long to leave the processor to others after each turn; for work that nobody waits for.
-        :param until: when it is set the rest is left for the next time.
         """
         pause = 0.0
-        while self._to_tell and not (until is not None and until.is_set()):
+        while self._to_tell:
             await sleep(pause)
-            self._tell_some()
+            self.tell_some()
             pause = pause_seconds
 
     @property
     def is_behind(self) -> bool:
         """Whether there is somebody left to tell."""
         return bool(self._to_tell)
+
+    @property
+    def is_far_behind(self) -> bool:
+        """Whether more are left than `tell_some` tells."""
+        return len(self._to_tell) > USERS_PER_TURN
 
     async def while_filled(self, guarded: Callable[[T], Awaitable[None]], test: Callable[[T], bool] = _always) -> None:
         """Run `guarded(thing)` for each thing that comes and passes `test`; cancel it when the thing goes.
@@ -121,6 +125,7 @@ class Slot(Generic[T]):
                 self._waiting.pop(turn, None)
         return thing
 
-    def _tell_some(self) -> None:
+    def tell_some(self) -> None:
+        """Tell as many users as one turn of the event loop has time for."""
         for _ in range(min(USERS_PER_TURN, len(self._to_tell))):
             self._to_tell.popleft()()

@@ -15,13 +15,14 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from anyio import Event, Lock, create_task_group, current_time, sleep
-from attrs import define, field, frozen
+from attrs import define
 
 from kubevip._contract.toolbox.turns import in_turns
+from kubevip._runtime.leadership.expiries import Expiries
 from kubevip._runtime.slot import USERS_PER_TURN
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Sequence
+    from collections.abc import Callable, Generator, Iterable, Sequence
 
     from anyio.abc import TaskGroup
 
@@ -45,11 +46,8 @@ COLLECT_SECONDS = 0.02
 #: then find the next holder.
 RESET_SECONDS = 0.05
 
-#: The next holder needs about so much longer for each address.
-SECONDS_PER_ADDRESS = 0.00015
-
-#: Groups that are silent are released so many in a turn of the event loop.
-RELEASED_PER_TURN = 200
+#: The next holder needs about so much longer for each address, and for each group.
+SECONDS_PER_ADDRESS, SECONDS_PER_GROUP = 0.00015, 0.0003
 
 #: The rest of the work takes half a millisecond for each address, and nobody waits for it. Turns are so far apart that
 #: others have the processor most of the time, first of all the election, which has to renew.
@@ -67,7 +65,7 @@ class ReadyAddress:
     """The tenure in which all announcers raised it last, together with others."""
     raised_at: Sequence[float] = ()
     """When each of them had done that."""
-    attempt: _Begun | _Late | None = None
+    attempt: _Attempt | None = None
     """The last request by which it was to be raised together with others."""
 
 
@@ -75,24 +73,22 @@ class ReadyAddress:
 _Led = tuple[ReadyAddress, "Tenure"]
 
 
-@frozen(eq=False)
-class _Begun:
+@define(eq=False)
+class _Attempt:
+    """A request to raise addresses of a tenure; `waiting` are called in their turns when that was tried."""
+
     tenure: Tenure
-    done: Event = field(factory=Event)
+    waiting: list[Callable[[], None]]
+    is_done: bool = False
 
+    def finish(self) -> None:
+        self.is_done = True
+        while self.waiting:
+            self.waiting.pop(0)()
 
-@frozen(eq=False)
-class _Ended:
-    tenure: Tenure
-    done: Event = field(factory=Event)
-    outcome: list[bool] = field(factory=list[bool])
-
-
-@frozen(eq=False)
-class _Late:
-    address: ReadyAddress
-    tenure: Tenure
-    done: Event = field(factory=Event)
+    async def wait(self) -> None:
+        self.waiting.append((done := Event()).set)
+        await done.wait()
 
 
 class Takeovers:
@@ -103,12 +99,14 @@ class Takeovers:
         self._count = 0
         self.heirs: list[SupportsBatches] = []
         """Announcers that the version before has left addresses: these may be up before they are ready here."""
+        self.expiries: Expiries | None = None
+        """The timers that all groups share, while `run` runs."""
         self._is_running = False
-        self._begun: list[_Begun] = []
-        self._ended: list[_Ended] = []
-        self._late: list[_Late] = []
+        self._begun: list[_Attempt] = []
+        self._ended: list[tuple[Tenure, Callable[[bool], None]]] = []
+        self._late: list[tuple[ReadyAddress, _Attempt]] = []
         self._has_begun, self._has_ended, self._has_late = Event(), Event(), Event()
-        self._turns: deque[Event] = deque()  # of tasks that wait to do the rest of the work
+        self._turns: deque[Callable[[], None]] = deque()  # each begins the rest of the work for a group or address
         self._has_turns = Event()
         self._raising = 0  # how many batches are being raised
         self._quiet_until = -math.inf
@@ -147,61 +145,67 @@ class Takeovers:
         self._is_running = True
         try:
             async with create_task_group() as tg:
+                self.expiries = Expiries(tg)
                 tg.start_soon(self._keep_raising, tg)
                 tg.start_soon(self._keep_catching_up, tg)
                 tg.start_soon(self._keep_giving_turns)
                 tg.start_soon(self._keep_silencing)
         finally:
-            self._is_running = False
-            for done in (each.done for waiting in (self._begun, self._ended, self._late) for each in waiting):
-                done.set()
+            self._is_running, self.expiries = False, None
+            while self._ended:
+                self._ended.pop(0)[1](False)
+            for attempt in (*self._begun, *(attempt for _, attempt in self._late)):
+                attempt.finish()
             while self._turns:
-                self._turns.pop().set()
+                self._turns.pop()()
+
+    def call_in_turn(self, calls: Iterable[Callable[[], None]]) -> None:
+        """Call each when there is time for work that the network does not wait for. Only while `run` runs."""
+        self._turns.extend(calls)
+        self._has_turns.set()
 
     async def wait_for_turn(self) -> None:
         """Return when there is time for work that the network does not wait for."""
         if self._is_running:
-            self._queue([turn := Event()])
+            self.call_in_turn([(turn := Event()).set])
             await turn.wait()
 
-    async def raise_all(self, tenure: Tenure) -> None:
-        """Raise the addresses of a group that is led from now on; return when that was tried."""
-        if not self._is_running:
-            return
-        begun = _Begun(tenure)
-        self._begun.append(begun)
-        self._has_begun.set()
-        await begun.done.wait()
+    def raise_all(self, tenure: Tenure, tried: Callable[[], None]) -> None:
+        """Have the addresses raised of a group that is led from now on; call `tried()` afterwards, in its turn."""
+        if self._is_running:
+            self._begun.append(_Attempt(tenure, [tried]))
+            self._has_begun.set()
+        else:
+            tried()
 
     async def catch_up(self, address: ReadyAddress, tenure: Tenure) -> None:
         """Return when an address was tried together with others; at once, unless it or its task came out of turn."""
         if not self._is_running or tenure.remaining_seconds <= 0:
             return
         if address.attempt is None or address.attempt.tenure is not tenure:
-            address.attempt = late = _Late(address, tenure)
-            self._late.append(late)
+            address.attempt = late = _Attempt(tenure, [])
+            self._late.append((address, late))
             self._has_late.set()
-            await late.done.wait()
-        elif not address.attempt.done.is_set():
-            await address.attempt.done.wait()
+            await late.wait()
+        elif not address.attempt.is_done:
+            await address.attempt.wait()
             await self.wait_for_turn()
 
-    async def silence_all(self, tenure: Tenure) -> bool:
-        """Let nothing answer any more that `tenure` guarded; return False if that cannot be promised."""
-        if not self._is_running:
-            return False
-        ended = _Ended(tenure)
-        self._ended.append(ended)
-        self._has_ended.set()
-        await ended.done.wait()
-        return bool(ended.outcome)
+    def silence_all(self, tenure: Tenure, tried: Callable[[bool], None]) -> None:
+        """Have all silenced that `tenure` guarded; then tell `tried` whether the silence can be promised."""
+        if self._is_running:
+            self._ended.append((tenure, tried))
+            self._has_ended.set()
+        else:
+            tried(False)
 
     async def _keep_raising(self, tasks: TaskGroup) -> None:
         while True:
             await self._has_begun.wait()
             self._has_begun = Event()
             begun, self._begun = self._begun, []  # all that one decision moved was told in one turn
-            live = [each for each in begun if each.tenure.remaining_seconds > 0]
+            now = current_time()
+            live = [each for each in begun if each.tenure.valid_until > now]
             if live and self.has_many_groups:
                 logger.info("leading %s", _named([each.tenure for each in live]))
             led: list[_Led] = []
@@ -220,29 +224,25 @@ class Takeovers:
             self._has_late = Event()
             late, self._late = self._late, []
             led = [
-                (each.address, each.tenure)
-                for each in late
-                if each.tenure.remaining_seconds > 0 and each.address.listeners.listen_at_once(each.tenure)
+                (address, each.tenure)
+                for address, each in late
+                if each.tenure.remaining_seconds > 0 and address.listeners.listen_at_once(each.tenure)
             ]
-            await self._raise_for(late, led, tasks)
+            await self._raise_for([each for _, each in late], led, tasks)
 
-    async def _raise_for(self, waiting: Sequence[_Begun | _Late], led: Sequence[_Led], tasks: TaskGroup) -> None:
+    async def _raise_for(self, waiting: Sequence[_Attempt], led: Sequence[_Led], tasks: TaskGroup) -> None:
         """Raise addresses, then give those who wait their turns. Slow addresses hold up only their own tenures."""
 
         async def raise_slow() -> None:
             await _raise(slow, len(slow))  # together, as all of them wait for the same
-            self._queue(each.done for each in waiting if each.tenure in delayed)
+            self.call_in_turn(each.finish for each in waiting if each.tenure in delayed)
 
         self._raising += 1
         slow = await _raise(led, ADDRESSES_AT_ONCE)
         self._raising -= 1
         if delayed := {tenure for _, tenure in slow}:
             tasks.start_soon(raise_slow)
-        self._queue(each.done for each in waiting if each.tenure not in delayed)
-
-    def _queue(self, turns: Iterable[Event]) -> None:
-        self._turns.extend(turns)
-        self._has_turns.set()
+        self.call_in_turn(each.finish for each in waiting if each.tenure not in delayed)
 
     async def _keep_giving_turns(self) -> None:
         """Let the tasks of addresses go on, some at a time, while no takeover is under way."""
@@ -250,7 +250,7 @@ class Takeovers:
             await self._has_turns.wait()
             if not (self.has_many and (self._raising or self.quiet_seconds)):
                 for _ in range(min(USERS_PER_TURN, len(self._turns))):
-                    self._turns.popleft().set()
+                    self._turns.popleft()()
             if self._turns:
                 await sleep(PAUSE_SECONDS)
             else:
@@ -260,18 +260,17 @@ class Takeovers:
         while True:
             await self._has_ended.wait()
             self._has_ended = Event()
-            ended = tuple(self._ended)
+            ended, is_silent = tuple(self._ended), False
+            tenures = [tenure for tenure, _ in ended]
             try:
                 if self.has_many_groups:
-                    logger.info("no longer leading %s", _named([each.tenure for each in ended]))
-                if await self._silence([each.tenure for each in ended]):
-                    for each in ended:
-                        each.outcome.append(True)
+                    logger.info("no longer leading %s", _named(tenures))
+                is_silent = await self._silence(tenures)
             except Exception:  # a mistake in a plugin; then each address is waited for
                 logger.exception("addresses cannot be silenced in one go")
-            async for each in in_turns(ended, RELEASED_PER_TURN):
-                each.done.set()
-            del self._ended[: len(ended)]  # not sooner: `run` wakes them if this is cancelled
+            del self._ended[: len(ended)]  # not sooner: `run` tells them if this is cancelled
+            for _, tried in ended:
+                tried(is_silent)
 
     async def _silence(self, tenures: list[Tenure]) -> bool:
         """Return whether nothing of these tenures answers any more."""
@@ -280,7 +279,8 @@ class Takeovers:
         announcers = dict.fromkeys(announcer for address in addresses for announcer in reversed(address.announcers))
         announcers |= dict.fromkeys(self.heirs)
         is_silent = bool(announcers) and all([await announcer.silence_all(tenures) for announcer in announcers])
-        self._quiet_until = max(self._quiet_until, began + RESET_SECONDS + SECONDS_PER_ADDRESS * len(addresses))
+        needed = SECONDS_PER_ADDRESS * len(addresses) + SECONDS_PER_GROUP * len(tenures)
+        self._quiet_until = max(self._quiet_until, began + RESET_SECONDS + needed)
         if is_silent and len(addresses) > FEW:
             logger.info("silenced %d addresses in %.0f ms", len(addresses), 1000 * (current_time() - began))
         return is_silent

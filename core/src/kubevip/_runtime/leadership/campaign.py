@@ -3,18 +3,22 @@
 Promise: work that is guarded by a tenure has unwound before the election releases, whatever ended it: cancellation, a
 lapse of the lease, a loss, an error of the guarded work. An error of the election itself is the exception that the
 Election contract names: it raises without releasing, and the core unwinds.
+
+One decision may move a thousand groups. So a report wakes no task of its campaign until the network has seen all.
 """
 
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, create_task_group, current_time, sleep
+from anyio import CancelScope, Event, create_task_group, current_time, sleep, sleep_forever
 
 from kubevip._contract.election import Candidacy, Following, Leading
 from kubevip._contract.tenure import Tenure
 from kubevip._contract.toolbox.latest import Latest
+from kubevip._runtime.leadership.expiries import Expiries
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.takeovers import PAUSE_SECONDS, RESET_SECONDS, Takeovers
 from kubevip.errors import ElectionError
@@ -22,24 +26,17 @@ from kubevip.errors import ElectionError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from anyio.abc import TaskGroup
+
     from kubevip._contract.desired import Placement
     from kubevip._contract.election import Leadership
 
 
 class MovableTenure(Tenure):
-    """A tenure as its campaign has it: with what waits for its end."""
-
-    timer: CancelScope | None = None
-
-    def start_timer(self) -> CancelScope:
-        """Return a scope that is cancelled when this tenure ends before its lease does."""
-        self.timer = CancelScope(deadline=self.ends_at)
-        return self.timer
+    """A tenure as its campaign has it."""
 
     def move(self, valid_until: float) -> None:
-        """Move the end, the timer first: it is the only one where others share the lease."""
-        if self.timer is not None and not self._has_own_lease:
-            self.timer.deadline = valid_until
+        """Move the end."""
         self._move(valid_until)
 
 
@@ -56,13 +53,14 @@ class Campaign:
         self._group, self._takeovers = group, takeovers or Takeovers()
         self._tenures: Slot[MovableTenure] = Slot()
         self._addresses: Slot[MovableTenure] = Slot()  # the same, for addresses that can be silenced in one go
-        self._ended: list[MovableTenure] = []  # those whose addresses are not seen to yet: mostly the last one
-        self._is_silent = False  # whether they are silent, although some may still be there
-        self._is_planned = False  # whether it was given away before it ended
-        self._settled, self._changed = Event(), Event()
-        self._raising: CancelScope | None = None  # while addresses are raised in one go, or wait for their turn
-        self._timer: CancelScope | None = None  # while the end of a lease is waited for
-        self._settled.set()
+        self._silencing = 0  # how many tenures have ended, and wait for their addresses to be silenced
+        self._silenced: Event | None = None  # while somebody waits for that
+        self._is_silent = False  # whether the addresses are silent, although some may still be there
+        self._is_planned = False  # whether the last tenure was given away before it ended
+        self._changes = 0  # how often a tenure began or ended
+        self._ushering: CancelScope | None = None  # of the task that tells the addresses of the last change
+        self._stop_timer: Callable[[], None] | None = None
+        self._tasks: TaskGroup | None = None  # while this node stands
         self.leadership: Latest[Leadership] = Latest(Following())
 
     @property
@@ -114,21 +112,20 @@ class Campaign:
 
         async with create_task_group() as tg:
             tg.start_soon(campaign)
-            tg.start_soon(self._usher)
+            self._tasks = tg
             try:
-                await self._expire()  # until cancelled, or campaign() fails
+                await sleep_forever()  # until cancelled, or campaign() fails
             finally:
-                standing = False
+                standing, self._tasks = False, None
                 self._end()  # every guarded body unwinds, bounded by the announcers' own grace
-                self._settled.set()
+                is_in_one_go = self._silencing > 0 and self._takeovers.has_many
                 await self._tenures.unwound()
-                if self._ended and self._takeovers.has_many:
-                    with CancelScope(shield=True):  # bounded: one transaction, and a moment
-                        if await self._silence_ended():
-                            scope.cancel()  # the next holder need not wait until each of them has unwound
-                            await self._takeovers.wait_for_turn()
+                await self._wait_for_silencing()
+                if is_in_one_go and self._is_silent:
+                    scope.cancel()  # the next holder need not wait until each address has unwound
+                    with CancelScope(shield=True):  # bounded: a moment for each group
+                        await self._takeovers.wait_for_turn()
                 await self._addresses.unwound()
-                self._ended.clear()
                 self.leadership.set(Following())
                 scope.cancel()  # addresses are gone: release
 
@@ -153,83 +150,92 @@ class Campaign:
         if isinstance(now, Leading) and held is not None and held.term == now.term and held.remaining_seconds > 0:
             if now.lease is not held.lease:
                 held.move(now.valid_until)  # renewed, shortened, or (in the past) ended
+                if held.shares_lease:
+                    self._set_timer(held)
             return  # one that ran out is over although the timer has not come to it: who asked it has given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
             self._put(MovableTenure(self._group, now.term, now.valid_until, now.cause, lease=now.lease))
+            if not self._silencing:
+                self._see_to_addresses()
         self.leadership.set(now)
 
     def _end(self, valid_until: float = -math.inf) -> None:
         """End the tenure for good: a late renewal makes a new one. What it guards unwinds, by `valid_until` at best."""
         if (held := self.tenure.value) is not None:
-            held.timer = None  # left to ring in vain: to cancel a thousand timers would delay the release
             # first: a kernel lease need not wait for thousands to be told
             held.move(min(held.valid_until, valid_until))
-            self._ended.append(held)
-            self._is_silent = False
-            self._is_planned = held.remaining_seconds > 0
-            if self._settled.is_set():
-                self._settled = Event()
+            self._is_silent, self._is_planned = False, held.remaining_seconds > 0
             self._put(None)
+            if self._tasks is not None or self._silencing or self._takeovers.has_many:  # else a few unwind at once
+                self._silencing += 1
+                self._takeovers.silence_all(held, partial(self._note_silenced, held))
 
     def _put(self, tenure: MovableTenure | None) -> None:
+        self._changes += 1
+        if self._ushering is not None:
+            self._ushering.cancel()
         self._tenures.put(tenure)
         self._addresses.put(tenure, tell_now=False)
-        self._changed.set()
-        if tenure is not None and self._timer is not None:
-            self._timer.cancel()
-        if self._raising is not None:
-            self._raising.cancel()  # what was begun in the last tenure is not waited for
+        self._set_timer(tenure)
+        if self._tenures.is_behind and self._tasks is not None:
+            self._tasks.start_soon(self._tenures.usher)
 
-    async def _usher(self) -> None:
-        """Tell all that is guarded of tenures that begin and end; addresses after what is done for all in one go."""
-        while True:
-            await self._changed.wait()
-            self._changed = Event()
-            await self._tenures.usher()
-            if self._ended:
-                self._is_silent = await self._silence_ended()
-                if self._ended:  # one more, meanwhile
-                    continue
-            self._settled.set()
-            if self._changed.is_set():
-                continue
-            with CancelScope() as self._raising:
-                if (tenure := self.tenure.value) is not None:
-                    await self._takeovers.raise_all(tenure)
-                elif self._is_silent and self._takeovers.has_many:
-                    await self._takeovers.wait_for_turn()
-                elif self._is_silent and self._is_planned:
-                    await sleep(RESET_SECONDS)  # connections are reset when the next holder answers
-            self._raising = None
-            await self._addresses.usher(pause_seconds=PAUSE_SECONDS, until=self._changed)
+    def _set_timer(self, tenure: Tenure | None) -> None:
+        """Have the tenure ended at its time, in the place of any earlier timer."""
+        if self._stop_timer is not None:
+            self._stop_timer()
+            self._stop_timer = None
+        if tenure is not None and self._tasks is not None:
+            self._stop_timer = (self._takeovers.expiries or Expiries(self._tasks)).watch(tenure, self._end)
 
-    async def _silence_ended(self) -> bool:
-        """Silence the addresses of the tenures that have ended; return False if that cannot be promised."""
-        ended = tuple(self._ended)
-        is_silent = all([await self._takeovers.silence_all(over) for over in ended])
-        self._ended = [over for over in self._ended if over not in ended]
+    def _note_silenced(self, ended: MovableTenure, is_silent: bool) -> None:
         if is_silent:
-            for over in ended:  # others may lead from now on: nothing may defend what they announce
-                over.move(-math.inf)
-        return is_silent
+            ended.move(-math.inf)  # others may lead from now on: nothing may defend what they announce
+        self._silencing -= 1
+        if not self._silencing:
+            self._is_silent = is_silent
+            if self._silenced is not None:
+                self._silenced.set()
+                self._silenced = None
+            if self._tasks is not None:
+                self._see_to_addresses()
+
+    def _see_to_addresses(self) -> None:
+        """Have the addresses raised in one go, if this node leads; their tasks are told when there is time for it."""
+        usher = partial(self._start_ushering, self._changes)
+        if (tenure := self.tenure.value) is not None:
+            self._takeovers.raise_all(tenure, usher)
+        elif self._is_silent and self._takeovers.has_many:
+            self._takeovers.call_in_turn([usher])
+        else:  # connections are reset when the next holder answers
+            usher(RESET_SECONDS if self._is_silent and self._is_planned else 0.0)
+
+    def _start_ushering(self, change: int, delay_seconds: float = 0.0) -> None:
+        """Tell the tasks of the addresses of a change, until there is a newer one."""
+
+        async def usher() -> None:
+            if delay_seconds:
+                await sleep(delay_seconds)
+            if change == self._changes:
+                with CancelScope() as self._ushering:
+                    await self._addresses.usher(pause_seconds=PAUSE_SECONDS)
+
+        if change == self._changes and self._tasks is not None:
+            if delay_seconds or self._addresses.is_far_behind:
+                self._tasks.start_soon(usher)
+            else:
+                self._addresses.tell_some()
+
+    async def _wait_for_silencing(self) -> None:
+        while self._silencing:
+            self._silenced = self._silenced or Event()
+            with CancelScope(shield=True):  # bounded: one transaction
+                await self._silenced.wait()
 
     async def _wait_until_silent(self) -> None:
         """Return, also under cancellation, when nothing answers any more that an earlier report guarded."""
-        if not self._settled.is_set():
-            with CancelScope(shield=True):
-                await self._settled.wait()
+        await self._wait_for_silencing()
         if not self._is_silent:
             await self._addresses.unwound()
         await self._tenures.unwound()
-
-    async def _expire(self) -> None:
-        """End a tenure at its time: the only timer, however many virtual IPs hang on it."""
-        while True:
-            held = await self.tenure.wait_until(lambda tenure: tenure is not None)
-            assert held is not None  # the test above, which the type checker cannot see
-            with held.start_timer() as self._timer:
-                await held.lease.wait_until_over()
-            held.timer = self._timer = None
-            if self.tenure.value is held:
-                self._end()
