@@ -33,6 +33,8 @@ E0 = Device(index=2, name="e0", flags=0x10041)  # up and running
 
 
 class OneDevice:
+    readings = 0
+
     async def find(self, vip: VirtualIP) -> Device:
         return E0
 

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import logging
+import socket
 from collections.abc import AsyncGenerator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, closing
 from ipaddress import ip_address
 from typing import Any
 
@@ -16,6 +17,8 @@ from anyio.to_thread import run_sync
 from kubevip import Health, Lease, Tenure, VirtualIP
 from kubevip.testing import ManualTenure, make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
+from kubevip_announce_arp._netlink import devices
+from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
 from kubevip_announce_arp.plugin import ADDRESS, ARP
 
 pytestmark = [pytest.mark.anyio, pytest.mark.netns]
@@ -124,3 +127,50 @@ async def test_address_that_is_held_is_left_to_its_own_task(wire: Any, shell: An
         async with address.announce(VIPS[0], led["g0"], reports.append):
             raised = await address.raise_all([(vip, led[vip.group]) for vip in VIPS[:5]])
         assert raised == {"v1", "v2", "v3", "v4"}
+
+
+ADD_MANY = "seq -f 'address add 10.9.1.%g/32 dev e0' 200 | ip -batch -"
+
+
+async def test_news_of_a_link_ends_the_patience_with_addresses(wire: Any, shell: Any, monkeypatch: Any) -> None:
+    monkeypatch.setattr(devices, "_MANY_PATIENCE_SECONDS", 3600)
+    down = anyio.Event()
+    with closing(devices.Devices()) as known, fail_after(10):
+        await known.open()
+        known.listen(lambda event: isinstance(event, LinkEvent) and not event.flags & 1 and down.set())
+        shell(ADD_MANY)
+        async with anyio.create_task_group() as tg:
+            tg.start_soon(known.run)
+            while not known.where(ip_address("10.9.1.1")):
+                await sleep(0.01)
+            shell("ip link set e0 down")
+            await down.wait()
+            tg.cancel_scope.cancel()
+    assert known.device_named("e0").trouble
+
+
+async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell: Any) -> None:
+    shell("ip address add 10.9.1.200/32 dev e0")
+    has_read = anyio.Event()
+    with closing(devices.Devices()) as known, fail_after(10):
+        await known.open()
+        known._told.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+        known.listen(lambda event: event is None and has_read.set())
+        shell(f"ip address delete 10.9.1.200/32 dev e0; {ADD_MANY}")
+        async with anyio.create_task_group() as tg:
+            tg.start_soon(known.run)
+            await has_read.wait()
+            shell("ip address add 10.9.2.1/32 dev e0")
+            while not known.where(ip_address("10.9.2.1")):
+                await sleep(0.01)
+            tg.cancel_scope.cancel()
+    assert known.where(ip_address("10.9.1.200"))
+
+
+async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any) -> None:
+    """The removal at the end of one tenure is told when the next one has put the address back."""
+    monkeypatch.setattr(devices, "_PATIENCE_SECONDS", 3600)
+    async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address:
+        async with address.announce(VIPS[0], make_tenure(group="g0"), lambda health: None):
+            address._devices._tell(AddressEvent(socket.if_nametoindex("e0"), VIPS[0].address, 32, True, False, 0))
+    assert "somebody removed it" not in caplog.text

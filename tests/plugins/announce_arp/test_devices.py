@@ -39,11 +39,12 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Generator[socket.socket]:
         ]
 
     speaks, hears = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    rings, bell = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     hears.setblocking(False)
-    monkeypatch.setattr(devices, "open_event_socket", lambda: hears)
+    monkeypatch.setattr(devices, "open_event_socket", lambda links=0: bell if links else hears)
     monkeypatch.setattr(devices, "read_devices", lambda: ((), ()))
     monkeypatch.setattr(devices, "events", events)
-    with speaks, hears:
+    with speaks, hears, rings, bell:
         yield speaks
 
 

@@ -194,6 +194,16 @@ def test_fence_renews_other_groups_when_one_ran_out() -> None:
     assert renewal.lapsed == {"a"}
 
 
+def test_late_renewal_sends_nothing_that_the_kernel_refuses() -> None:
+    fence, model = make()
+    fence.renew({"a": model.now + 0.15})
+    model.now += 0.2
+    before, sent = model.commits, []
+    model.before_commit = lambda: sent.append(True)
+    assert fence.renew({"a": model.now + 0.15}) == Renewal(opened=frozenset("a"), lapsed=frozenset("a"))
+    assert model.commits - before == len(sent)
+
+
 def test_fence_restores_removed_tables() -> None:
     fence, model = make()
     fence.renew({"a": model.now + 5})

@@ -135,6 +135,7 @@ def test_kernel_refuses_a_late_renewal(wire: Wire, shell: Shell) -> None:
     fence = make_fence()
     assert fence.renew({"api": time.monotonic() + 0.08}).opened == {"api"}
     time.sleep(0.12)  # noqa: TID251 the kernel's own clock is what is tested
+    fence._keys._ends.clear()  # as if the process had been frozen after its last look at the clock
     renewal = fence.renew({"api": time.monotonic() + 0.5})
     assert renewal == Renewal(opened=frozenset({"api"}), lapsed=frozenset({"api"}))
 
@@ -217,6 +218,7 @@ def test_kernel_renews_other_groups_when_one_ran_out(wire: Wire) -> None:
     now = time.monotonic()
     fence.renew({"api": now + 0.06, "web": now + 5})
     time.sleep(0.1)  # noqa: TID251 the kernel's own clock is what is tested
+    fence._keys._ends.clear()
     now = time.monotonic()
     renewal = fence.renew({"api": now + 5, "web": now + 5})
     assert renewal == Renewal(opened=frozenset({"api", "web"}), lapsed=frozenset({"api"}))

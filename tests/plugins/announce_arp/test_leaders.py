@@ -177,7 +177,7 @@ async def test_given_group_stays_open_no_longer_than_it_may(rig: Rig) -> None:
     (opener,) = rig.open()
     given._move(current_time() + 0.1)
     assert (rig.woken, dict(rig.thread.renewing)) == (1, {})
-    lease.renew(current_time() + 0.3)
+    lease.renew(current_time() + 0.19)
     turn = rig.leaders.plan(current_time(), ())
     assert turn.until[opener] == pytest.approx(current_time() + 0.1 + OFFSET)
     rig.leaders.note_opened(turn.renew, turn.renew, turn.until)
@@ -186,7 +186,7 @@ async def test_given_group_stays_open_no_longer_than_it_may(rig: Rig) -> None:
     rig.leaders.lower(given)
     turn = rig.leaders.plan(current_time(), ())
     assert turn.close == {"given"}
-    assert turn.until[opener] == pytest.approx(current_time() + 0.3 + OFFSET)
+    assert turn.until[opener] == pytest.approx(current_time() + 0.19 + OFFSET)
 
 
 async def test_gate_is_closed_with_the_last_group_of_its_lease(rig: Rig) -> None:
@@ -229,10 +229,35 @@ async def test_gate_heeds_an_end_that_a_group_had_when_it_came(rig: Rig) -> None
 
 
 async def test_group_that_ran_out_leaves_its_gate_at_once(rig: Rig) -> None:
-    _, (given, kept) = sharing("given", "kept", seconds=3)
+    _, (given, kept) = sharing("given", "kept", seconds=0.19)
     for tenure in (given, kept):
         rig.leaders.join(tenure)
     given._move(current_time() + 0.1)
     rig.open()
-    await sleep(0.2)
+    await sleep(0.11)
     assert rig.leaders.plan(current_time(), ()).close == {"given"}
+
+
+async def test_ending_group_leaves_before_it_shuts_the_gate(rig: Rig) -> None:
+    lease, (given, kept) = sharing("given", "kept")
+    for tenure in (given, kept):
+        rig.leaders.join(tenure)
+    given._move(lease.valid_until)
+    (opener,) = rig.open()
+    await sleep(0.1)
+    woken = rig.woken
+    lease.renew(current_time() + 0.15)
+    assert rig.woken > woken
+    turn = rig.leaders.plan(current_time(), ())
+    assert (turn.close, turn.openers) == ({"given"}, {"kept": opener})
+    assert turn.until[opener] == pytest.approx(lease.valid_until + OFFSET)
+    assert rig.thread.renewing[opener]() == given.ends_at + OFFSET, "until the thread has closed the group"
+
+
+async def test_older_turn_renews_no_gate_past_a_newer_end(rig: Rig) -> None:
+    lease, (given,) = sharing("given")
+    rig.leaders.join(given)
+    turn = rig.leaders.plan(current_time(), ())
+    given._move(lease.valid_until)
+    rig.leaders.note_opened(turn.renew, turn.renew, turn.until)
+    assert not rig.thread.renewing

@@ -49,6 +49,8 @@ _RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
 #: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
 #: after some questions, since the holder announces an address for each.
 _STANDBY_DELAY_SECONDS, _STANDBY_AT_ONCE, _STANDBY_PAUSE_SECONDS = 0.5, 20, 0.01
+#: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
+_UNHEARD_SECONDS = 0.2
 #: It asks for so many addresses of a group, and for the rest when it has heard that the group has a holder.
 _STANDBY_SAMPLE = 50
 #: The record is written whole. While thousands of addresses are learned, it rests for so long for each that it has.
@@ -184,7 +186,7 @@ class Inquiry:
                 except OSError as error:  # then the claim takes longer
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
                 if len(self._wondering) % _STANDBY_AT_ONCE == 0:
-                    await sleep(_STANDBY_PAUSE_SECONDS)
+                    await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._wondering else _UNHEARD_SECONDS)
             self._wonders = Event()
 
     async def _record(self) -> None:

@@ -92,12 +92,7 @@ class Fence:
         generation = self._netlink.generation() - self._netlink.commits
         if described["layout"] not in (LAYOUT, SHARING_LAYOUT) or not self._is_whole():
             return False
-        groups = {
-            name: FencedGroup(
-                **{**group, "addresses": {*map(bytes.fromhex, group["addresses"])}, "dirty": {*group["dirty"]}}
-            )
-            for name, group in described["groups"].items()
-        }
+        groups = {name: _described(group) for name, group in described["groups"].items()}
         first, second = GATE_NAMES
         if any(group.gate == groups[second].number for group in groups.values()):
             groups[first], groups[second] = groups[second], groups[first]  # the next lease gets the first one
@@ -369,3 +364,8 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
 
 def _gates() -> dict[str, FencedGroup]:
     return {name: FencedGroup(number=number) for name, number in zip(GATE_NAMES, GATES, strict=True)}
+
+
+def _described(group: Mapping[str, Any]) -> FencedGroup:
+    sets: dict[str, Any] = {"addresses": {*map(bytes.fromhex, group["addresses"])}, "dirty": {*group["dirty"]}}
+    return FencedGroup(**{**group, **sets})

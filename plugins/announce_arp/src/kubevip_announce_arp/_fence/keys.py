@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+import math
 import time
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -82,6 +83,7 @@ class Keys:
         restore: Callable[[], bool],
     ) -> None:
         self._groups, self._tables, self._netlink, self._clock, self._restore = groups, tables, netlink, clock, restore
+        self._ends: dict[Key, float] = {}  # when each key that was begun runs out
 
     def renew(self, until: Mapping[str, float], longest_seconds: float) -> Renewal:
         """Let a key of each group count until its time, for `longest_seconds` at most; see `Fence.renew`."""
@@ -110,7 +112,10 @@ class Keys:
             now = self._clock()
             slack = 2 * (now - began)  # should this have taken too long, the next try expects it
             sound = [name for name, ms in lifetimes.items() if _ends_in_time(now, ms, until[name])]
-            switched = self._switch(sound)
+            over = {name for name in sound if self._has_run_out(self._groups[name], now)}
+            self._ends |= {self._groups[name].spare_key: now + ms / 1000 for name, ms in lifetimes.items()}
+            self.close(over)
+            switched = self._switch([name for name in sound if name not in over])
             opened.update(switched)
             if len(opened) == len(names):  # nearly always
                 return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
@@ -151,8 +156,12 @@ class Keys:
             return False
         key = group.number, spare
         group.dirty.add(spare)
-        if not self.commit(self._tables.begin({key: ms})) or not _ends_in_time(self._clock(), ms, until):
+        if not self.commit(self._tables.begin({key: ms})):
             return False
+        now = self._clock()
+        if not _ends_in_time(now, ms, until) or self._has_run_out(group, now):
+            return False
+        self._ends[key] = now + ms / 1000
         group.is_settled = False
         try:
             self._netlink.commit(self._tables.switch([key], [(group.number, slot)]))
@@ -164,6 +173,13 @@ class Keys:
             group.slot = spare
         group.is_settled = True
         return group.slot == spare
+
+    def _has_run_out(self, group: FencedGroup, now: float) -> bool:
+        """Return whether the kernel would refuse a switch.
+
+        It is better not asked: after a refusal it waits for an RCU grace period, for up to 350 ms on a busy machine.
+        """
+        return group.slot is not None and self._ends.get((group.number, group.slot), math.inf) <= now
 
     def _begin(self, lifetimes: Mapping[str, int]) -> bool:
         """Let the spare keys live; return False if the tables had to be put back instead."""

@@ -7,13 +7,13 @@ import socket
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, sleep, to_thread, wait_readable
+from anyio import CapacityLimiter, move_on_after, sleep, to_thread, wait_readable
 from attrs import evolve, frozen
 
 from kubevip import Interface, Machine, in_turns
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.inventory import read_default_devices, read_devices
-from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent, events, on_link
+from kubevip_announce_arp._netlink.route import GROUP_LINK, AddressEvent, LinkEvent, events, on_link
 from kubevip_announce_arp._netlink.route_socket import open_event_socket
 
 if TYPE_CHECKING:
@@ -78,8 +78,10 @@ def placed(vip: VirtualIP, device: Device) -> VirtualIP:
 _READS = 64  # messages in a row before others get a turn
 #: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
+#: News of a link ends that patience.
 _PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.4
 _MOST_TURNS = 200  # before listeners are told, if events never stop coming
+_MOST_WAITING = 50_000  # messages: more than a socket holds
 
 _MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
 
@@ -99,6 +101,9 @@ class Devices:
         self._listeners: set[Callable[[AddressEvent | LinkEvent | None], None]] = set()
         self._limiter = CapacityLimiter(1)
         self._told: socket.socket | None = None
+        self._bell: socket.socket | None = None  # readable when news of a link waits in `_told`, behind whatever else
+        self.readings = 0
+        """How often all events were taken in: the devices know all that happened before this last grew."""
 
     async def open(self) -> None:
         """Begin to listen to the kernel, then read how things are.
@@ -107,25 +112,30 @@ class Devices:
         """
         try:
             self._told = open_event_socket()  # first, so that nothing is missed while reading
+            self._bell = open_event_socket(GROUP_LINK)
             await self._read()
         except OSError as error:
             raise AnnounceError(f"the devices of this machine cannot be read: {error.strerror}") from error
 
     def close(self) -> None:
-        """Close the socket."""
-        if self._told is not None:
-            self._told.close()
+        """Close the sockets."""
+        for opened in (self._told, self._bell):
+            if opened is not None:
+                opened.close()
 
     async def run(self) -> None:
         """Take in what the kernel tells, until cancelled."""
         assert self._told is not None, "open() comes first"
+        assert self._bell is not None
         while True:
             await wait_readable(self._told)
             await sleep(_PATIENCE_SECONDS)
-            news = await self._take_in(self._told)
+            news = await self._take_in(self._told, self._bell)
             if news is None:
                 known = set(self._all_addresses())
-                await self._read()  # more was told than the socket could hold
+                _discard_waiting(self._told)  # more was told than it could hold; the lost events may have undone these
+                self.readings += 1
+                await self._read()
                 self._tell(None)
                 for entry in [entry for entry in self._all_addresses() if entry not in known]:
                     self._tell(entry)
@@ -133,19 +143,24 @@ class Devices:
             async for event in in_turns(news, _READS):
                 self._tell(event)
 
-    async def _take_in(self, told: socket.socket) -> list[AddressEvent | LinkEvent] | None:
+    async def _take_in(self, told: socket.socket, bell: socket.socket) -> list[AddressEvent | LinkEvent] | None:
         """Apply all events that wait, and return those that are news; None if some are lost.
 
         All of them first: an older one is not to be judged by what a newer one has ended.
         """
         news: list[AddressEvent | LinkEvent] = []
+        is_urgent = _discard_waiting(bell)
         for turn in range(_MOST_TURNS):
             if (received := self._receive(told)) is None:
                 return None
             news += filter(self.apply_event, received)
             if len(received) < _READS:
+                self.readings += 1
                 break
-            await sleep(_MANY_PATIENCE_SECONDS if turn == 0 and len(news) >= _READS else _PATIENCE_SECONDS)
+            patience = _MANY_PATIENCE_SECONDS if turn == 0 and len(news) >= _READS else _PATIENCE_SECONDS
+            with move_on_after(0 if is_urgent else patience):
+                await wait_readable(bell)
+                is_urgent = _discard_waiting(bell)
         return news
 
     def listen(self, listener: Callable[[AddressEvent | LinkEvent | None], None]) -> Callable[[], None]:
@@ -291,6 +306,19 @@ class Devices:
     def _all_addresses(self) -> Iterator[AddressEvent]:
         for entries in self._addresses.values():
             yield from entries.values()
+
+
+def _discard_waiting(told: socket.socket) -> bool:
+    """Drop the messages that wait in a socket; return whether there were any."""
+    for count in range(_MOST_WAITING):
+        try:
+            told.recv(1)
+        except BlockingIOError:
+            return count > 0
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+    return True
 
 
 def _device(event: LinkEvent) -> Device:

@@ -132,7 +132,7 @@ def encode_ahead(address: IPv4Address | IPv6Address, index: int, device: str, li
     rt.set_address(address, index, device, lifetime_seconds=lifetime_seconds, is_new=True)
 
 
-def open_event_socket() -> socket.socket:
+def open_event_socket(groups: int = rt.GROUP_LINK | rt.GROUP_IPV4_ADDRESS | rt.GROUP_IPV6_ADDRESS) -> socket.socket:
     """Open a non-blocking socket that the kernel tells of changes of links and addresses; see `route.events`."""
     told = socket.socket(
         socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, rt.NETLINK_ROUTE
@@ -141,7 +141,7 @@ def open_event_socket() -> socket.socket:
         told.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
         with suppress(PermissionError):  # for news of thousands of addresses: each takes up to two kilobytes there
             told.setsockopt(socket.SOL_SOCKET, _RCVBUFFORCE, 8 * _BUFFER_BYTES)
-        told.bind((0, rt.GROUP_LINK | rt.GROUP_IPV4_ADDRESS | rt.GROUP_IPV6_ADDRESS))
+        told.bind((0, groups))
     except OSError:
         told.close()
         raise

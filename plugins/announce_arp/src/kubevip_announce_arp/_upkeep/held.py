@@ -42,6 +42,8 @@ class Held:
     """Whether it is being taken off together with others."""
     problem: str = "not up yet"
     """Why it is not on its device; "" when it is."""
+    put_in_reading: int = -1
+    """`Devices.readings` when it was put up last: only a later reading is sure to know of that."""
     advice: str = ""
     """What to change although all is well; "" for nothing."""
     health: Health | None = None

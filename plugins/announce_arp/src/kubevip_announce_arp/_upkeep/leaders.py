@@ -39,9 +39,9 @@ class Opener:
     open_until: float = -math.inf
     is_shut: bool = False
 
-    def valid_until(self) -> float:
+    def valid_until(self, limit: float = math.inf) -> float:
         """Return until when it may be open, by time.monotonic(). May be called from any thread."""
-        return min(self.lasts_until(), self.limit)
+        return min(self.lasts_until(), self.limit, limit)
 
 
 @define(eq=False)
@@ -121,9 +121,11 @@ class Leaders:
     def plan(self, now: float, wanted: Iterable[str]) -> Turn:
         """Return what is to be done; `wanted` are groups to renew in any case, if they are led."""
         live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.valid_until > now}
+        for name in self._in_the_way(live, now):
+            del live[name]
         moved, self._moved = self._moved, set()
-        moved |= self._given - live.keys()  # they ran out before anybody said so, and their gate is open still
-        self._given = {name for name in self._given & live.keys() if live[name].tenure.ends_at < math.inf}
+        moved |= self._given - live.keys()  # they end before anybody said so, and their gate is open still
+        self._given = {name for name, leader in live.items() if leader.tenure.ends_at < math.inf and leader.is_led}
         openers = {one.opener.name: one.opener for one in live.values()}
         for opener in openers.values():
             opener.limit = math.inf
@@ -144,6 +146,17 @@ class Leaders:
             close=frozenset(close),
             openers={name: leader.opener.name for name, leader in live.items() if leader.is_led},
         )
+
+    @staticmethod
+    def _in_the_way(live: Mapping[str, Leader], now: float) -> list[str]:
+        """Return the groups to close a little before their ends: the gate would close with them, for all others."""
+        ending = {
+            name: one
+            for name, one in live.items()
+            if one.tenure.ends_at < math.inf and one.tenure.ends_at - now < (one.tenure.lease.valid_until - now) / 2
+        }
+        needed = {one.opener for name, one in live.items() if name not in ending} if ending else ()
+        return [name for name, one in ending.items() if one.opener in needed]
 
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
         """Take note of what became of openers that were `asked` for, or that `opened` unasked.
@@ -233,6 +246,8 @@ class Leaders:
         """Renew all groups of a lease."""
         if valid_until > current_time() and self._thread.renews(opener):
             self._thread.renew()
+            if self._given:  # they limit the gate, and may be in the way by now
+                self._wake()
             return
         self._thread.stop_renewing(opener)
         self._moved.update(name for name, leader in self._leaders.items() if leader.opener.name == opener)
@@ -257,8 +272,11 @@ class Leaders:
 
     def _renew_what_is_open(self, now: float) -> None:
         used = {leader.opener.name: leader.opener for leader in self._leaders.values() if leader.users}
+        for name in self._given & self._moved & self._leaders.keys():  # their ends are in no `limit` yet
+            used.pop(self._leaders[name].opener.name, None)
+        # The thread keeps today's limit: a plan lifts it before the groups are closed that it is for.
         self._thread.set_renewing(
-            {name: opener.valid_until for name, opener in used.items() if opener.open_until > now}
+            {name: partial(it.valid_until, it.limit) for name, it in used.items() if it.open_until > now}
         )
 
     def _until(self, tenure: Tenure) -> float:

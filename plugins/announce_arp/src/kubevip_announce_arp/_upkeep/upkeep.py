@@ -34,8 +34,8 @@ _logger = logging.getLogger("kubevip.address")
 
 #: For so long addresses are collected for the fence. The kernel checks all of it at each change, so a large one waits.
 _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
-#: While the fence has to be renewed, its thread takes so many in at a time: each may bring the chains of a group.
-_FENCED_AT_ONCE = 100
+#: While the fence has to be renewed, its thread takes so many addresses in at a time, and so many off their devices.
+_FENCED_AT_ONCE, _LOWERED_AT_ONCE = 500, 100
 
 
 class Upkeep:
@@ -255,11 +255,7 @@ class Upkeep:
             device = self._devices.device(index)
             carrier.step(now, device.trouble if device is not None else "gone")
         putting, self.putting = [held for held in self.putting if self._is_held(held)], {}
-        lowering = [held for held in self.lowering if not self._is_held_again(held)]
-        for held in self.lowering.keys() - set(lowering):
-            held.problem = ""
-            held.lowered.set()
-        self.lowering = {}
+        lowering = self._next_to_lower()
         work = self._plan(now, putting, lowering)
         if not work:
             self.guards.done()
@@ -282,6 +278,19 @@ class Upkeep:
                 self.work()
 
         self._thread.carry_out(work, done)
+
+    def _next_to_lower(self) -> list[Held]:
+        """Take out of `lowering` what is to be taken off now: all, unless the fence keeps the rest silent."""
+        waiting, self.lowering, lowering = self.lowering, {}, list[Held]()
+        for held in waiting:
+            if len(lowering) >= _LOWERED_AT_ONCE and not (held.is_lowering or self.fence.problem):
+                self.lowering[held] = None
+            elif self._is_held_again(held):
+                held.problem = ""
+                held.lowered.set()
+            else:
+                lowering.append(held)
+        return lowering
 
     def _troubles(self) -> tuple[dict[int, str], str, frozenset[str]]:
         carriers = {index: carrier.told for index, carrier in self.carriers.items()}
@@ -339,7 +348,7 @@ class Upkeep:
                 _logger.warning("missing vip=%s: %s", held.vip.name, problem)
             elif not problem and held in self.missing:
                 _logger.info("restored vip=%s", held.vip.name)
-            held.problem = problem
+            held.problem, held.put_in_reading = problem, self._devices.readings
             held.put.set()
             if held.is_entered and self._is_held(held):
                 (self.missing.add if problem else self.missing.discard)(held)
@@ -411,6 +420,9 @@ class Upkeep:
 
     def _miss(self, held: Held, why: str) -> None:
         """Put it back at once. Only if that fails is it a problem of this node's, which others may do better."""
+        if held.put_in_reading == self._devices.readings:  # the news may be of the tenure before
+            self.ask(self.putting, held)
+            return
         if held not in self.missing and held.tenure.remaining_seconds > 0:
             _logger.warning(
                 "missing vip=%s address=%s device=%s: %s", held.vip.name, held.vip.address, held.place.device, why
