@@ -190,7 +190,11 @@ async def test_disk_that_hangs_fills_no_memory() -> None:
     assert answer.round == 999
 
 
-async def test_other_tasks_run_between_what_waited_for_the_disk() -> None:
+@pytest.mark.parametrize("is_slow", [True, False])
+async def test_driver_lets_others_run_only_if_catching_up_is_slow(
+    is_slow: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kubevip_election_raft._machine.driver.CATCH_UP_SECONDS", 0 if is_slow else 60)
     rig, taken, seen = Rig(), list[int](), list[int]()
 
     def take(number: int) -> Callable[[Node, float], Ready]:
@@ -212,7 +216,7 @@ async def test_other_tasks_run_between_what_waited_for_the_disk() -> None:
                 seen.append(len(taken))
                 await checkpoint()
     assert taken == list(range(11))
-    assert len({count for count in seen if 0 < count < 11}) >= 3
+    assert any(0 < count < 11 for count in seen) == is_slow
 
 
 async def test_answer_that_needs_no_disk_leaves_at_once() -> None:

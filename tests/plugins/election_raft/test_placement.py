@@ -50,3 +50,12 @@ def test_new_group_waits_for_no_less_preferred_member() -> None:
         waits = placer()
         assert decide(waits, stands("n1", "n2", prefer=prefer), 1.0) == []
         assert waits.look_at == 1.05
+
+
+def test_many_new_groups_wait_longer_for_a_slow_member() -> None:
+    offers = Offers(version=1, offers=tuple(Offer(group=f"g{number}") for number in range(300)))
+    there = {name: Stand.of(Process(name=name, incarnation=1), offers) for name in NAMES}
+    waits = placer()
+    assert decide(waits, {"n1": there["n1"]}, 1.0) == decide(waits, {"n1": there["n1"]}, 1.3) == []
+    assert waits.look_at < 1.4
+    assert decide(waits, there, 1.3).count("n3") == 100

@@ -3,17 +3,13 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Container, Iterable
 
-from anyio import Event, sleep
+from anyio import sleep
 from attrs import define
 
 from kubevip import Candidacy, Cause, Following, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Holding, Rise, SoftState
-
-#: So many candidacies are told at a time, with such a pause. News of other members' groups waits longer.
-TOLD_AT_ONCE, PAUSE_SECONDS, NEWS_SECONDS = 150, 0.01, 0.05
 
 
 @define(kw_only=True, eq=False)
@@ -109,58 +105,6 @@ class Candidate:
             await self.candidacy.withdrawn()
         else:
             await sleep(max(0.0, seconds_left))
-
-
-class Backlog:
-    """Tells many candidacies of a decision, some at a time: a thousand at once would take longer than a lease.
-
-    It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
-
-    :param tell: tells candidacies how things are at that moment.
-    """
-
-    def __init__(self, tell: Callable[[Iterable[Candidate]], None]) -> None:
-        self._tell = tell
-        self._rising: dict[Candidate, None] = {}
-        self._others: dict[Candidate, None] = {}
-        self._has_rising, self._has_others = Event(), Event()
-
-    def tell(self, seats: Collection[Candidate], held: Container[str]) -> None:
-        """Tell these candidacies, now or soon; first those whose groups are `held` here."""
-        if len(seats) <= TOLD_AT_ONCE:
-            self._tell(seats)
-            return
-        for seat in seats:
-            if not seat.is_leading:
-                (self._rising if seat.candidacy.group in held else self._others)[seat] = None
-        self._tell([seat for seat in seats if seat.is_leading])
-        self._has_rising.set()
-        self._has_others.set()
-
-    async def tell_rising(self) -> None:
-        """Tell those that lead now, until cancelled."""
-        while True:
-            await self._has_rising.wait()
-            self._has_rising = Event()
-            while self._rising:
-                self._tell_some(self._rising)
-                await sleep(PAUSE_SECONDS)
-
-    async def tell_others(self) -> None:
-        """Tell the rest while no candidacy waits to lead, until cancelled."""
-        while True:
-            await self._has_others.wait()
-            self._has_others = Event()
-            while self._others:
-                await sleep(NEWS_SECONDS)
-                if not self._rising:
-                    self._tell_some(self._others)
-
-    def _tell_some(self, waiting: dict[Candidate, None]) -> None:
-        some = [*waiting][:TOLD_AT_ONCE]
-        for seat in some:
-            del waiting[seat]
-        self._tell(some)
 
 
 def _cause_of(rise: Rise, offset: float) -> Cause:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import logging
-import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from random import Random
@@ -12,16 +11,15 @@ from random import Random
 from anyio import (
     Event,
     create_task_group,
-    current_time,
     get_cancelled_exc_class,
     move_on_after,
     sleep,
 )
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy, Handover, Latest, Lease
+from kubevip import Candidacy, Handover, Latest
 from kubevip.errors import ElectionError
-from kubevip_election_raft._candidate import Backlog, Candidate
+from kubevip_election_raft._candidates import TAKEOVER_SECONDS, Candidates
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -49,6 +47,14 @@ MOST_GROUPS = 3000
 #: What this member stands for is told again no sooner than after so long for each group: at the start groups come one
 #: by one, and telling all costs a good part of that time, here and at every peer.
 TELL_SECONDS_PER_GROUP = 1e-4
+
+#: While more than a few groups come in so short a time, this member is busy starting them. It offers them afterwards,
+#: when it has the time to keep a lease.
+FEW_NEW_GROUPS, GATHER_SECONDS = 4, 0.02
+
+#: A leader that stops with more groups resigns once the others have taken over. It is busy for seconds then, and would
+#: take punctual members for silent.
+MANY_GROUPS = 100
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
@@ -87,21 +93,18 @@ class RaftElection:
         self._silent, self._handover_seconds = silent, 0.0
         self._secret, self._inheritance = secret, Inheritance(None if before is None else before.member, clock)
         self._process, self._members, self._clock, self._describe = process, tuple(members), clock, describe
-        self._last_terms, self._is_witness, self._explain = last_terms, is_witness, explain
+        self._is_witness, self._explain = is_witness, explain
         self._driver: Driver | None = None
         self._tasks: TaskGroup | None = None
-        self._candidates: dict[str, Candidate] = {}
-        self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
         self._marked: object = None
         self._marks: Sequence[str] = ()
         self._is_leaving = False
         self._offers_changed = Event()
         self._state: Latest[SoftState | None] = Latest(None)
-        self._lease = Lease(-math.inf)  # of all groups that are held here
-        self._backlog = Backlog(self._tell_now)
+        self._candidates = Candidates(process.name, last_terms, clock, self._inheritance.claim)
         self._releases = Releases(self._wait_until_withdrawn)
         self._leader_requests = LeaderRequests(process.name, self._state, clock=clock, rng=rng)
-        self._contact = Contact(self._state, self._longest_promise, self._tell_all)
+        self._contact = Contact(self._state, self._longest_promise, self._tell_contact)
 
     @property
     def follows_fitness(self) -> bool:
@@ -133,8 +136,7 @@ class RaftElection:
             self._tasks = tg
             tg.start_soon(driver.run)
             tg.start_soon(self._tell_offers)
-            tg.start_soon(self._backlog.tell_rising)
-            tg.start_soon(self._backlog.tell_others)
+            tg.start_soon(self._candidates.run)
             tg.start_soon(self._releases.run, driver)
             tg.start_soon(self._contact.run)
             await self._inheritance.run()
@@ -157,26 +159,18 @@ class RaftElection:
 
         :raises ElectionError: when this member stands for as many as it can already.
         """
-        if len(self._candidates) >= MOST_GROUPS and candidacy.group not in self._candidates:
+        if len(self._candidates.by_group) >= MOST_GROUPS and candidacy.group not in self._candidates.by_group:
             raise ElectionError(
                 f"group {candidacy.group!r} is refused: a member takes part in {MOST_GROUPS} groups at most. "
                 "Let virtual IPs share a group"
             )
-        seat = Candidate(candidacy=candidacy, term=self._last_terms.get(candidacy.group, 0), own=self._process.name)
-        self._candidates[candidacy.group] = seat
-        if not candidacy.shares_lease:
-            self._renewed_by_report[candidacy.group] = seat
         try:
-            if (state := self._state.value) is not None:
-                self._tell((seat,), state)
-            await self._follow_fitness(candidacy)
+            with self._candidates.standing(candidacy):
+                await self._follow_fitness(candidacy)
         except get_cancelled_exc_class():
-            self._remove_candidate(seat)
             with move_on_after(candidacy.grace_seconds, shield=True):
                 await self._release(candidacy.group)
             raise
-        finally:
-            self._remove_candidate(seat)
 
     async def relieve(self) -> None:
         """Have everything that is held here placed elsewhere; return when nothing is held here any more.
@@ -209,6 +203,13 @@ class RaftElection:
         if passes_vote.value:
             with move_on_after(VOTE_SECONDS):
                 await self._state.wait_until(self._has_no_vote)
+        elif len(self._candidates.by_group) > MANY_GROUPS and self._tasks is not None:
+            self._tasks.start_soon(self._resign_soon, driver)
+
+    @staticmethod
+    async def _resign_soon(driver: Driver) -> None:
+        await sleep(TAKEOVER_SECONDS)
+        driver.do("resign soon", lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
 
     def _has_no_vote(self, state: SoftState | None) -> bool:
         return state is not None and all(record.name != self._process.name for record in state.agreed.members)
@@ -269,31 +270,13 @@ class RaftElection:
         elif state.holdings is before.holdings and state.leaving is before.leaving and state.agreed is before.agreed:
             if state.until != before.until:
                 self._state.set(state)
-                self._renew(state)
-                if self._renewed_by_report:
-                    self._tell(self._renewed_by_report.values(), state)
+                self._candidates.tell_renewal(state)
             return
         if before is not None and state.agreed.members is not before.agreed.members:
             self._offers_changed.set()  # it may be a witness now, or none any more
         self._state.set(state)
-        self._renew(state)
-        self._tell(self._affected(before, state), state)
+        self._candidates.tell_change(state)
         self._releases.withdraw(state.leaving)
-
-    def _affected(self, before: SoftState | None, state: SoftState) -> Sequence[Candidate]:
-        """Return the candidacies for which something is different now, but for the end of their leases."""
-        if before is None:
-            return tuple(self._candidates.values())
-        pairs = (
-            (before.holdings, state.holdings),
-            (before.leaving, state.leaving),
-            (before.agreed.placements, state.agreed.placements),
-        )
-        changed: set[str] = set()
-        for old, new in pairs:
-            if old is not new:
-                changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
-        return [seat for group, seat in self._candidates.items() if group in changed]
 
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
         """Take what a peer said in one breath."""
@@ -313,45 +296,11 @@ class RaftElection:
         assert self._driver is not None  # as above
         self._driver.do((peer, "lost"), lambda node, now: node.disconnected(peer, now))
 
-    def _tell_all(self) -> None:
-        if (state := self._state.value) is not None:
-            self._tell(tuple(self._candidates.values()), state)
-
-    def _renew(self, state: SoftState) -> None:
-        """Make the lease of all groups last as long as it does now."""
-        now = current_time()  # before the other clock is read: a stall between them makes it end earlier, never later
-        until = state.until + now - self._clock.now()
-        if until <= now or self._lease.renew(until):
-            return
-        self._lease = Lease(until)
-        for seat in self._candidates_of(state.holdings):
-            seat.renew_term()
-        self._tell(self._candidates_of(state.holdings), state)
-
-    def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
-        return [seat for group in groups if (seat := self._candidates.get(group)) is not None]
+    def _tell_contact(self) -> None:
+        self._candidates.set_contact(is_there=self._contact.is_there)
 
     def _longest_promise(self) -> float:
         return self._driver.node.timing.promise_seconds if self._driver is not None else 0.0
-
-    def _tell(self, seats: Collection[Candidate], state: SoftState) -> None:
-        self._backlog.tell(seats, state.holdings)
-
-    def _tell_now(self, seats: Iterable[Candidate]) -> None:
-        state = self._state.value
-        assert state is not None  # nobody is told before there is one
-        # The order of the two readings matters: a stall between them makes the tenure end earlier, never later.
-        anyio_now = current_time()
-        now = self._clock.now()
-        for seat in seats:
-            if self._candidates.get(seat.candidacy.group) is not seat:  # it ended while it waited
-                continue
-            holding = state.holdings.get(seat.candidacy.group)
-            if holding is not None and holding.until <= now:
-                holding = None
-            if holding is not None:
-                self._inheritance.claim(seat.candidacy.group)
-            seat.tell(state, holding, anyio_now - now, self._lease, is_in_touch=self._contact.is_there)
 
     def _log(self, state: SoftState) -> None:
         match state.role:
@@ -362,7 +311,7 @@ class RaftElection:
             case _:
                 logger.debug("%s term=%d", state.role.value, state.term)
 
-    # ElectionTimer and leaving
+    # Standing and leaving
 
     def _offers(self) -> tuple[Offer, ...]:
         records = self._driver.node.records if self._driver is not None else ()
@@ -370,7 +319,7 @@ class RaftElection:
         is_witness = self._is_witness if known is None else known.is_witness
         if is_witness:
             return ()
-        return self._inheritance.complete(seat.offer() for seat in self._candidates.values())
+        return self._inheritance.complete(seat.offer() for seat in self._candidates.by_group.values())
 
     @property
     def _promise_seconds(self) -> float:
@@ -380,14 +329,7 @@ class RaftElection:
     @property
     def unfenced_seconds(self) -> float:
         """How long addresses without a fence need until another node may take them."""
-        return max((seat.candidacy.soonest_takeover() for seat in self._candidates.values()), default=0.0)
-
-    def _remove_candidate(self, seat: Candidate) -> None:
-        group = seat.candidacy.group
-        if self._candidates.get(group) is seat:
-            del self._candidates[group]
-            self._renewed_by_report.pop(group, None)
-            self._last_terms[group] = seat.term
+        return max((seat.candidacy.soonest_takeover() for seat in self._candidates.by_group.values()), default=0.0)
 
     async def _follow_fitness(self, candidacy: Candidacy) -> None:
         seen = -1
@@ -401,11 +343,16 @@ class RaftElection:
 
     async def _tell_offers(self) -> None:
         """Tell the node what this member stands for; once for all that changes in the same moment, or soon after."""
+        known = 0
         while True:
             await self._offers_changed.wait()
+            while len(self._candidates.by_group) > known + FEW_NEW_GROUPS:
+                known = len(self._candidates.by_group)
+                await sleep(GATHER_SECONDS)
+            known = len(self._candidates.by_group)
             self._offers_changed = Event()
             self._offer()
-            await sleep(TELL_SECONDS_PER_GROUP * len(self._candidates))
+            await sleep(TELL_SECONDS_PER_GROUP * len(self._candidates.by_group))
 
     def _offer(self) -> None:
         if self._driver is not None:
@@ -417,7 +364,7 @@ class RaftElection:
 
     async def _wait_until_withdrawn(self, group: str) -> None:
         """Return when nothing of `group` is up here any more; its candidacy was told that it does not hold it."""
-        candidate = self._candidates.get(group)
+        candidate = self._candidates.by_group.get(group)
         if self._inheritance.may_be_up(group):
             await self._inheritance.wait_until_down(group)
         elif candidate is not None and self._driver is not None:
@@ -427,8 +374,8 @@ class RaftElection:
         """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
         if self._driver is None or self._inheritance.may_be_up(group):  # then the promises of others end it
             return
-        await self._releases.release((group,), Node.release)
-        if self._candidates:
+        await self._releases.release(group)
+        if self._candidates.by_group:
             self._offers_changed.set()
             return
         self._offer()

@@ -8,14 +8,19 @@ raises ShapeError and nothing else.
 from __future__ import annotations
 
 import types
+from collections import deque
 from collections.abc import Callable, Mapping
 from functools import cache, partial
+from operator import attrgetter
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
 import attrs
 
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
+#: The items of a long list about groups are mostly alike, but for their `group`. So the other fields of so many recent
+#: items are kept, to be written or parsed once.
+_RECENT_ITEMS = 8
 
 T = TypeVar("T")
 Parser = Callable[[Any], Any]  # takes what JSON gave, which can be anything; hence Any
@@ -31,6 +36,8 @@ def to_plain(value: Any) -> Any:
     if kind in _PLAIN_PARSERS or value is None:
         return value
     if kind is tuple:
+        if len(value) > _RECENT_ITEMS and hasattr(value[0], "group"):
+            return _write_about_groups(value)
         return [to_plain(item) for item in value]
     if kind is dict:
         return {key: to_plain(item) for key, item in value.items()}
@@ -39,6 +46,36 @@ def to_plain(value: Any) -> Any:
         if not fields[name]:
             del fields[name]
     return fields
+
+
+def _write_about_groups(items: tuple[Any, ...]) -> list[dict[str, Any]]:
+    others_of = attrgetter(*[field.name for field in attrs.fields(items[0].__class__) if field.name != "group"])
+    write = _remembering(to_plain)
+    return [{**write(others_of(item), item), "group": item.group} for item in items]
+
+
+def _parse_about_groups(cls: type[Any], value: Any) -> tuple[Any, ...]:
+    read = _remembering(partial(parse_fields, cls))
+
+    def parse_item(item: Any) -> Any:
+        fields = read({**parse_dict(item, cls.__name__), "group": ""}, item)
+        return build(cls, {**fields, "group": parse_name(item.get("group"))})
+
+    return _parse_list(value, parse_item)
+
+
+def _remembering(convert: Parser) -> Callable[[object, Any], dict[str, Any]]:
+    """Return a function of a key and an item: it converts the item, unless a recent one had an equal key."""
+    recent = deque[tuple[object, dict[str, Any]]](maxlen=_RECENT_ITEMS)
+
+    def converted(key: object, item: Any) -> dict[str, Any]:
+        for known, fields in recent:
+            if known == key:
+                return fields
+        recent.appendleft((key, convert(item)))
+        return recent[0][1]
+
+    return converted
 
 
 def parse(cls: type[T], data: Any) -> T:
@@ -191,6 +228,8 @@ def _parser(wanted: Any) -> Parser:
         return lambda value: None if value is None else inner(value)
     if origin is tuple:
         items: tuple[Any, ...] = get_args(wanted)
+        if attrs.has(items[0]) and "group" in attrs.fields_dict(items[0]):
+            return partial(_parse_about_groups, items[0])
         parse_item = _parser(items[0])
         return lambda value: _parse_list(value, parse_item)
     if origin is not None:  # Mapping[str, T] is the only other one

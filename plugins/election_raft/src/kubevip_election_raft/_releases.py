@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections import deque
+from collections.abc import Awaitable, Callable, Iterable
 
-from anyio import Event, create_task_group
+from anyio import Event, create_task_group, move_on_after
 from anyio.lowlevel import checkpoint
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._machine.driver import Driver
 
-#: So many tasks wait for the groups of one decision. More groups share them: they fall silent together, and a task for
-#: each would take longer than that.
-MOST_TASKS = 20
-
-#: Releases groups: a method of the node.
-Release = Callable[[Node, Iterable[str], float], Ready]
+#: One task waits for the groups of a decision, one after the other: they fall silent together, and a task for each
+#: would take longer than that. A group may be stuck, so twice as many tasks join it each time that so long has passed.
+PATIENCE_SECONDS = 0.02
 
 
 class Releases:
@@ -30,20 +28,24 @@ class Releases:
         self._wait_until_withdrawn = wait_until_withdrawn
         self._driver: Driver | None = None
         self._withdrawing: set[str] = set()
-        self._waiting: list[str] = []
-        self._is_waiting = Event()
-        self._batches: dict[Release, tuple[list[str], Event]] = {}  # groups, and when they were released
+        self._waiting: deque[str] = deque()  # of these, those that no task waits for yet
+        self._withdrawn: list[str] = []  # and those that are to be released
+        self._is_waiting, self._has_withdrawn = Event(), Event()
+        self._unwanted: tuple[list[str], Event] | None = None  # groups, and when they were released
 
     async def run(self, driver: Driver) -> None:
         """Give back what `withdraw` named, until cancelled."""
         self._driver = driver
         async with create_task_group() as tg:
+            tg.start_soon(self._keep_releasing, driver)
+            tasks = 1
             while True:
-                await self._is_waiting.wait()
+                with move_on_after(PATIENCE_SECONDS if self._waiting else None) as patience:
+                    await self._is_waiting.wait()
                 self._is_waiting = Event()
-                groups, self._waiting = self._waiting, []
-                for first in range(min(len(groups), MOST_TASKS)):
-                    tg.start_soon(self._withdraw, groups[first::MOST_TASKS])
+                tasks = min(max(2 * tasks, 1) if patience.cancelled_caught else 1, len(self._waiting))
+                for _ in range(tasks):
+                    tg.start_soon(self._wait_for_groups)
 
     def withdraw(self, groups: Iterable[str]) -> None:
         """Give back these groups, unless that is under way."""
@@ -53,25 +55,35 @@ class Releases:
             self._waiting += new
             self._is_waiting.set()
 
-    async def _withdraw(self, groups: Sequence[str]) -> None:
-        try:
-            for group in groups:
-                await self._wait_until_withdrawn(group)
-            await self.release(groups, Node.release_leaving)
-        finally:
-            self._withdrawing.difference_update(groups)
+    async def _wait_for_groups(self) -> None:
+        while self._waiting:
+            group = self._waiting.popleft()
+            await self._wait_until_withdrawn(group)
+            self._withdrawn.append(group)
+            self._has_withdrawn.set()
 
-    async def release(self, groups: Sequence[str], release: Release) -> None:
-        """Release groups in one step with all others that are released in the same turn of the event loop."""
-        if (batch := self._batches.get(release)) is not None:
-            batch[0].extend(groups)
+    async def _keep_releasing(self, driver: Driver) -> None:
+        while True:
+            await self._has_withdrawn.wait()
+            self._has_withdrawn = Event()
+            driver.do("withdrawn", self._release_withdrawn)
+
+    def _release_withdrawn(self, node: Node, now: float) -> Ready:
+        groups, self._withdrawn = self._withdrawn, []
+        self._withdrawing.difference_update(groups)
+        return node.release_leaving(groups, now)
+
+    async def release(self, group: str) -> None:
+        """Release a group that is not wanted any more, in one step with all others of this turn of the event loop."""
+        if (batch := self._unwanted) is not None:
+            batch[0].append(group)
             await batch[1].wait()
             return
-        groups, is_released = self._batches[release] = [*groups], Event()
+        groups, is_released = self._unwanted = [group], Event()
         try:
             await checkpoint()
         finally:
-            del self._batches[release]
+            self._unwanted = None
             if self._driver is not None:
-                self._driver.do((release.__name__, *groups), lambda node, now: release(node, groups, now))
+                self._driver.do(("release", *groups), lambda node, now: node.release(groups, now))
             is_released.set()

@@ -7,7 +7,7 @@ waits its turn. So an answer to a heartbeat leaves before the task that read it 
 
 What waits is bounded, however long the disk takes: of one key only the newest is kept, in the place of the older, as
 any message may be lost and a newer one says more. Afterwards it is put to the node one by one, and the other tasks run
-in between.
+in between if that takes long.
 """
 
 from __future__ import annotations
@@ -41,6 +41,10 @@ LATE_PART = 0.2
 #: A late loop is also a late reader: what arrived meanwhile, which it takes in so many turns, may be the heartbeat that
 #: is missed.
 TURNS_TO_READ = 2
+
+#: Events that waited for the disk are handled for so long before other tasks run. With one event in each turn of a busy
+#: loop, new ones would come faster than old ones go, and every heartbeat would wait in line.
+CATCH_UP_SECONDS = 0.02
 
 Action = Callable[[Node, float], Ready]
 
@@ -198,10 +202,13 @@ class Driver:
             if ready.messages:
                 self._send(ready.messages)
             self._perform(partial(_saved, ready))
+            pause_at = self._clock.now() + CATCH_UP_SECONDS
             while self._inbox and self._unsaved is None:
+                if self._clock.now() >= pause_at:
+                    await anyio.lowlevel.checkpoint()
+                    pause_at = self._clock.now() + CATCH_UP_SECONDS
                 key = next(iter(self._inbox))
                 self._attend_to(key, self._inbox.pop(key))
-                await anyio.lowlevel.checkpoint()
             self._catches_up = False
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 from collections import Counter
 from collections.abc import Callable, Mapping, Sequence
+from functools import cache
 
 from attrs import define, field, frozen
 
@@ -28,6 +29,10 @@ GROUPS_PER_ENTRY = 256
 #: So many are placed at once among a few members, in a few milliseconds; the others follow when messages were taken
 #: that came meanwhile. Among many members they are fewer, as each of these is looked at for each group.
 MOST_AT_ONCE, FEW_MEMBERS = 512, 5
+
+#: Members need different times to start many groups, and the fastest would get all. So more than a few new groups wait
+#: for the other members, so much longer for each.
+FEW_NEW_GROUPS, SETTLE_SECONDS_PER_GROUP = 100, 0.001
 
 
 #: Why a process is not there, for people; empty when it is, or may be.
@@ -127,7 +132,7 @@ class Placer:
                 self.look_at = now
                 break
             if load is None:
-                load = self.load(stands)
+                load, gone = self.load(stands), cache(gone)
             placed = self._decide_one(group, stands, gone, load, now)
             if placed is not None:
                 weight = self._weight(stands, group)
@@ -193,6 +198,8 @@ class Placer:
             return True
         is_missed = any(self._is_missed(group, stand, candidates) for stand in candidates)
         wait = self.prefer_seconds if is_missed else self.settle_seconds
+        if len(self._unplaced) > FEW_NEW_GROUPS:
+            wait += SETTLE_SECONDS_PER_GROUP * len(self._unplaced)
         due = self._offered_at.setdefault(group, now) + wait
         if now < due:
             self.look_at = min(self.look_at, due)

@@ -202,7 +202,7 @@ class Holder:
         """Note that the holder before let go of `group` now; for people."""
         claimed = self._claimed.get(group)
         if claimed is not None and claimed.tenure == 0:
-            claimed.rise = evolve(claimed.rise, silent_since=now)
+            claimed.rise = Rise(why=claimed.rise.why, silent_since=now, stood_at=claimed.rise.stood_at)
 
     # Asking
 

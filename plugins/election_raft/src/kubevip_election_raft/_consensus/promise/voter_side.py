@@ -43,7 +43,7 @@ class Period:
     until: float
 
 
-@frozen(kw_only=True)
+@define(kw_only=True, eq=False)  # never changed; a frozen one takes three times as long to make, for each group
 class Promise:
     """A promise that was given; the period is that of everything that was promised with it."""
 

@@ -5,7 +5,7 @@ The log says who *should* hold which group, and who is a member; never who holds
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any
 
 from attrs import Attribute, field, frozen
@@ -90,6 +90,15 @@ class Place:
     """Says who is to hold some groups from now on."""
 
     placed: tuple[Placed, ...]
+
+    def placements(self, grant: Grant) -> Iterator[tuple[str, Placement | None]]:
+        """Yield each group with its placement by `grant`; groups that are placed alike share one object."""
+        made: dict[tuple[int, str], Placement] = {}
+        for placed in self.placed:
+            key = id(placed.process), placed.why
+            if key not in made and placed.process is not None:
+                made[key] = Placement(process=placed.process, grant=grant, why=placed.why)
+            yield placed.group, made.get(key)
 
 
 @frozen(kw_only=True)
@@ -182,12 +191,11 @@ class GroupState:
                 case SetGuests():
                     guests = _merge(guests, entry.command.guests, entry.command.removed)
                 case Place():
-                    for placed in entry.command.placed:
-                        if placed.process is None:
-                            placements.pop(placed.group, None)
+                    for group, placement in entry.command.placements(entry.grant):
+                        if placement is None:
+                            placements.pop(group, None)
                         else:
-                            placement = Placement(process=placed.process, grant=entry.grant, why=placed.why)
-                            placements[placed.group] = placement
+                            placements[group] = placement
                 case NoOp():
                     pass
         return GroupState(placements=placements, members=members, members_index=members_index, guests=guests)

@@ -1,0 +1,179 @@
+"""All candidacies of a member: which of them hears of a change, and when."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Container, Generator, Iterable, Sequence
+from contextlib import contextmanager
+
+from anyio import Event, create_task_group, current_time, sleep
+
+from kubevip import Candidacy, Lease
+from kubevip_election_raft._candidate import Candidate
+from kubevip_election_raft._consensus.values.ready import SoftState
+from kubevip_election_raft._machine.driver import Clock
+
+#: So many candidacies are told at a time that they lead, with such a pause.
+TOLD_AT_ONCE, PAUSE_SECONDS = 250, 0.01
+#: News of other members' groups is told to so many at a time. More of it waits until the takeover is over.
+NEWS_AT_ONCE, TAKEOVER_SECONDS = 50, 0.2
+
+
+class Candidates:
+    """Tells the candidacies of the member `own` what becomes of their groups, and renews the lease that they share.
+
+    :param last_terms: by group, the last terms of this process; kept up to date.
+    :param claim: called with each group before its candidacy is told that it leads.
+    """
+
+    def __init__(self, own: str, last_terms: dict[str, int], clock: Clock, claim: Callable[[str], None]) -> None:
+        self._own, self._last_terms, self._clock, self._claim = own, last_terms, clock, claim
+        self.by_group: dict[str, Candidate] = {}
+        self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
+        self._lease = Lease(-math.inf)  # of all groups that are held here
+        self._backlog = Backlog(self._tell_now)
+        self._state: SoftState | None = None
+        self._is_in_touch = False
+
+    async def run(self) -> None:
+        """Tell those that had to wait, until cancelled."""
+        async with create_task_group() as tg:
+            tg.start_soon(self._backlog.tell_rising)
+            tg.start_soon(self._backlog.tell_others)
+
+    @contextmanager
+    def standing(self, candidacy: Candidacy) -> Generator[None]:
+        """Keep a candidacy informed while the body runs."""
+        group = candidacy.group
+        seat = self.by_group[group] = Candidate(candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own)
+        if not candidacy.shares_lease:
+            self._renewed_by_report[group] = seat
+        try:
+            if self._state is not None:
+                self._tell_now((seat,))
+            yield
+        finally:
+            if self.by_group.get(group) is seat:
+                del self.by_group[group]
+                self._renewed_by_report.pop(group, None)
+                self._last_terms[group] = seat.term
+
+    def tell_renewal(self, state: SoftState) -> None:
+        """Take a state in which only the end of the lease has changed."""
+        self._state = state
+        self._renew(state)
+        if self._renewed_by_report:
+            self._tell(self._renewed_by_report.values(), state)
+
+    def tell_change(self, state: SoftState) -> None:
+        """Take a state in which anything may have changed."""
+        before, self._state = self._state, state
+        self._renew(state)
+        self._tell(self._affected(before, state), state)
+
+    def set_contact(self, *, is_there: bool) -> None:
+        """Tell all whether this member is in touch with its group, and so knows who holds theirs."""
+        self._is_in_touch = is_there
+        if self._state is not None:
+            self._tell(tuple(self.by_group.values()), self._state)
+
+    def _affected(self, before: SoftState | None, state: SoftState) -> Sequence[Candidate]:
+        """Return the candidacies for which something is different now, but for the end of their leases."""
+        if before is None:
+            return tuple(self.by_group.values())
+        pairs = (
+            (before.holdings, state.holdings),
+            (before.leaving, state.leaving),
+            (before.agreed.placements, state.agreed.placements),
+        )
+        changed: set[str] = set()
+        for old, new in pairs:
+            if old is not new:
+                changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
+        return [seat for group, seat in self.by_group.items() if group in changed]
+
+    def _renew(self, state: SoftState) -> None:
+        """Make the lease of all groups last as long as it does now."""
+        now = current_time()  # before the other clock is read: a stall between them makes it end earlier, never later
+        until = state.until + now - self._clock.now()
+        if until <= now or self._lease.renew(until):
+            return
+        self._lease = Lease(until)
+        for seat in self._candidates_of(state.holdings):
+            seat.renew_term()
+        self._tell(self._candidates_of(state.holdings), state)
+
+    def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
+        return [seat for group in groups if (seat := self.by_group.get(group)) is not None]
+
+    def _tell(self, seats: Collection[Candidate], state: SoftState) -> None:
+        self._backlog.tell(seats, state.holdings)
+
+    def _tell_now(self, seats: Iterable[Candidate]) -> None:
+        state = self._state
+        assert state is not None  # nobody is told before there is one
+        # The order of the two readings matters: a stall between them makes the tenure end earlier, never later.
+        anyio_now = current_time()
+        now = self._clock.now()
+        for seat in seats:
+            if self.by_group.get(seat.candidacy.group) is not seat:  # it ended while it waited
+                continue
+            holding = state.holdings.get(seat.candidacy.group)
+            if holding is not None and holding.until <= now:
+                holding = None
+            if holding is not None:
+                self._claim(seat.candidacy.group)
+            seat.tell(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
+
+
+class Backlog:
+    """Tells many candidacies of a decision, some at a time: a thousand at once would take longer than a lease.
+
+    It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
+
+    :param tell: tells candidacies how things are at that moment.
+    """
+
+    def __init__(self, tell: Callable[[Iterable[Candidate]], None]) -> None:
+        self._tell = tell
+        self._rising: dict[Candidate, None] = {}
+        self._others: dict[Candidate, None] = {}
+        self._has_rising, self._has_others = Event(), Event()
+
+    def tell(self, seats: Collection[Candidate], held: Container[str]) -> None:
+        """Tell these candidacies, now or soon; first those whose groups are `held` here."""
+        if len(seats) <= NEWS_AT_ONCE:
+            self._tell(seats)
+            return
+        for seat in seats:
+            if not seat.is_leading:
+                (self._rising if seat.candidacy.group in held else self._others)[seat] = None
+        self._tell([seat for seat in seats if seat.is_leading])
+        self._has_rising.set()
+        self._has_others.set()
+
+    async def tell_rising(self) -> None:
+        """Tell those that lead now, until cancelled."""
+        while True:
+            await self._has_rising.wait()
+            self._has_rising = Event()
+            while self._rising:
+                self._tell_some(self._rising, TOLD_AT_ONCE)
+                await sleep(PAUSE_SECONDS)
+
+    async def tell_others(self) -> None:
+        """Tell the rest while no candidacy waits to lead, until cancelled."""
+        while True:
+            await self._has_others.wait()
+            self._has_others = Event()
+            await sleep(TAKEOVER_SECONDS)
+            while self._others:
+                await sleep(PAUSE_SECONDS)
+                if not self._rising:
+                    self._tell_some(self._others, NEWS_AT_ONCE)
+
+    def _tell_some(self, waiting: dict[Candidate, None], count: int) -> None:
+        some = [*waiting][:count]
+        for seat in some:
+            del waiting[seat]
+        self._tell(some)
