@@ -10,9 +10,9 @@ from random import Random
 from typing import Any
 
 import pytest
-from anyio import create_task_group, current_time, sleep
+from anyio import create_task_group, current_time, get_running_tasks, sleep
 
-from kubevip import Latest, Placement, Tenure, VirtualIP
+from kubevip import Latest, Leading, Lease, Placement, Tenure, VirtualIP
 from kubevip._runtime.board import Board, Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
@@ -278,3 +278,14 @@ async def test_late_addresses_stay_together_when_the_lease_lapses() -> None:
         verbs = [word.split()[0] for word in rig.record.words]
         assert verbs[-COUNT - 1 :] == ["raise", *["announce"] * COUNT]
         tg.cancel_scope.cancel()
+
+
+async def test_one_timer_ends_all_groups_before_their_turns() -> None:
+    rig = Rig(COUNT)
+    async with rig.running():
+        lease, tasks = Lease(current_time() + 0.02), len(get_running_tasks())
+        for candidacy in rig.election.candidacies.values():
+            candidacy.report(Leading(term=1, valid_until=lease.valid_until, lease=lease))
+        assert len(get_running_tasks()) == tasks + 1
+        await sleep(0.021)
+        assert rig.record.words == [f"raise {COUNT} of {COUNT}", f"silence {COUNT}"]

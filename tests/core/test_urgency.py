@@ -204,15 +204,17 @@ from kubevip._daemon.scheduling import large_start
 realtime.LOOK_SECONDS, large_start._CALM_SECONDS = 0.01, 100
 urgency = Urgency()
 async with anyio.create_task_group() as tg:
-    starting = anyio.CancelScope()
+    starting, started = anyio.CancelScope(), anyio.Event()
     async def start():
         with starting:
-            await large_start.ease_large_start(urgency)
+            await large_start.ease_large_start(urgency, started)
     tg.start_soon(start)
     await anyio.sleep(0.01)
     async with urgency.held(1):
         await anyio.sleep(0.03)
         print(threads(), gc.isenabled())
+        started.set()
+        await wait(lambda: all(threads()))
         starting.cancel()
         await wait(lambda: all(threads()) and gc.isenabled())
 """)

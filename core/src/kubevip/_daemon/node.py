@@ -151,7 +151,7 @@ class _Node:
         handed_over = read_handed_over(os.environ)
         context = Context(board=self._board, observers=self._observers, rng=rng, handed_over=handed_over)
         self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
-        self._stopping = Event()
+        self._started, self._stopping = Event(), Event()
         whole = link.whole if isinstance(link, SharedLink) else link
         self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._urgency.pause)
         self._status_code = 0
@@ -169,7 +169,7 @@ class _Node:
             create_task_group() as tg,
         ):
             if self._is_large:
-                tg.start_soon(ease_large_start, self._urgency)
+                tg.start_soon(ease_large_start, self._urgency, self._started)
             tg.start_soon(self._board.run)
             tg.start_soon(self._merge)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
@@ -180,6 +180,8 @@ class _Node:
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await self._reconciler.relieve()
+            if not self._reconciler.leads:  # to stop thousands of tasks in real time would starve others for seconds
+                self._urgency.end()
             tg.cancel_scope.cancel()
         signal.alarm(0)
         logger.info("stopped node=%s", self._name)
@@ -201,6 +203,7 @@ class _Node:
                 self._stopping.set()
                 return
         self._garbage.settle()
+        self._started.set()
         self._link.ready()
 
     def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:

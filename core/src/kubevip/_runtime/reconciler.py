@@ -67,7 +67,7 @@ RELIEF_SECONDS = 1.5
 #: stop, or they would be cut all the same and the stop count as failed.
 STOP_DRAIN_SECONDS = 5.0
 
-COMPARED_PER_TURN, STARTED_PER_TURN = 500, 10
+COMPARED_PER_TURN, STARTED_PER_TURN, STOPPED_PER_TURN = 500, 10, 8
 
 #: Where more units start at once, each stage has so long to get ready before the next one starts.
 MANY_UNITS, STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 200, 1.0, 0.002
@@ -232,18 +232,18 @@ class Reconciler:
 
     async def relieve(self) -> None:
         """Let others take over what is held here before it is withdrawn, where the elections can; bounded."""
-        was_leading = self._leads
+        was_leading = self.leads
         with move_on_after(RELIEF_SECONDS):
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
                     election = self._slots[key].content.value
                     if supports(election, SupportsRelief):
                         tg.start_soon(_relieve, key[2], election)
-        if was_leading and not self._leads:
+        if was_leading and not self.leads:
             await sleep(max(QUIET_SECONDS, self._context.takeovers.quiet_seconds))
 
     @property
-    def _leads(self) -> bool:
+    def leads(self) -> bool:
         """Whether this node leads any group."""
         return any(standing.campaign.tenure.value is not None for standing in self._standings.values())
 
@@ -308,7 +308,7 @@ class Reconciler:
 
     async def _stop_all(self) -> None:
         """Stop addresses and agents first, then candidacies, then unbound listeners, which drain, then services."""
-        was_leading = self._leads
+        was_leading = self.leads
         if was_leading and self._context.takeovers.has_many:  # silenced in one go and released, before each unwinds
             groups = [running for key, running in self._running.items() if key[0] == "group"]
             async for running in in_turns(groups):
@@ -321,7 +321,7 @@ class Reconciler:
             for running in leaving:
                 if isinstance(running.task, ListenerTask):
                     running.task.cut(STOP_DRAIN_SECONDS)
-            async for key in in_turns(keys):  # this node still votes
+            async for key in in_turns(keys, STOPPED_PER_TURN):  # this node still votes
                 if isinstance(task := self._running[key].task, ListenerTask):
                     task.leave(STOP_DRAIN_SECONDS)
                 else:

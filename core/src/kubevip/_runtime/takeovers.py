@@ -109,7 +109,7 @@ class Takeovers:
         self._turns: deque[Callable[[], None]] = deque()  # each begins the rest of the work for a group or address
         self._has_turns = Event()
         self._raising = 0  # how many batches are being raised
-        self._quiet_until = -math.inf
+        self._raised_at = self._quiet_until = -math.inf
 
     @property
     def quiet_seconds(self) -> float:
@@ -240,6 +240,7 @@ class Takeovers:
         self._raising += 1
         slow = await _raise(led, ADDRESSES_AT_ONCE)
         self._raising -= 1
+        self._raised_at = current_time()
         if delayed := {tenure for _, tenure in slow}:
             tasks.start_soon(raise_slow)
         self.call_in_turn(each.finish for each in waiting if each.tenure not in delayed)
@@ -248,7 +249,8 @@ class Takeovers:
         """Let the tasks of addresses go on, some at a time, while no takeover is under way."""
         while True:
             await self._has_turns.wait()
-            if not (self.has_many and (self._raising or self.quiet_seconds)):
+            is_between_parts = len(self._turns) > USERS_PER_TURN and current_time() < self._raised_at + PAUSE_SECONDS
+            if not (self.has_many and (self._raising or is_between_parts or self.quiet_seconds)):
                 for _ in range(min(USERS_PER_TURN, len(self._turns))):
                     self._turns.popleft()()
             if self._turns:

@@ -6,7 +6,7 @@ import gc
 import time
 from typing import TYPE_CHECKING
 
-from anyio import move_on_after, sleep
+from anyio import Event, move_on_after, sleep
 
 if TYPE_CHECKING:
     from kubevip._daemon.scheduling.realtime import Urgency
@@ -17,14 +17,17 @@ MANY_ADDRESSES = 200
 _CALM_PART, _CALM_SECONDS, _LONGEST_SECONDS = 0.15, 1.0, 20.0
 
 
-async def ease_large_start(urgency: Urgency) -> None:
-    """Do without real time and without looking for garbage until the work of the start is done.
+async def ease_large_start(urgency: Urgency, started: Event) -> None:
+    """Do without real time until all tasks are `started`, and without looking for garbage until the node is calm.
 
-    In real time that work would starve the node's own new threads. Nearly all that it makes lives on.
+    In real time that work would starve the node's own new threads; afterwards it has leases to keep. Nearly all that it
+    makes lives on.
     """
     gc.disable()
     try:
-        with urgency.postponed(), move_on_after(_LONGEST_SECONDS):
+        with move_on_after(_LONGEST_SECONDS):
+            with urgency.postponed():
+                await started.wait()
             while True:
                 before = time.process_time()
                 await sleep(_CALM_SECONDS)

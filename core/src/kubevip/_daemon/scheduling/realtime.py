@@ -78,12 +78,14 @@ class Urgency:
 
     @contextmanager
     def postponed(self) -> Generator[None]:
-        """Do not become urgent while the body runs, but at the next look after it."""
+        """Do not become urgent while the body runs, but after it."""
         self._is_postponed = True
         try:
             yield
         finally:
             self._is_postponed = False
+        if self._priorities and not self._is_over:
+            self._be_real_time()
 
     def end(self) -> None:
         """Be ordinary from now on, for good."""
