@@ -131,7 +131,7 @@ def test_every_variable_of_the_original_format_is_documented() -> None:
 
 
 def test_every_variable_of_the_environment_is_documented() -> None:
-    source = "".join(file.read_text() for file in (ROOT / "core" / "src").glob("*/*.py"))
+    source = "".join(file.read_text() for file in (ROOT / "core" / "src").rglob("*.py"))
     internal = set(re.findall(r'"(KUBEVIP_[A-Z_]+)"', (ROOT / "core/src/kubevip_keeper/_protocol.py").read_text()))
     names = {name for name in re.findall(r'"(KUBEVIP_[A-Z_]+)"', source)} - internal
     assert names
