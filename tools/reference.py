@@ -154,7 +154,6 @@ def metrics_page() -> Iterator[str]:
         rows.append((f"`{name}`", family.type, labels, family.documentation))
     head = ("metric", "type", "labels", "meaning")
     yield "# Metrics"
-    yield "<!-- Written by `make reference`. -->"
     yield (
         "The extra `metrics` serves these to Prometheus; [operations.md](operations.md#metrics) says how to switch it\n"
         "on. Those whose names begin with `process_` are about the control process, and are not listed here."

@@ -138,7 +138,7 @@ def _elections(elections: Sequence[Row]) -> Iterator[Metric]:
     quorums = [_quorum(it) for it in elections]
     yield _gauge(
         "kubevip_election_leader_info",
-        "Who leads an election.",
+        "The leader of an election.",
         ("election", "leader"),
         (((text(it, "name"), text(it, "leader")), 1) for it in elections if text(it, "leader")),
     )
@@ -254,7 +254,7 @@ def _vips(vips: Sequence[Row]) -> Iterator[Metric]:
     yield each("kubevip_vip_held", "Whether this node holds a virtual IP.", (bool(it.get("is_held")) for it in vips))
     yield _gauge(
         "kubevip_vip_holder_info",
-        "Who holds a virtual IP, as far as this node knows.",
+        "The holder of a virtual IP, as far as this node knows.",
         (*labels, "holder"),
         (((*name, text(it, "holder")), 1) for name, it in zip(names, vips, strict=True) if it.get("holder")),
     )

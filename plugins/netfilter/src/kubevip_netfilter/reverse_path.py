@@ -25,7 +25,7 @@ def strict_filter(device: str, default: str, sysctls: Path = SYSCTLS) -> StrictF
         return None
     return StrictFilter(
         fact=f"rp_filter of {device} is 1 (strict), and the default route leads by {default}",
-        consequence=f"what clients of other networks send to an address on {device} is dropped",
+        consequence=f"the kernel drops packets from other networks to an address on {device}",
         remedy=f"sysctl -w net.ipv4.conf.{device}.rp_filter=2",
     )
 
