@@ -5,7 +5,7 @@ from __future__ import annotations
 import errno
 from typing import TYPE_CHECKING
 
-from anyio import Event, move_on_after, sleep
+from anyio import Event, current_time, move_on_at, sleep
 from attrs import define, field
 
 from kubevip.errors import AnnounceError
@@ -65,9 +65,11 @@ async def ask(questions: Collection[Question], segments: Segments, *, pauses: Co
                 each.fail(error)
             else:
                 asked[each] = segment
-        for seconds in pauses:
+        for number, seconds in enumerate(pauses, start=1):
+            began = current_time()
             await _send(asked)
-            with move_on_after(seconds):
+            # Sending thousands is a part of the pause between two questions for one address; not of the last wait.
+            with move_on_at((began if number < len(pauses) else current_time()) + seconds):
                 for each in questions:
                     await each.settled.wait()
         for segment in set(asked.values()):
