@@ -12,7 +12,7 @@ from kubevip_election_raft._consensus.choices.spreading import Spreader
 from kubevip_election_raft._consensus.replicator import Replicator
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
-from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp, Place, Placed, Process, SetMembers
+from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp, Place, Process, SetMembers
 from kubevip_election_raft._consensus.values.messages import Offer, Offers, OffersResponse
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
@@ -39,9 +39,7 @@ class Placing(Replicator):
             prefer_seconds=PREFER_HEARTBEATS * self.timing.heartbeat_seconds,
         )
         self._spreader = Spreader()
-        for group, placement in self._agreed.placements.items():
-            placed = Placed(group=group, process=placement.process, why=placement.why)
-            self._placer.note(placed, placement.grant)
+        self._placer.note(self._agreed.placements.items())
         for entry in self._log.between(self._log.commit, self._log.last_index):
             self._note_decided(entry, now)
         for name, peer in self.peers.items():  # who was never heard gets some time to be heard

@@ -65,8 +65,8 @@ class Replicator(Elector):
         assert self._placer is not None
         self._silence_at = None  # others hold from now on
         if isinstance(entry.command, Place):
+            self._placer.note(entry.command.placements(entry.grant))
             for placed in entry.command.placed:
-                self._placer.note(placed, entry.grant)
                 if placed.process is not None and (peer := self.peers.get(placed.process.name)) is not None:
                     peer.placed_at = now
 

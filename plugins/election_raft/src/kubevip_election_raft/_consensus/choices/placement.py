@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import cache
 
 from attrs import define, field, frozen
@@ -98,15 +98,19 @@ class Placer:
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
 
-    def note(self, placed: Placed, grant: Grant) -> None:
-        """Take into account what was decided."""
-        if (before := self.wanted.pop(placed.group, None)) is not None:
-            self.held[before.process.name] -= 1
-        if (process := placed.process) is not None:
-            process = self._processes.setdefault(process, process)
-            self.wanted[placed.group] = Placement(process=process, grant=grant, why=placed.why)
-            self.held[process.name] += 1
-            self._unplaced.pop(placed.group, None)
+    def note(self, placements: Iterable[tuple[str, Placement | None]]) -> None:
+        """Take into account what was decided: each group with its placement, or None."""
+        own: dict[int, tuple[Placement, Placement]] = {}  # many groups share one; the original keeps its id in use
+        for group, placement in placements:
+            if (before := self.wanted.pop(group, None)) is not None:
+                self.held[before.process.name] -= 1
+            if placement is not None:
+                if id(placement) not in own:
+                    process = self._processes.setdefault(placement.process, placement.process)
+                    own[id(placement)] = placement, Placement(process=process, grant=placement.grant, why=placement.why)
+                self.wanted[group] = own[id(placement)][1]
+                self.held[placement.process.name] += 1
+                self._unplaced.pop(group, None)
 
     def decide(self, stands: Mapping[str, Stand], gone: Gone, now: float) -> tuple[Placed, ...]:
         """Return what has to change, or the first part of it; nothing when all is well.
