@@ -284,3 +284,13 @@ def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
     group.advance(4)
     assert group["n1"].is_guest
     assert group.holders == ["n1"]
+
+
+def test_newcomer_forgets_members_that_were_never_agreed_on():
+    """n2 names a list without n1, which its log loses later; n1 leads."""
+    group = lead()
+    group.join("n4")
+    without = Introduction(members=(MemberRecord(name="n2"), MemberRecord(name="n3")), guests=())
+    group["n4"].meet(group["n2"].process, without, group.now)
+    group["n4"].meet(group["n1"].process, group["n1"].introduction, group.now + 0.1)
+    assert group["n4"].members == ("n1", "n2", "n3")

@@ -138,14 +138,15 @@ class Introductions:
     @property
     def group(self) -> Introduction | None:
         """The newest introduction by a member of an existing group; None if no group is known."""
-        told = [met.introduction for met in self._listed_met.values() if met.introduction.has_state]
-        names = {record.name for introduction in told for record in introduction.members}
-        told += [met.introduction for name, met in self._met.items() if name in names and met.introduction.has_state]
+        told = [met for met in self._listed_met.values() if met.introduction.has_state]
+        names = {record.name for met in told for record in met.introduction.members}
+        told += [met for name, met in self._met.items() if name in names and met.introduction.has_state]
 
-        def value(introduction: Introduction) -> tuple[int, bool]:
-            return introduction.members_index, introduction.names(self._own)
+        def value(met: Met) -> tuple[int, bool, float]:
+            # The last word counts: an earlier one may list members that were appended and never agreed on.
+            return met.introduction.members_index, met.introduction.names(self._own), met.at
 
-        return max(told, key=value, default=None)
+        return max(told, key=value).introduction if told else None
 
     @property
     def founders(self) -> tuple[MemberRecord, ...] | None:
