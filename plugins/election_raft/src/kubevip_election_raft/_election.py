@@ -305,7 +305,7 @@ class RaftElection:
     def _log(self, state: SoftState) -> None:
         match state.role:
             case Role.LEADER:
-                logger.info("leading term=%d members=%s", state.term, ",".join(self._members))
+                logger.info("leading term=%d members=%s", state.term, ",".join(it.name for it in state.members))
             case Role.FOLLOWER if state.leader is not None:
                 logger.info("following leader=%s term=%d", state.leader, state.term)
             case _:
