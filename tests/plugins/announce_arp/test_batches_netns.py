@@ -174,3 +174,16 @@ async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, cap
         async with address.announce(VIPS[0], make_tenure(group="g0"), lambda health: None):
             address._devices._tell(AddressEvent(socket.if_nametoindex("e0"), VIPS[0].address, 32, True, False, 0))
     assert "somebody removed it" not in caplog.text
+
+
+async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any, tmp_path: Any) -> None:
+    """More addresses than are taken off at once. The next lease would open the gate for those that stayed."""
+    led = tenures_of_one_lease()
+    async with prepared(tmp_path) as (address, _, _ready):
+        await address.raise_all([(vip, led[vip.group]) for vip in sorted(VIPS, key=lambda vip: vip.group)])
+        table = shell("nft list tables arp").split()[-1]
+        assert shell(f"nft list set arp {table} led0").count("0x") == 3
+        led["g0"].lease._valid_until = 0.0  # time has passed, of which no follower is told
+        await address._upkeep.have_done()
+        assert await address.silence_all(led.values())
+        assert "0x" not in shell(f"nft list set arp {table} led0")

@@ -261,3 +261,13 @@ async def test_older_turn_renews_no_gate_past_a_newer_end(rig: Rig) -> None:
     given._move(lease.valid_until)
     rig.leaders.note_opened(turn.renew, turn.renew, turn.until)
     assert not rig.thread.renewing
+
+
+async def test_leaders_close_every_group_that_they_forget(rig: Rig) -> None:
+    """Its address may wait to be taken off, and would answer for as long as the gate is open."""
+    _, (left, kept) = sharing("left", "kept")
+    for tenure in (left, kept):
+        rig.leaders.join(tenure)
+    rig.open()
+    rig.leaders.leave(left)
+    assert rig.leaders.plan(current_time(), ()).close == {"left"}

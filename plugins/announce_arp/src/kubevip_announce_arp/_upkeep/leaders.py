@@ -137,6 +137,7 @@ class Leaders:
         for name in [name for name in self._leaders if not self._leaders[name].users]:
             leader = self._leaders.pop(name)
             self._forget(leader)
+            close.add(name)  # its addresses may still wait to be taken off
             if leader.opener.name not in openers:
                 close.add(leader.opener.name)
         return Turn(
