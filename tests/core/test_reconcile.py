@@ -607,3 +607,16 @@ async def test_health_check_changes_while_the_group_is_held(rig: Rig) -> None:
         (status,) = rig.board.snapshot().groups
         assert (status.fitness, status.problem) == (100, "")
         assert rig.record.words == []  # nobody stood again
+
+
+async def test_reconciler_stops_all_in_order_when_a_unit_raises(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(task: object) -> None:
+        await sleep(1)
+        raise ZeroDivisionError
+
+    monkeypatch.setattr("kubevip._runtime.reconciler.VirtualIPTask.run", fail)
+    rig.wanted.set(rig.resolved(API))
+    with pytest.raises(ExceptionGroup) as raised:
+        await rig.reconciler.run(rig.wanted)
+    assert raised.group_contains(ZeroDivisionError)
+    assert rig.record.words.index("released") < rig.record.words.index("close raft")

@@ -43,7 +43,7 @@ from kubevip.abc import SupportsMarks, SupportsRelief
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
-    from anyio.abc import TaskGroup
+    from anyio.abc import TaskGroup, TaskStatus
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls import Host
@@ -132,20 +132,37 @@ class Reconciler:
             with taking_over:
                 await self._context.takeovers.run()
 
+        # At each turn of the loop anyio goes through all scopes right below a cancelled one. So the units run behind
+        # one shield: the stop of thousands would else take a time that grows with the square of their number.
+        stopped = Event()
+
+        async def host_units(*, task_status: TaskStatus[TaskGroup]) -> None:
+            async with create_task_group() as units:
+                task_status.started(units)
+                units.cancel_scope.shield = True
+                try:
+                    await stopped.wait()
+                finally:
+                    if not stopped.is_set():  # a unit has raised: the others stop in order
+                        tg.cancel_scope.cancel()
+
         async with create_task_group() as tg:
             tg.start_soon(take_over)
             tg.start_soon(self._context.vacancies.run)
             try:
+                with CancelScope(shield=True):  # bounded: one turn
+                    units: TaskGroup = await tg.start(host_units)
                 resolved: Resolved | None = None
                 while True:
                     resolved = await wanted.wait_for_change(resolved)
                     if resolved is not None:
-                        await self._apply(tg, await self._find_touched(resolved))
+                        await self._apply(units, await self._find_touched(resolved))
                         self.applied.set(resolved)
             finally:
                 with CancelScope(shield=True):  # bounded by the grace of each part; the keeper has the hard limit
                     await self._stop_all()
                 taking_over.cancel()
+                stopped.set()
 
     async def _find_touched(self, resolved: Resolved) -> dict[Key, None]:
         """Take over what is wanted; return the keys of what may have changed: all else runs as it should."""
