@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
@@ -11,6 +12,7 @@ from random import Random
 from anyio import (
     Event,
     create_task_group,
+    current_time,
     get_cancelled_exc_class,
     move_on_after,
     sleep,
@@ -96,6 +98,7 @@ class RaftElection:
         self._is_witness, self._explain = is_witness, explain
         self._driver: Driver | None = None
         self._tasks: TaskGroup | None = None
+        self._explained = -math.inf, ""  # until when an answer of `explain` is used again, and the answer
         self._marked: object = None
         self._marks: Sequence[str] = ()
         self._is_leaving = False
@@ -124,7 +127,9 @@ class RaftElection:
 
     def why_nobody_leads(self, group: str) -> str:
         """Say how many members are heard, if those are too few."""
-        return self._explain()
+        if len(self._candidates.by_group) <= MANY_GROUPS or current_time() >= self._explained[0]:  # asked for each
+            self._explained = current_time() + GATHER_SECONDS, self._explain()
+        return self._explained[1]
 
     async def run(self, driver: Driver) -> None:
         """Drive the node until cancelled.
@@ -183,7 +188,7 @@ class RaftElection:
             return
         self._is_leaving = True
         kept: Latest[int | None] = Latest(None)
-        passes_vote = Latest(False)
+        passes_vote, held = Latest(False), self._count(driver.node.state)
         offers, promise_seconds = self._offers(), self._promise_seconds
 
         def leave(node: Node, now: float) -> Ready:
@@ -198,6 +203,8 @@ class RaftElection:
             with move_on_after(RELIEF_ANSWER_SECONDS):
                 await kept.wait_until(lambda count: count is not None)
             if (left := kept.value) is not None:
+                if held - left > MANY_GROUPS:  # the leader places so many in parts, and has answered after the first
+                    left = 0
                 with move_on_after(RELIEF_SECONDS):
                     await self._state.wait_until(lambda state: state is not None and self._count(state) <= left)
         if passes_vote.value:
