@@ -101,8 +101,11 @@ def test_resident_memory_is_that_of_this_process() -> None:
 def test_collector_takes_more_addresses_for_no_leak() -> None:
     memory, items = Memory(), []
     garbage = GarbageCollection(memory, items.__len__)
-    before = gc.get_stats()[2]["collections"]
+    old = [Node()]
+    node = weakref.ref(old[0])
+    garbage.collect_all()
+    old.clear()
     items += range(3000)
     memory.megabytes = 200
     garbage.settle()
-    assert gc.get_stats()[2]["collections"] == before
+    assert node() is not None
