@@ -292,7 +292,7 @@ class SupportsMarks(Protocol):
     """
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return what the nodes that elect a holder for `group` are known by, this node first.
+        """Return the marks of the nodes that elect a holder for `group`, this node first.
 
         Each has a mark of its own, or all share one. No node of another cluster has any of them. Empty while they are
         not known. Called from the event loop for every announcement, must be cheap.

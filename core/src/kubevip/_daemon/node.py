@@ -51,8 +51,9 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: A stop that takes longer is cut by the kernel: whoever hangs, the fence acts, and the lock of the state directory is
-#: free for a successor. Longer than the keeper waits, so this is for a process whose keeper is gone or did not ask.
+#: A stop that takes longer is cut by the kernel: even if a task hangs, the fence acts, and the lock of the state
+#: directory is free for a successor. Longer than the keeper waits, so this is for a process whose keeper is gone or did
+#: not ask.
 HARD_STOP_SECONDS = 12
 
 #: How long a thread may keep another from running Python. Python's own 5 ms would be added to a takeover wherever the
@@ -78,7 +79,7 @@ def run(options: Options) -> int:
         return anyio.run(_Node(options, registry, loaded, link).run)
     except UnknownNodeError:
         return anyio.run(_run_when_known, options, registry, loaded, link)
-    except ExceptionGroup as group:  # what the task groups around it make of an error
+    except ExceptionGroup as group:  # the task groups wrap every error
         if len(found := causes(group)) == 1 and isinstance(found[0], KubevipError):
             raise found[0] from None
         raise
@@ -188,7 +189,7 @@ class _Node:
         return self._status_code
 
     async def _merge(self) -> None:
-        """Merge what the sources say; what fails is tried again with their next word, and what was good stays."""
+        """Merge the sources' snapshots; after a failure, keep the last good result and retry at the next snapshot."""
         await supervise("merging of configurations", self._sources.run, failed=lambda error: None, rng=self._rng)
 
     async def _watch_start(self) -> None:
@@ -240,7 +241,7 @@ class _Node:
         )
 
     def _step_back(self) -> None:
-        """Leave the processors to whoever takes over on this machine: what is left of the stop is in nobody's way."""
+        """Leave the processors to a node that takes over on this machine: the rest of the stop can wait."""
         self._urgency.end()
         with suppress(OSError, AttributeError):  # refused by the machine, or not Unix
             os.nice(STOPPING_NICENESS)

@@ -33,7 +33,7 @@ V = TypeVar("V")
 #: Changes that come closer together than this are published as one.
 PUBLISH_SECONDS = 0.1
 
-#: What changes in a takeover is published when it is over: nobody who is told of it is in such a hurry.
+#: The board publishes the changes of a takeover when it is over: no reader needs them sooner.
 SETTLE_SECONDS = 0.01
 
 #: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.
@@ -41,7 +41,7 @@ SECONDS_PER_GROUP = 0.0003
 
 
 class Rows(Generic[K, V]):
-    """What items write about themselves, by name; `now` is all of it, as it is now, in constant time."""
+    """The status that each item writes, by name; `now` gives a snapshot of all rows in constant time."""
 
     def __init__(self) -> None:
         self.now: PersistentMap[K, V] = PersistentMap()
@@ -143,7 +143,7 @@ class Observers:
             self._observers.pop(name, None)
 
     def notify(self, name: str, message: str, **fields: object) -> None:
-        """Tell all observers; what one raises is logged and ignored."""
+        """Tell all observers; log and ignore their exceptions."""
         if not self._observers:
             return
         event = Event(name=name, message=message, fields=fields)
@@ -156,10 +156,11 @@ class Observers:
 
 @frozen(kw_only=True, eq=False)
 class Context:
-    """What the tasks share.
+    """The objects that all tasks share.
 
-    The board to write to, the observers to tell, the source of randomness (seeded in tests), what is taken over, the
-    log of what nobody holds, and what the version before left to each instance, by kind and name, until that is open.
+    The board to write to, the observers to tell, the source of randomness (seeded in tests), the takeovers, the log of
+    groups without a holder, and the previous version's handover to each instance, by kind and name, until that instance
+    is open.
     """
 
     board: Board

@@ -124,9 +124,10 @@ class BoundListeners:
             self.relay()
 
     async def close(self) -> None:
-        """Have none listen any more, and nothing be relayed; returns when it is so, also when cancelled.
+        """Stop all listening and relaying; return when both have stopped, also when cancelled.
 
-        What drains is cut and waited for as well: clients must hear of it while the address is there to say it.
+        Draining connections are cut and waited for as well: clients must hear of it while the address is there to say
+        it.
         """
         self._tenure, self._is_relaying = None, False
         if not self.has_any:

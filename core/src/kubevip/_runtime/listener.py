@@ -129,7 +129,7 @@ class ListenerTask:
         self._is_relaying = True
         if self._standby is not None and self._serving is not None:
             self._standby.relay()
-            self._serves()  # not before: what is written down is time without an answer
+            self._serves()  # not before: logging earlier would lengthen the outage
 
     async def close(self) -> None:
         """End what the tenure began; nothing listens and nothing is relayed any more when this returns."""

@@ -1,8 +1,8 @@
-"""What to start, stop and update so that what runs becomes what is wanted. Pure: no clock, no I/O, no order of events.
+"""Plans which units to start, stop and update to reach the desired state. Pure: no clock, no I/O, no order of events.
 
 A unit is anything that runs by itself: an instance of a provider, the candidacy for a group, a virtual IP, an unbound
 listener, an agent. Units find one another through slots that outlive them (`slot.py`), so restarting one never means
-restarting another: what depends on it unwinds and waits until it is back.
+restarting another: a unit that depends on it unwinds and waits until it is back.
 
 A part of a configuration lists the instances and groups that it needs, as others do; such a unit runs while anything
 needs it. A change of the configuration costs what it touches.
@@ -39,7 +39,7 @@ class ServiceUnit:
 class GroupUnit:
     """The candidacy for a group. It begins when `announcers`, those of its virtual IPs, are open.
 
-    What checks the node for it is a unit of its own, so that nobody loses an address over another interval.
+    The group's node check is a unit of its own, so that a changed interval costs no node an address.
     """
 
     group: Group
@@ -48,7 +48,7 @@ class GroupUnit:
 
 @frozen(kw_only=True)
 class CheckUnit:
-    """What checks this node for a group."""
+    """The check of this node for a group."""
 
     group: str
     check: NodeCheck
@@ -177,13 +177,13 @@ def service_key(kind: Kind, name: str) -> Key:
 
 
 class Units:
-    """What is to run, by key, in `wanted`."""
+    """Keeps the units that should run, by key, in `wanted`."""
 
     def __init__(self) -> None:
         self.wanted: dict[Key, Unit] = {}
         self._seen = Resolved()
         self._of: dict[PartName | None, dict[Key, Unit]] = {}
-        """What each part needs; None: all that is in none."""
+        """The units that each part needs; under None, those outside all parts."""
         self._needed: Counter[Key] = Counter()
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
 

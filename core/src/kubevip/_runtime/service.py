@@ -60,7 +60,7 @@ class ServiceTask:
 
     @property
     def service(self) -> Any:
-        """What is open; None while nothing is. Any: the type is the provider's own."""
+        """The open service, or None. Any: the type is the provider's own."""
         return self._slot.content.value
 
     @property
@@ -68,16 +68,16 @@ class ServiceTask:
         return f"{self._instance.kind.value} {self._instance.name}"
 
     async def run(self) -> None:
-        """Keep it open until cancelled; whoever uses it has let go before it closes."""
+        """Keep the service open until cancelled; its users have let go before it closes."""
         try:
             await supervise(self._what, self._open, failed=self._failed, rng=self._rng)
         finally:
-            self.settled.set()  # whoever waits for it does so in vain from now on
+            self.settled.set()  # wake all waiters: this service will not open any more
             self._board.services.pop((self._instance.kind.value, self._instance.name), None)
             self._board.touch()
 
     async def _open(self) -> None:
-        """Open it and stay; what it runs itself goes on until its users have let go, also when this is cancelled."""
+        """Open the service and stay; its own tasks run until its users have let go, also when this is cancelled."""
         scope = CancelScope()
         async with create_task_group() as tg:
             tg.start_soon(self._stay_open, scope)

@@ -50,9 +50,9 @@ async def supervise(
 ) -> None:
     """Run `body` until it returns or this is cancelled; start it again when it raises.
 
-    A permanent error is final: it is reported and then nothing happens until cancelled. What is awaited is looked for
-    once a second; else pauses grow, until a run outlasts the next one. The same error in a row is logged once; after
-    such a run it is logged again. An error while being cancelled is told and goes no further.
+    A permanent error is final: it is reported and then nothing happens until cancelled. After an `Awaited` error the
+    body is tried once a second; else pauses grow, until a run outlasts the next one. The same error in a row is logged
+    once; after such a run it is logged again. An error while being cancelled is told and goes no further.
 
     :param what: the thing, as logs name it: "vip api4".
     :param failed: told each failure, before the pause; the thing is down from then on.

@@ -19,16 +19,16 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.leadership")
 
-#: What this node lost is told after this: peers that are gone have missed some heartbeats by then.
+#: A lost group is logged after this time: dead peers have missed some heartbeats by then.
 LOST_SECONDS = 0.4
 
 #: That no holder is known is told when it has lasted for so long.
 UNKNOWN_SECONDS = 5.0
 
-#: What is said of a lost group when its election says nothing.
+#: The reason logged for a lost group when its election gives none.
 LAPSED = "its lease ran out before it was renewed"
 
-#: Thousands of groups change hands one after the other; what is to be told is looked for once in so long.
+#: Thousands of groups change hands one after the other; the log gathers the changes at this interval.
 GATHER_SECONDS = 0.1
 
 #: So many names or addresses are listed; more are counted.
@@ -44,7 +44,7 @@ class _Vacancy:
     is_lost: bool
     """Whether this node held it, and did not mean to give it away."""
     holder: str | None = None
-    """Who has it now, if that was known before anything was told."""
+    """The new holder, if it was known before anything was logged."""
     is_told: bool = False
 
     @property
@@ -54,7 +54,7 @@ class _Vacancy:
 
 @frozen(kw_only=True)
 class Fate:
-    """What befell some groups: `holder` has them now, None: nobody who is known; `reason` may be empty.
+    """The fate of some groups: `holder` has them now (None: unknown); `reason` may be empty.
 
     `seconds` is set when it is over: so long no holder was known.
     """

@@ -181,7 +181,7 @@ class VirtualIPTask:
             self._show(is_held=False)
             if not self._is_retired:
                 self._fitness.lowered(self._part)
-            self._report(Health())  # what was wrong while it was up here says nothing of the next time
+            self._report(Health())  # the problems of this tenure say nothing about the next
         if self._campaign.tenure.value is tenure:
             await sleep_forever()  # the campaign is about to take the tenure away
 

@@ -8,9 +8,9 @@ ordinary, where the machine permits it. Three things are not as they seem:
   A thread inherits nothing of what is reset on fork, so those that are there get it, and are looked for again.
   One that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
 - Nothing that this process starts inherits it (SCHED_RESET_ON_FORK).
-- What is before everything else could take a machine of one processor away from everybody: reading 5,000 Services is
-  seconds of work. So the kernel is to tell (RLIMIT_RTTIME) when a thread was at work for BURST_SECONDS without waiting
-  for anything; then the process is ordinary until the next look. SCHED_RR would not help: it shares with its equals.
+- A real-time process could take a machine of one processor away from everybody: reading 5,000 Services is seconds of
+  work. So the kernel is to tell (RLIMIT_RTTIME) when a thread was at work for BURST_SECONDS without waiting for
+  anything; then the process is ordinary until the next look. SCHED_RR would not help: it shares with its equals.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: What a control process has to do for a heartbeat takes some milliseconds, whatever it holds.
+#: A control process needs some milliseconds for a heartbeat, however many addresses it holds.
 BURST_SECONDS = 0.1
 
 #: How often to look for new threads, and to be urgent again after too much work.
@@ -55,7 +55,7 @@ class Urgency:
         :param priority: of SCHED_FIFO, 1 to 99; 1 is before everything ordinary.
         """
         if self._is_over or (not self._priorities and _is_real_time()):
-            yield not self._is_over  # whoever started it in real time has decided
+            yield not self._is_over  # the program that started this process chose real time
             return
         self._priorities.append(priority)
         try:

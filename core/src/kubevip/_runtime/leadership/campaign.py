@@ -83,7 +83,7 @@ class Campaign:
         :param fitness: how fit this node is for the group, 0 (unfit) to 100; followed by the election.
         :param grace_seconds: how long the election may take to release.
         :param soonest_takeover: as in `Candidacy`.
-        :raises ElectionError: when the election ends by itself; whatever it raises passes through.
+        :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope, standing = CancelScope(shield=True), True
 
@@ -152,7 +152,7 @@ class Campaign:
                 held.move(now.valid_until)  # renewed, shortened, or (in the past) ended
                 if held.shares_lease:
                     self._set_timer(held)
-            return  # one that ran out is over although the timer has not come to it: who asked it has given up by now
+            return  # an expired tenure is over even before its timer rings: its users have given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
             self._put(MovableTenure(self._group, now.term, now.valid_until, now.cause, lease=now.lease))
@@ -161,7 +161,7 @@ class Campaign:
         self.leadership.set(now)
 
     def _end(self, valid_until: float = -math.inf) -> None:
-        """End the tenure for good: a late renewal makes a new one. What it guards unwinds, by `valid_until` at best."""
+        """End the tenure for good: a late renewal makes a new one. Guarded work unwinds, by `valid_until` at best."""
         if (held := self.tenure.value) is not None:
             # first: a kernel lease need not wait for thousands to be told
             held.move(min(held.valid_until, valid_until))

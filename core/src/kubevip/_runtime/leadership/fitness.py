@@ -37,13 +37,13 @@ RISE_SECONDS = 3.0
 #: any more when it has been up for a while.
 GROWTH, LONGEST_RISE_SECONDS, STEADY_SECONDS = 4.0, 600.0, 60.0
 
-#: How fit a node is that cannot hold one address of several: whoever can hold them all is to have them.
+#: How fit a node is that cannot hold one address of several: a node that can hold them all is preferred.
 PARTLY_FIT = 25
 
 
 @frozen(kw_only=True)
 class _Part:
-    """What is known of a part: the fitness that it leaves the node, why, and whether it is an address that is down."""
+    """The state of a part: the fitness that it leaves the node, why, and whether it is an address that is down."""
 
     level: int
     reason: str
@@ -85,7 +85,7 @@ class Fitness:
         elif part in self._up:
             self._well_since.setdefault(part, current_time())
         level = PARTLY_FIT if is_down else int(health.level)
-        self._note(part, _Part(level=level, reason=health.reason, is_down=is_down))
+        self._update_part(part, _Part(level=level, reason=health.reason, is_down=is_down))
 
     def refuse(self, address: str, reason: str, *, is_foreseen: bool) -> None:
         """Take note that an address cannot be held here.
@@ -96,7 +96,7 @@ class Fitness:
         if not is_foreseen:
             self._lose_patience(address)
         level = PARTLY_FIT if is_foreseen else int(Level.DEGRADED)
-        self._note(address, _Part(level=level, reason=reason, is_down=True))
+        self._update_part(address, _Part(level=level, reason=reason, is_down=True))
 
     def raised(self, address: str) -> None:
         """Take note that an address is up: how well it is need not be believed any more."""
@@ -135,7 +135,7 @@ class Fitness:
                     del self._rising[part]
             self._sum_up()
 
-    def _note(self, part: str, now: _Part) -> None:
+    def _update_part(self, part: str, now: _Part) -> None:
         counted = self._counted.get(part)
         if counted is None or now.rank <= counted.rank:
             self._count(part, now)
@@ -194,7 +194,7 @@ logger = logging.getLogger("kubevip.health")
 #: How the reason in the status begins.
 PART = "health check"
 
-#: The node itself; what to ask there is configured for the check.
+#: The node itself; the check's own configuration says what to ask there.
 HERE = Target(address="127.0.0.1", port=0)
 
 

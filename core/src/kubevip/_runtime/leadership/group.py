@@ -42,7 +42,7 @@ HOLD_SECONDS = 60.0
 
 
 class Standing:
-    """What outlives every restart around a group: its campaign and this node's fitness for it."""
+    """A group's campaign and this node's fitness for it; both outlive every restart around the group."""
 
     def __init__(self, name: str, takeovers: Takeovers | None = None) -> None:
         self.campaign = Campaign(name, takeovers)
@@ -82,7 +82,7 @@ class GroupTask:
             async with create_task_group() as tg:
                 stop_following = fitness.rises.follow(count_rises)
                 count_rises(fitness.rises.value)
-                stop_telling = self._standing.campaign.leadership.follow(self._tell)
+                stop_telling = self._standing.campaign.leadership.follow(self._log_leadership)
                 try:
                     for announcer in self._announcers:  # each has removed what an earlier process left
                         await announcer.content.wait_until(lambda service: service is not None)
@@ -150,7 +150,7 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
-    def _tell(self, now: Leadership) -> None:
+    def _log_leadership(self, now: Leadership) -> None:
         """Log each change of leadership once, for people."""
         match now:
             case _ if now == self._told or self.is_stopping:
