@@ -60,7 +60,7 @@ def test_bucket_lets_no_more_than_the_rate_pass(takes: list[tuple[float, int]]) 
     sent: list[tuple[float, int]] = []
     for pause, frames in takes:
         now += pause
-        sent.append((now + bucket.take(now, frames), frames))
+        sent.append((now + bucket.take_tokens(now, frames), frames))
     for first, (start, _) in enumerate(sent):
         total = 0
         for at, frames in sent[first:]:

@@ -136,7 +136,7 @@ def open_fence(
     """Put the fence of an instance in place and try it; return it, or None and why there is none.
 
     :param parked: see `Fence.inherit`.
-    :param before: what the process before this one said of the fence that it left open; None: it left none.
+    :param before: the previous process's description of the fence that it left open; None: it left none.
     :raises AnnounceError: when it is required and there is none.
     """
     if policy is FencePolicy.OFF:
@@ -186,7 +186,7 @@ def remove_leftovers(
     Only what its record names is touched, and of that only what has a lifetime and bears no other program's mark: two
     instances on one machine use the same mark.
 
-    :param kept: what is to stay.
+    :param kept: the addresses that must stay.
 
     :raises AnnounceError: when one cannot be removed.
     """

@@ -48,7 +48,7 @@ class ParkedAddresses:
     def watching(self, address: IPAddress) -> Generator[None]:
         """Follow while the body runs whether an address is parked; one that is then is followed until it is not."""
         self._wanted[address] += 1
-        self._look(address)
+        self._check_address(address)
         try:
             yield
         finally:
@@ -61,14 +61,14 @@ class ParkedAddresses:
         if event is None:
             self.look({*self._wanted, *self._parked})
         elif isinstance(event, AddressEvent) and (event.address in self._wanted or event.address in self._parked):
-            self._look(event.address)
+            self._check_address(event.address)
 
     def look(self, addresses: Iterable[IPAddress]) -> None:
         """See which of these addresses are parked now."""
         for address in addresses:
-            self._look(address)
+            self._check_address(address)
 
-    def _look(self, address: IPAddress) -> None:
+    def _check_address(self, address: IPAddress) -> None:
         others = [entry for entry in self._devices.where(address) if not self._owns(entry)]
         now = bool(others) and all(is_parked(self._devices, entry) for entry in others)
         if now != (address in self._parked):

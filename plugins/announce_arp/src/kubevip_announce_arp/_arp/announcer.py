@@ -118,7 +118,7 @@ class ArpAnnouncer:
                 device, config.rate, self._heard, host.keep_open, is_interested=lambda: bool(self._announced)
             ),
         )
-        self._advice: dict[IPAddress, str] = {}  # what to change although an address can be announced
+        self._advice: dict[IPAddress, str] = {}  # advice for addresses that can be announced all the same
         self._bursts = Bursts(self._is_wanted)
         tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._see)
@@ -236,7 +236,7 @@ class ArpAnnouncer:
                 _logger.info("announced vip=%s address=%s device=%s", vip.name, vip.address, device.name)
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
-            self._tell(announced)
+            self._report_health(announced)
             yield
         finally:
             self._timetable.remove(announced)
@@ -270,7 +270,7 @@ class ArpAnnouncer:
             )
         if now >= announced.schedule.due_at and not announced.is_gone:
             await self._send(announced)
-        self._tell(announced)
+        self._report_health(announced)
         if self._announced.get(announced.vip.address) is announced:
             self._timetable.set(announced, announced.due_at())
 
@@ -353,7 +353,7 @@ class ArpAnnouncer:
         if isinstance(event, AddressEvent):
             announced = self._announced.get(event.address)
             if announced is not None and event.ifindex == announced.segment.device.index:
-                self._look(announced)
+                self._check_presence(announced)
             return
         for segment in tuple(self._segments.values()):
             led = segment.device
@@ -364,9 +364,9 @@ class ArpAnnouncer:
                 self._follow(segment, device)
         for announced in self._announced.values():
             if announced.is_gone:
-                self._look(announced)
+                self._check_presence(announced)
 
-    def _look(self, announced: _Announced) -> None:
+    def _check_presence(self, announced: _Announced) -> None:
         """See whether an address that was on its device still is, or is again."""
         if not self._devices.has(announced.segment.device.index, announced.vip.address):
             if not announced.is_gone:
@@ -397,7 +397,7 @@ class ArpAnnouncer:
         announced.schedule.restart(current_time())
         self._look_at(announced)
 
-    def _tell(self, announced: _Announced) -> None:
+    def _report_health(self, announced: _Announced) -> None:
         if announced.is_gone and announced.tell_gone_at == math.inf:
             reason = f"{announced.vip.address} is gone from its device"
             health = Health(level=Level.DEGRADED, reason=reason)
@@ -422,7 +422,7 @@ def _frames(
 
 
 def _is_forwarding(device: str) -> bool:
-    """Return whether the machine is an IPv6 router on that device: what an advertisement's Router flag must say."""
+    """Return whether the machine is an IPv6 router on that device: it decides an advertisement's Router flag."""
     try:
         return Path("/proc/sys/net/ipv6/conf", device, "forwarding").read_text(encoding="ascii").strip() != "0"
     except OSError:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Sender(enum.Enum):
-    """Who sent an announcement: a member of the group, perhaps one, or a node of another cluster or group."""
+    """The sender of an announcement: a member of the group, perhaps one, or a node of another cluster or group."""
 
     MEMBER = enum.auto()
     UNKNOWN = enum.auto()

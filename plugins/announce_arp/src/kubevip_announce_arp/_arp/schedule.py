@@ -42,7 +42,7 @@ class TokenBucket:
         self._rate, self._burst = rate, burst
         self._tokens, self._at = burst, now
 
-    def take(self, now: float, frames: int) -> float:
+    def take_tokens(self, now: float, frames: int) -> float:
         """Take tokens for `frames` in any case; return how many seconds to wait before sending them."""
         self._tokens = min(self._burst, self._tokens + (now - self._at) * self._rate) - frames
         self._at = now

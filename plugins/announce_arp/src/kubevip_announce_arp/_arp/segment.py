@@ -127,7 +127,7 @@ class Segment:
 
     def delay(self, frames: int) -> float:
         """Reserve a turn for so many frames; return the seconds until it comes."""
-        return self._bucket.take(current_time(), frames)
+        return self._bucket.take_tokens(current_time(), frames)
 
     def send(self, address: IPAddress, frame: bytes) -> None:
         """Send one frame about `address`.

@@ -15,7 +15,7 @@ class Timetable(Generic[T]):
 
     def __init__(self) -> None:
         self._entries: list[tuple[float, int, T]] = []
-        self._due_at: dict[T, tuple[float, int]] = {}  # what counts; other entries are out of date
+        self._due_at: dict[T, tuple[float, int]] = {}  # the valid entries; other entries are out of date
         self._numbers = count()
 
     def set(self, thing: T, due_at: float) -> None:

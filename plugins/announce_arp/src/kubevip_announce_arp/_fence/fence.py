@@ -85,7 +85,7 @@ class Fence:
     def adopt(self, described: Mapping[str, Any]) -> bool:
         """Go on with the tables that a process before this one left open; False: they are others, and nothing changed.
 
-        To be called in the place of `install`. What is open closes by itself when it was meant to, unless renewed.
+        To be called in the place of `install`. An open group closes by itself when it was meant to, unless renewed.
 
         :raises OSError: when the kernel refuses to say what is there.
         """

@@ -21,10 +21,10 @@ Opening and renewing take two steps, which alternate between the two keys of a g
     2. `switch`: the other key counts, the old one does not; the old element must still be alive, or the kernel
        refuses the whole.
 
-Whatever stops the process between any two instructions, an element that counts ends when it was meant to: a `switch`
-that comes late makes a key count that has run out. A single step could not promise that, since the lifetime would be
-computed before the kernel takes it; nor could a permit that the renewal deletes, since the kernel (6.8 and later)
-judges every element of a transaction by the time at which the transaction began.
+Even if something stops the process between any two instructions, an element that counts ends when it was meant to: a
+`switch` that comes late makes a key count that has run out. A single step could not promise that, since the lifetime
+would be computed before the kernel takes it; nor could a permit that the renewal deletes, since the kernel (6.8 and
+later) judges every element of a transaction by the time at which the transaction began.
 """
 
 from __future__ import annotations
@@ -44,7 +44,8 @@ if TYPE_CHECKING:
 Key = tuple[int, int]  # the number of a group, and a slot: 0 or 1
 _Memberships = dict[int, tuple[tuple[int, str, str], ...]]
 
-#: What the tables look like. A version that makes them differently has another number, and replaces those it finds.
+#: The number of the tables' layout. A version that makes them differently has another number, and replaces those it
+#: finds.
 LAYOUT = 1
 #: The same with shared chains.
 SHARING_LAYOUT = 2
@@ -106,8 +107,8 @@ _ANSWERS: _Memberships = {
 }
 _PACKETS: _Memberships = {4: ((INET, "group4", "g"),), 16: ((INET, "group6", "g"),), 20: ((INET, "link6", "g"),)}
 _ANSWER_MAPS: _Memberships = {size: tuple(it for it in sets if it[2]) for size, sets in _ANSWERS.items()}
-# What a host with the address says of its own accord would win back its neighbours: an ARP request that names the VIP
-# as its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
+# The unprompted packets of a host with the address would win back its neighbours: an ARP request that names the VIP as
+# its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
 _RULES_OUT = {
     ARP: (nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.goes_by("group4"),),
     INET: (
@@ -366,7 +367,7 @@ class FenceTables:
         return [Change(family, kind, flags, body) for body in bodies for family in FAMILIES]
 
 
-# What a renewal is made of is encoded once for each group: twenty renewals a second are the rule.
+# The parts of a renewal are encoded once for each group: twenty renewals a second are the rule.
 
 
 @cache

@@ -78,7 +78,7 @@ def _list(asking: socket.socket, request: Callable[[int], bytes]) -> list[bytes]
 def _answers(asking: socket.socket, sequence: int) -> Iterator[tuple[bytes, bool]]:
     """Yield what the kernel sends up to the end of the list, each with whether it says that the list changed.
 
-    :raises OSError: what the kernel refuses.
+    :raises OSError: when the kernel refuses.
     """
     while True:
         data = asking.recv(1 << 16)

@@ -35,7 +35,7 @@ GROUP_LINK, GROUP_IPV4_ADDRESS, GROUP_IPV6_ADDRESS = 0x1, 0x10, 0x100
 
 _ADDRESS, _LOCAL, _LABEL, _CACHEINFO, _FLAGS, _PROTO = 1, 2, 3, 6, 8, 11
 _PERMANENT, _NODAD, _NOPREFIXROUTE = 0x80, 0x02, 0x200
-PROTOCOL = 107  # what IFA_PROTO says of an address that kubevip put there (Linux 5.18)
+PROTOCOL = 107  # the IFA_PROTO of an address that kubevip put there (Linux 5.18)
 
 _LINK_ADDRESS, _LINK_NAME, _LINK_MASTER, _LINK_INFO, _INFO_KIND = 1, 3, 10, 18, 1
 _LINK_PROPERTIES, _OTHER_NAME = 52, 53
@@ -167,7 +167,7 @@ def acknowledgements(data: bytes) -> Iterator[tuple[int, int]]:
 
 
 def events(data: bytes) -> Iterator[AddressEvent | LinkEvent]:
-    """Decode what the kernel tells of links and addresses; what is cut short or of another kind is left out."""
+    """Decode the kernel's events of links and addresses; skip truncated messages and other kinds."""
     for kind, _, body, _ in messages(data):
         event: AddressEvent | LinkEvent | None = None
         if kind in (NEWADDR, DELADDR):

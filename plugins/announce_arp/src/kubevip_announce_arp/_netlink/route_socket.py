@@ -116,7 +116,7 @@ class AddressSocket:
             chunk = encoded[start : start + MESSAGES_AT_ONCE]
             first, self._sequence = self._sequence + 1, self._sequence + len(chunk)
             answered: dict[int, int] = {}
-            unknown = 0  # what became of those that are not named
+            unknown = 0  # the result for requests that no answer names
             try:
                 self._socket.send(numbered(chunk, first))
                 while self._sequence not in answered:

@@ -1,1 +1,1 @@
-"""Keeps addresses on devices: what is held, the thread that works on the kernel, records, and the last will."""
+"""Keeps addresses on devices: their state, the thread that works on the kernel, records, and the last will."""

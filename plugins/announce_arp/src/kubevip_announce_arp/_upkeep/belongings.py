@@ -1,7 +1,7 @@
-"""What an instance has on this machine: what its record names, so that a leftover is known, and what its will is about.
+"""Tracks an instance's addresses on this machine: in its record, which identifies leftovers, and in its last will.
 
-The record comes before an address is put up, and stays: what it does not name is never taken for a leftover. The will
-follows what may be up now, as the machine or another program may have an address once it was taken off.
+The record comes before an address is put up, and stays: only an address that it names is ever taken for a leftover. The
+will follows what may be up now, as the machine or another program may have an address once it was taken off.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What is to be in the fence, whether it is up or not; and how the fence does, for `kubevip status` and the log."""
+"""The addresses that belong in the fence, up or not, and the fence's state for `kubevip status` and the log."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ class Held:
     put_in_reading: int = -1
     """`Devices.readings` when it was put up last: only a later reading is sure to know of that."""
     advice: str = ""
-    """What to change although all is well; "" for nothing."""
+    """A change to recommend although all is well; "" for nothing."""
     health: Health | None = None
 
     def rename(self, device: str, other_names: Collection[str] = ()) -> None:
@@ -61,7 +61,7 @@ class Held:
         )
         _logger.warning("renamed vip=%s device=%s: %s", vip.name, before, self.advice)
 
-    def tell(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
+    def report_health(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
         """Report how it does, if that changed; nothing before it is entered.
 
         :param is_shut: whether the fence keeps it silent.

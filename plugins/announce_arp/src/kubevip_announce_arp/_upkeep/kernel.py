@@ -1,4 +1,4 @@
-"""What `address` does to the kernel, as work that a thread carries out in one go.
+"""The changes that `address` makes to the kernel, as work that a thread carries out in one go.
 
 Everything that may wait in the kernel is here: a transaction waits while another program loads its rules (500 ms were
 seen), an address waits for whoever changes a device. So none of it runs on the event loop.
@@ -75,7 +75,7 @@ Guarded = tuple[str, bytes]
 
 @frozen(kw_only=True)
 class Work:
-    """What to do, in this order. Times are readings of time.monotonic()."""
+    """The steps to take, in this order. Times are readings of time.monotonic()."""
 
     close: frozenset[str] = frozenset()
     """Groups that may no longer pass the fence."""
@@ -88,7 +88,7 @@ class Work:
     lower: tuple[Place, ...] = ()
     """Addresses to take off."""
     owned: frozenset[records.Ownership] | None = None
-    """What to record before an address is put up; None: nothing new."""
+    """The ownerships to record before an address is put up; None: nothing new."""
     until: Mapping[str, float] = field(factory=dict[str, float])
     """Until when each group that is held may pass, whether it is to be renewed now or not."""
     renew: frozenset[str] = frozenset()
@@ -118,7 +118,7 @@ class Work:
 
 @frozen(kw_only=True)
 class Outcome:
-    """What became of it. Errors are texts, by address."""
+    """The result of the work. Errors are texts, by address."""
 
     failed: Mapping[IPAddress, str] = field(factory=dict[IPAddress, str])
     still_up: Mapping[IPAddress, str] = field(factory=dict[IPAddress, str])
@@ -416,12 +416,12 @@ class Kernel:
 
 
 def due(places: Sequence[Place], ends_at: Callable[[Place], float], soon: float) -> tuple[Place, ...]:
-    """Return whose lifetime to renew now, where a fence keeps silent what nobody renews.
+    """Return the places whose lifetime is due for renewal, where a fence silences abandoned addresses.
 
     Of thousands some each time, those first that end soonest: each renewal is work for the kernel, and news for
     everybody who listens to it.
 
-    :param soon: whatever ends before that is renewed in any case.
+    :param soon: a lifetime that ends before that is renewed in any case.
     """
     by_end = sorted(places, key=ends_at)
     return tuple(place for rank, place in enumerate(by_end) if rank < RENEWED_AT_ONCE or ends_at(place) < soon)
@@ -430,6 +430,6 @@ def due(places: Sequence[Place], ends_at: Callable[[Place], float], soon: float)
 def _remedy(error: int) -> str:
     if error == errno.EPERM:
         return " (CAP_NET_ADMIN is needed)"
-    if error == errno.EACCES:  # what the kernel says of a device without IPv6
+    if error == errno.EACCES:  # the kernel's error for a device without IPv6
         return " (IPv6 is switched off there: sysctl disable_ipv6)"
     return ""

@@ -3,9 +3,8 @@
 A thread that is there already is nearer by several turns of the event loop than one that is asked for each time, and
 those turns would be a part of every takeover.
 
-Renewals of the fence, twenty a second, have a shorter way. What there is to renew is told once; from then on it is
-enough to wake the thread, which asks each group itself until when it may pass. Only what did not go as it always does
-is told.
+Renewals of the fence, twenty a second, have a shorter way. The thread is told once which groups to renew; from then on
+it is enough to wake the thread, which asks each group itself until when it may pass. It reports only unusual outcomes.
 """
 
 from __future__ import annotations
@@ -70,7 +69,7 @@ class KernelThread:
             self._queue.put("renew")
 
     async def run(self) -> None:
-        """Be there until cancelled; what was handed over is carried out, and told, before this returns."""
+        """Run until cancelled; work that was handed over is carried out and reported before this returns."""
         async with create_task_group() as tg:
             tg.start_soon(self._live)
             try:
@@ -89,5 +88,5 @@ class KernelThread:
                 from_thread.run_sync(self._failed, outcome)
 
     def _renew(self) -> Outcome | None:
-        self._is_asked = False  # first: what is renewed from now on may be missed
+        self._is_asked = False  # first: a later renewal may be missed
         return self._kernel.renew({group: until() for group, until in self._renewing.items()})

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class Opener:
-    """What opens the fence: a group for itself, or a gate for all groups of a lease. Has its name, and until when.
+    """The opener of the fence: a group for itself, or a gate for all groups of a lease. Has its name, and until when.
 
     `limit` is the end of the first group that is given away and not closed yet, by time.monotonic(): it stays open no
     longer, and the others with it. `is_shut` says that the last try to open it came to nothing.
@@ -61,7 +61,7 @@ class Leader:
 
 @frozen(kw_only=True)
 class Turn:
-    """What is to be done now.
+    """The work that is due now.
 
     `until` when each group and opener may pass, which openers to `renew`, which groups and openers to `close`, and the
     `openers` of groups that share a lease.
@@ -74,10 +74,10 @@ class Turn:
 
 
 class Leaders:
-    """Follows tenures. Plain renewals go straight to the thread; of everything else it wakes whoever plans.
+    """Follows tenures. Plain renewals go straight to the thread; any other change wakes the planner.
 
     :param is_fenced: whether there is a fence to renew.
-    :param offset: what a reading of time.monotonic() is ahead of the event loop's time.
+    :param offset: by how much a reading of time.monotonic() is ahead of the event loop's time.
     :param wake: called when there is something to plan.
     """
 
@@ -162,7 +162,7 @@ class Leaders:
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
         """Take note of what became of openers that were `asked` for, or that `opened` unasked.
 
-        What is open, `until` when, is from now on renewed by the thread alone; what is shut comes with the next turn.
+        From now on the thread alone renews the open ones, `until` when; shut ones come with the next turn.
         """
         now, openers = current_time(), self._openers()
         for name in {*asked, *opened} & openers.keys():

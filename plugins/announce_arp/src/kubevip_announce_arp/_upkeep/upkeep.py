@@ -1,4 +1,4 @@
-"""Keeping addresses on devices: what is asked for is handed to the kernel's thread, renewed, repaired and reported."""
+"""Keeps addresses on devices: hands requests to the kernel's thread, then renews, repairs and reports."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Upkeep:
         self.leaders = Leaders(self._thread, is_fenced=bool(table), offset=self.offset, wake=lambda: self._wake.set())
         self._turns: list[Event] = []  # of those who wait for what is asked for now
         self._is_working, self._idle = False, Event()  # of the thread
-        self._in_hand: tuple[Held, ...] = ()  # what it works on, or will never come to
+        self._in_hand: tuple[Held, ...] = ()  # the addresses that it works on, or will never get to
         self._idle.set()
         self._wake, self._guarding = Event(), Event()
         self.is_over = False
@@ -98,7 +98,7 @@ class Upkeep:
             for held in (*self._in_hand, *self.putting, *self.lowering, *self.held.values()):
                 held.problem = held.problem or "the announcer has ended"
                 held.put.set()
-                held.lowered.set()  # what is still up is taken off when the instance closes
+                held.lowered.set()  # an address that is still up is taken off when the instance closes
             for turn in self._turns:
                 turn.set()
             self.guards.stop()
@@ -235,7 +235,7 @@ class Upkeep:
         if not held.is_entered:
             return
         carrier = self.carriers.get(held.place.index)
-        held.tell(
+        held.report_health(
             carrier.told if carrier is not None else "",
             self.fence.problem,
             is_shut=self.leaders.is_shut(held.tenure.group),
@@ -259,7 +259,7 @@ class Upkeep:
         work = self._plan(now, putting, lowering)
         if not work:
             self.guards.done()
-            self._tell(before, putting)
+            self._report_health(before, putting)
             for turn in turns:
                 turn.set()
             return
@@ -271,7 +271,7 @@ class Upkeep:
             self._idle.set()
             self.guards.done()
             self._apply_outcome(work, outcome, putting, lowering)
-            self._tell(before, putting)
+            self._report_health(before, putting)
             for turn in turns:
                 turn.set()
             if self.putting or self.lowering or self._turns:
@@ -296,7 +296,7 @@ class Upkeep:
         carriers = {index: carrier.told for index, carrier in self.carriers.items()}
         return carriers, self.fence.problem, self.leaders.shut
 
-    def _tell(self, before: tuple[dict[int, str], str, frozenset[str]], put: Iterable[Held]) -> None:
+    def _report_health(self, before: tuple[dict[int, str], str, frozenset[str]], put: Iterable[Held]) -> None:
         """Report how those do that were put up; all, if that may have changed: renewals change nothing."""
         if shut := self.leaders.shut - before[2]:
             _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
@@ -361,7 +361,7 @@ class Upkeep:
         """Renew all groups once more, as work: one of them is closed, or all are."""
         before = self._troubles()
         self.fence.note_outcome(outcome, was_checked=False)
-        self._tell(before, ())
+        self._report_health(before, ())
         self.leaders.reopen(outcome.opened)
 
     def _leave_out_downed(self, putting: list[Held]) -> None:

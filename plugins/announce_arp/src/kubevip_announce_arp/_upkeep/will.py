@@ -1,6 +1,6 @@
-"""The last will of an instance: what the parent process does about its addresses when it died.
+"""The last will of an instance: the parent process withdraws the addresses of a process that died.
 
-Standard library only, and no more of this package than the pure encoders: whoever calls it may have nothing else.
+Standard library only, and no more of this package than the pure encoders: the calling process may have nothing else.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ FUNCTION = "kubevip_announce_arp._upkeep.will:withdraw"
 ORDER = 10  # before any election's, which lets another node take over
 
 _DELETED_AT_ONCE = 100  # their answers fit the smallest buffer, should the kernel refuse all
-#: Whoever takes over may share this machine's processors: what nobody waits for begins so much later.
+#: The next holder may share this machine's processors, so tidying up begins this much later.
 _QUIET_SECONDS, _QUIET_SECONDS_PER_ADDRESS = 0.05, 0.00015
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
