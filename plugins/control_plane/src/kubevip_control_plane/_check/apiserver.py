@@ -77,12 +77,12 @@ async def _receive(stream: ByteStream) -> Answer:
 
 def _why(error: Exception) -> str:
     cause: BaseException | None = error
-    while cause is not None:  # what the kernel or OpenSSL said, below what the library made of it
+    while cause is not None:  # find the error of the kernel or OpenSSL below the library's own
         if isinstance(cause, ssl.SSLEOFError):
             return "it closed the connection"
         if isinstance(cause, ssl.SSLError):
             return f"it does not answer with TLS: {cause.reason or cause}"
         if isinstance(cause, OSError) and cause.errno:
-            return os.strerror(cause.errno).lower()  # what libraries make of it repeats the address
+            return os.strerror(cause.errno).lower()  # the library's text repeats the address
         cause = cause.__cause__ or cause.__context__
     return "it closed the connection"

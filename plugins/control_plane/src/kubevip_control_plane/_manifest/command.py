@@ -50,7 +50,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             names = list(INSTALLERS)
             _add_metrics(it)
             it.add_argument(
-                "--installer", choices=names, default=names[0], help=f"what set the cluster up (default: {names[0]})"
+                "--installer", choices=names, default=names[0], help=f"the cluster's installer (default: {names[0]})"
             )
         if kind == "pod":
             _add_vip(it)
@@ -122,7 +122,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--balance",
         choices=BALANCES,
-        help="with --services: what balances over the endpoints (default: kube-proxy; with --pool: kubevip)",
+        help="with --services: the balancer of the endpoints (default: kube-proxy; with --pool: kubevip)",
     )
     parser.add_argument(
         "--last-resort",
@@ -133,7 +133,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
-    """Add which Services are served, and how: what takes further rights."""
+    """Add the options that need further rights: which Services are served, and how."""
     parser.add_argument(
         "--pool",
         action="append",

@@ -30,7 +30,7 @@ def static_spec(wanted: Wanted) -> Json:
     """Return the spec of a static Pod on a node of the control plane, which can refer to no object of the API."""
     volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_FOLDER, "Directory")]
     folder = wanted.way.kubeconfigs if wanted.election is Ways.K8S else None
-    if folder is not None:  # whoever may use these may do everything, and so needs no protection from what is beside
+    if folder is not None:  # these kubeconfigs grant everything, so hiding the files beside them is pointless
         volumes.append(_host("kubeconfigs", folder, "Directory"))
     spec = _spec(wanted, STATIC_POD, [*volumes, *_check_files(wanted, besides=folder)])
     spec["automountServiceAccountToken"] = False
@@ -42,7 +42,7 @@ def static_spec(wanted: Wanted) -> Json:
 
 
 def _key_maker(wanted: Wanted, mounts: Sequence[Json]) -> Json:
-    """Return the container that makes the node's keys: what speaks to the network never sees the key of the CA."""
+    """Return the container that makes the node's keys, so that the container on the network never sees the CA's key."""
     return {
         "name": "keys",
         "image": wanted.image,
@@ -154,7 +154,7 @@ def _security(*capabilities: str) -> Json:
         "readOnlyRootFilesystem": True,
         "capabilities": {"drop": ["ALL"]} | ({"add": list(capabilities)} if capabilities else {}),
         "seccompProfile": {"type": "RuntimeDefault"},
-        # What the node keeps bears labels of the node, which SELinux hides from ordinary containers.
+        # The node's files bear labels of the node, which SELinux hides from ordinary containers.
         "seLinuxOptions": {"type": "spc_t"},
     }
 

@@ -36,14 +36,13 @@ class Ways(Enum):
 class Wanted:
     """One order. Without `vips` the nodes read /etc/kubevip/config.yaml, each its own.
 
-    `members` are names of nodes and their addresses. `config_map` is what the Pods of a Deployment follow.
-    `is_static`: the Pod is a static one, which finds the other members itself; `is_first`: it founds the group.
-    `is_services`: hold the addresses of the Services of the cluster, of `addresses` only where there are some.
-    `pools`: give them addresses of these. `balance`: what balances Services, where somebody said so.
-    `is_local_policy`: some Services are of externalTrafficPolicy Local, each of which has a Lease of its own, or had
-    one before the nodes elected among themselves.
-    `is_last_resort`: cordoned and excluded nodes hold the addresses that no other node can hold.
-    `metrics`: where each Pod serves them, as "0.0.0.0:2112"; None: nowhere.
+    `members` are names of nodes and their addresses. `config_map` is what the Pods of a Deployment follow. `is_static`:
+    the Pod is a static one, which finds the other members itself; `is_first`: it founds the group. `is_services`: hold
+    the addresses of the Services of the cluster, of `addresses` only where there are some. `pools`: give them addresses
+    of these. `balance`: the balancer of Services, if the user chose one. `is_local_policy`: some Services are of
+    externalTrafficPolicy Local, each of which has a Lease of its own, or had one before the nodes elected among
+    themselves. `is_last_resort`: cordoned and excluded nodes hold the addresses that no other node can hold. `metrics`:
+    where each Pod serves them, as "0.0.0.0:2112"; None: nowhere.
     """
 
     election: Ways = Ways.RAFT
@@ -134,7 +133,7 @@ class Wanted:
 
     @property
     def annotations(self) -> dict[str, str]:
-        """What tells a Prometheus in the cluster where the metrics of a Pod are."""
+        """The annotations that tell a Prometheus in the cluster where the metrics of a Pod are."""
         if self.metrics is None:
             return {}
         return {"prometheus.io/scrape": "true", "prometheus.io/port": self.metrics.rpartition(":")[2]}
