@@ -28,7 +28,9 @@ def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None 
 
 def held_by_n1() -> Placer:
     placer = Placer(own="n1", order=NAMES)
-    placer.note(Place(placed=(Placed(group="g", process=PROCESSES["n1"]),)).placements(Grant(term=1, index=1)))
+    placer.record_placement(
+        Place(placed=(Placed(group="g", process=PROCESSES["n1"]),)).placements(Grant(term=1, index=1))
+    )
     return placer
 
 
@@ -55,7 +57,7 @@ def test_group_stays_when_no_member_is_fitter(fitness: tuple[int, ...]) -> None:
 def test_group_leaves_an_unfit_holder_at_most_once_in_a_while() -> None:
     placer = held_by_n1()
     ((moved),) = placer.decide(stands(25, 100, 100), is_there, 100.0)
-    placer.note(Place(placed=(moved,)).placements(Grant(term=1, index=2)))
+    placer.record_placement(Place(placed=(moved,)).placements(Grant(term=1, index=2)))
     assert placer.decide(stands(25, 25, 100), is_there, 101.0) == ()
     assert placer.look_at == 100.0 + UNFIT_MOVE_SECONDS
     assert len(placer.decide(stands(25, 25, 100), is_there, placer.look_at)) == 1

@@ -144,7 +144,7 @@ def test_keys_warn_when_they_expire_soon_or_include_the_ca_key(tmp_path: Path) -
     folder = make_own(tmp_path / "own", "n1", last=soon)
     (folder / "ca.key").touch()
     key, expiry = load_keys(folder, "n1").warnings
-    assert "ca.key: whoever reads it can vote as any member; keep it on no member" in key
+    assert "ca.key: anybody who reads it can vote as any member; keep it on no member" in key
     assert f"expires at {soon:%Y-%m-%d %H:%M} UTC" in expiry
 
 

@@ -90,13 +90,13 @@ def test_overloaded_node_gets_no_more_groups() -> None:
 
 def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
     overload = Overload(DEFAULT)
-    assert not any(overload.note(0.1, now) for now in range(LATE_TICKS - 1))
-    assert not overload.note(0.15, LATE_TICKS - 1.9)  # the same pause
-    assert overload.note(0.1, LATE_TICKS)
+    assert not any(overload.record_delay(0.1, now) for now in range(LATE_TICKS - 1))
+    assert not overload.record_delay(0.15, LATE_TICKS - 1.9)  # the same pause
+    assert overload.record_delay(0.1, LATE_TICKS)
     assert overload.timing == DEFAULT.for_lateness(0.1)
     assert overload.timing.slack_seconds >= 0.1
-    assert not overload.note(0.0, LATE_TICKS + CALM_SECONDS)
-    assert overload.note(0.0, LATE_TICKS + CALM_SECONDS + 0.1)
+    assert not overload.record_delay(0.0, LATE_TICKS + CALM_SECONDS)
+    assert overload.record_delay(0.0, LATE_TICKS + CALM_SECONDS + 0.1)
     assert overload.timing is DEFAULT
 
 

@@ -318,7 +318,9 @@ def test_guest_is_removed_when_it_stays_away() -> None:
     """How long one was away before this member led is not known, so that does not count."""
     absences, never = Absences(), -math.inf
     seen = {
-        now: absences.look({"here": now - 1, "back": now - 1 if now > 1000 else never, "gone": never}, now)
+        now: absences.find_overdue_guests(
+            {"here": now - 1, "back": now - 1 if now > 1000 else never, "gone": never}, now
+        )
         for now in (0.0, 1000.0, 2000.0, GONE_SECONDS)
     }
     assert seen == {0.0: [], 1000.0: [], 2000.0: [], GONE_SECONDS: ["gone"]}

@@ -346,7 +346,7 @@ def test_removed_member_warns_once(caplog: pytest.LogCaptureFixture) -> None:
     node, notices = member("n3"), Notices()
     for index, name in enumerate(("n1", "n2", "n1", "n2")):
         node.meet(process(name), Introduction(members=born("n1", "n2"), members_index=5), 1.0 + index)
-        notices.look(node, endpoint("n3"), 1.0 + index)
+        notices.log_new_notices(node, endpoint("n3"), 1.0 + index)
     assert node.removed_by == "n1"
     assert len(caplog.records) == 1
 
@@ -404,7 +404,7 @@ def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
 )
 def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, seconds_ago: float, birth: int) -> None:
     met = Introductions(process("n1"), THREE)
-    met.note(Met(process=process("n4"), introduction=FRESH, source=source, at=0.0))
+    met.record_introduction(Met(process=process("n4"), introduction=FRESH, source=source, at=0.0))
     assert met.disk_id_of(listed("n4")[0], seconds_ago) == birth
 
 
@@ -421,7 +421,7 @@ def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, sec
 def test_member_names_its_own_address(address: str, incarnation: int, seconds_ago: float, expected: str) -> None:
     met = Introductions(process("n1"), (evolve(THREE[0], address="192.0.2.11"), *THREE[1:]))
     others = (evolve(THREE[0], address="192.0.2.99"), evolve(THREE[1], address=address), THREE[2])
-    met.note(Met(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0))
+    met.record_introduction(Met(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0))
     heard = evolve(process("n2"), incarnation=incarnation)
     assert met.located(THREE[1], heard, seconds_ago).address == expected
     assert met.located(THREE[0]).address == "192.0.2.11"
@@ -430,10 +430,10 @@ def test_member_names_its_own_address(address: str, incarnation: int, seconds_ag
 
 def test_member_remembers_only_the_newest_strangers() -> None:
     met = Introductions(process("n1"), THREE)
-    met.note(Met(process=process("n2"), introduction=FRESH, source="", at=0.0))
+    met.record_introduction(Met(process=process("n2"), introduction=FRESH, source="", at=0.0))
     for number in range(5, 100):
         stranger = Process(name=f"n{number}", incarnation=1)
-        met.note(Met(process=stranger, introduction=FRESH, source="", at=0.0))
+        met.record_introduction(Met(process=stranger, introduction=FRESH, source="", at=0.0))
     names = [found.process.name for found in met.newest(0.0)]
     assert names == ["n2", *(f"n{number}" for number in range(100 - MOST_STRANGERS, 100))]
 

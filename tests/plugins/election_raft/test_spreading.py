@@ -21,7 +21,7 @@ def spread(placer: Placer, *stands: Stand, seconds: float = 60.0) -> None:
     while now < seconds:
         for placed in spreader.decide(placer, by_name, now):
             index += 1
-            placer.note(Place(placed=(placed,)).placements(Grant(term=1, index=index)))
+            placer.record_placement(Place(placed=(placed,)).placements(Grant(term=1, index=index)))
         now = max(now + 0.05, spreader.look_at)
 
 
@@ -29,7 +29,9 @@ def held_by(first: Stand) -> Placer:
     """Return the decisions of a leader that placed everything on the first member."""
     placer = Placer(own=first.process.name, order=())
     for group in first.offers:
-        placer.note(Place(placed=(Placed(group=group, process=first.process),)).placements(Grant(term=1, index=1)))
+        placer.record_placement(
+            Place(placed=(Placed(group=group, process=first.process),)).placements(Grant(term=1, index=1))
+        )
     return placer
 
 

@@ -1,4 +1,4 @@
-"""One candidacy of the core: what it is told of its group."""
+"""Reports the state of a group to one candidacy of the core."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class Candidate:
         """Whether it was told that it leads, by a lease that may still run."""
         return self._tenure != 0
 
-    def tell(
+    def report_leadership(
         self,
         state: SoftState,
         holding: Holding | None,
@@ -46,10 +46,10 @@ class Candidate:
     ) -> None:
         """Report what is so for the group: each change of the holder, and each renewal that `lease` does not say.
 
-        :param holding: what is held of it, if that has not run out.
+        :param holding: this node's holding of the group, if that has not run out.
         :param offset: by how much the event loop's time is ahead of the node's.
-        :param lease: what all groups share that are held here, as far as their candidacies know of it.
-        :param is_in_touch: with the group; without it, who held something last says nothing of who does now.
+        :param lease: the lease shared by all groups held here, as far as their candidacies know of it.
+        :param is_in_touch: with the group; without it, the last known holder may no longer hold.
         """
         if holding is not None:
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)

@@ -63,19 +63,19 @@ class Candidates:
         self._state = state
         self._renew(state)
         if self._renewed_by_report:
-            self._tell(self._renewed_by_report.values(), state)
+            self._notify_candidates(self._renewed_by_report.values(), state)
 
     def tell_change(self, state: SoftState) -> None:
         """Take a state in which anything may have changed."""
         before, self._state = self._state, state
         self._renew(state)
-        self._tell(self._affected(before, state), state)
+        self._notify_candidates(self._affected(before, state), state)
 
     def set_contact(self, *, is_there: bool) -> None:
         """Tell all whether this member is in touch with its group, and so knows who holds theirs."""
         self._is_in_touch = is_there
         if self._state is not None:
-            self._tell(tuple(self.by_group.values()), self._state)
+            self._notify_candidates(tuple(self.by_group.values()), self._state)
 
     def _affected(self, before: SoftState | None, state: SoftState) -> Sequence[Candidate]:
         """Return the candidacies for which something is different now, but for the end of their leases."""
@@ -101,13 +101,13 @@ class Candidates:
         self._lease = Lease(until)
         for seat in self._candidates_of(state.holdings):
             seat.renew_term()
-        self._tell(self._candidates_of(state.holdings), state)
+        self._notify_candidates(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
         return [seat for group in groups if (seat := self.by_group.get(group)) is not None]
 
-    def _tell(self, seats: Collection[Candidate], state: SoftState) -> None:
-        self._backlog.tell(seats, state.holdings)
+    def _notify_candidates(self, seats: Collection[Candidate], state: SoftState) -> None:
+        self._backlog.notify_candidates(seats, state.holdings)
 
     def _tell_now(self, seats: Iterable[Candidate]) -> None:
         state = self._state
@@ -123,7 +123,7 @@ class Candidates:
                 holding = None
             if holding is not None:
                 self._claim(seat.candidacy.group)
-            seat.tell(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
+            seat.report_leadership(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
 
 
 class Backlog:
@@ -140,7 +140,7 @@ class Backlog:
         self._others: dict[Candidate, None] = {}
         self._has_rising, self._has_others = Event(), Event()
 
-    def tell(self, seats: Collection[Candidate], held: Container[str]) -> None:
+    def notify_candidates(self, seats: Collection[Candidate], held: Container[str]) -> None:
         """Tell these candidacies, now or soon; first those whose groups are `held` here."""
         if len(seats) <= NEWS_AT_ONCE:
             self._tell(seats)

@@ -50,7 +50,7 @@ class MemberConfig:
     """A machine that votes."""
 
     name: str = field(validator=_check_name)
-    """What `host.node_name` is on that machine; unique."""
+    """The value of `host.node_name` on that machine; unique."""
     address: IPAddress
     """Where it listens for the others and where its own connections come from; an address of its own, never a VIP."""
     port: Port | None = None
@@ -109,8 +109,10 @@ class RaftConfig:
     """In the place of `members` and `join`: a file by which another program says where members are, and where the key.
     In a Kubernetes cluster the agent `k8s-group` does."""
     most_voters: int = field(default=5, validator=_check_most_voters)
-    """With `join` or `groupFile`: so many members vote at most, an odd number; the others hold addresses, too. Three
-    bear the loss of one, five that of two. What the member that leads has here counts."""
+    """With `join` or `groupFile`: so many members vote at most, an odd number; the others hold addresses, too.
+
+    Three bear the loss of one, five that of two. The leader's value counts.
+    """
     cluster: str = field(default="default", validator=_check_cluster)
     """Name of the group; frames and state of a group of another name are refused."""
     port: Port = DEFAULT_PORT
@@ -122,7 +124,7 @@ class RaftConfig:
     """The folder with this machine's ca.crt, tls.crt and tls.key; default: /etc/kubevip/pki. Members speak TLS 1.3 and
     believe only in names that a CA of ca.crt has signed. `kubevip raft keys` makes them."""
     insecure: bool = False
-    """Speak plain TCP, without keys: whoever reaches the port from a member's address can vote."""
+    """Speak plain TCP, without keys: anybody who reaches the port from a member's address can vote."""
     stand_first: bool = False
     """Stand before the others when the group starts; nothing more: an existing leader stays."""
 

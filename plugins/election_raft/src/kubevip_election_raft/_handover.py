@@ -110,7 +110,7 @@ async def handing_over(
 
 
 class Inheritance:
-    """What the version before held, until its promises end: the addresses are up, and perhaps nobody here watches them.
+    """The previous version's holdings, until its promises end: the addresses are up, and perhaps unwatched.
 
     Before that nothing is given away that the core has not begun to hold, and this node counts as fit as before: it is
     about to get ready.

@@ -184,7 +184,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             if not is_known() or state.agreed.members is not agreed:
                 agreed = state.agreed.members
                 follow_members()
-            notices.look(node, identity.own, clock.now())
+            notices.log_new_notices(node, identity.own, clock.now())
             election.changed(state)
 
         driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
@@ -193,7 +193,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             tg.start_soon(departure.leave)
             if keys.shared is not None:
                 tg.start_soon(keys.shared.watch)
-            if finds_itself or len(members) > 1 or peers:  # who was given up has to be told, who is added may come
+            if finds_itself or len(members) > 1 or peers:  # removed members must be told, added ones may come
                 stack.enter_context(will.left(other_voters))
                 listeners = [stack.enter_context(listening(identity.own, LISTEN_BACKLOG))]
                 if config.join is not None:

@@ -39,7 +39,7 @@ CHANGE_SECONDS = 10.0
 #: Whether a target holds a group already is seen from the promises of this member, which change without notice.
 LOOK_SECONDS = 0.002
 
-#: Who is one of these knows that there is a group, and that it is none of its members.
+#: A node in one of these states knows that there is a group, and that it is none of its members.
 _LEFT_OUT = (Membership.STRANGER, Membership.REMOVED)
 
 NOBODY_LEADS = "nobody leads at the moment"
@@ -53,8 +53,8 @@ class LeaderRequests:
     def __init__(self, own: str, state: Latest[SoftState | None], *, clock: Clock, rng: Random) -> None:
         """Prepare.
 
-        :param state: what the node is, kept up to date.
-        :param rng: what questions are numbered with, so that an answer to an earlier run is taken for nothing.
+        :param state: the node's state, kept up to date.
+        :param rng: numbers the requests, so that an answer to an earlier run is taken for nothing.
         """
         self._own, self._state, self._clock, self._rng = own, state, clock, rng
         self.driver: Driver | None = None
@@ -131,7 +131,7 @@ class LeaderRequests:
         with move_on_after(CHANGE_SECONDS):
             while True:
                 if is_removal and member.name == self._own and self._membership in _LEFT_OUT:
-                    return  # whoever was asked said so, or the answer was lost
+                    return  # the member that was asked said so, or the answer was lost
                 self.check_heard()
                 leader = await self._leader()
                 if leader is None:
@@ -159,7 +159,7 @@ class LeaderRequests:
 
         :raises ElectionError: as `change`; the text says when only half of it was done.
         """
-        assert self.driver is not None  # whoever is asked runs
+        assert self.driver is not None  # only a running member is asked
         node = self.driver.node
         record = next((record for record in (*node.records, *node.introductions.listed) if record.name == name), None)
         if record is None:
@@ -212,7 +212,7 @@ class LeaderRequests:
     async def _ask(self, leader: str, request: MoveRequest | MembersRequest) -> Answer | None:
         """Put a request to `leader`, here or elsewhere; return its answer, or None when none came in time."""
         driver = self.driver
-        assert driver is not None  # whoever asks runs
+        assert driver is not None  # only a running member asks
         found: Latest[Answer | None] = Latest(None)
 
         def decide(node: Node, now: float) -> Ready:

@@ -1,4 +1,4 @@
-"""Values as plain JSON-compatible data and back: what frames and the disk are made of.
+"""Converts values to plain JSON-compatible data and back, for frames and for the disk.
 
 An attrs value becomes an object of its fields; a value of a union of several classes a list of its class and its
 fields. Unknown fields are ignored, so that a later version may add some; everything else that is not as it should be
@@ -31,7 +31,7 @@ class ShapeError(ValueError):
 
 
 def to_plain(value: Any) -> Any:
-    """Return a value as JSON-compatible data. Any: whatever messages are made of."""
+    """Return a value as JSON-compatible data. Any: all types that messages are made of."""
     kind: type[Any] = value.__class__
     if kind in _PLAIN_PARSERS or value is None:
         return value

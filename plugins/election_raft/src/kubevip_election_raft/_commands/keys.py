@@ -55,7 +55,7 @@ def _init(args: argparse.Namespace, client: Client) -> int:
     store = _open(args)
     store.create(names)
     for name in names:
-        _say(store.folder / name, name)
+        _print_folder(store.folder / name, name)
     print(f"{store.ca_folder}: this CA signs certificates: keep it safe, and away from members")
     return 0
 
@@ -63,7 +63,7 @@ def _init(args: argparse.Namespace, client: Client) -> int:
 def _add(args: argparse.Namespace, client: Client) -> int:
     store = _open(args)
     for name in args.names:
-        _say(store.add(name), name)
+        _print_folder(store.add(name), name)
     return 0
 
 
@@ -76,7 +76,7 @@ def _renew(args: argparse.Namespace, client: Client) -> int:
         print(f"step {step.value} of 3: {_what_follows(step)}")
         return 0
     for name in args.names or store.members:
-        _say(store.renew(name), name)
+        _print_folder(store.renew(name), name)
     return 0
 
 
@@ -135,7 +135,7 @@ def _no_library(error: ImportError) -> KeysError:
     )
 
 
-def _say(folder: Path, name: str) -> None:
+def _print_folder(folder: Path, name: str) -> None:
     print(f"{folder}: for {name}; its files belong into {DEFAULT_PKI} there")
 
 

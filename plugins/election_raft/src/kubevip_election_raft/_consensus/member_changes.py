@@ -16,22 +16,22 @@ from kubevip_election_raft._consensus.values.messages import MembersResponse
 class MemberChanges(Placing):
     """A member that keeps the list of all, as leader."""
 
-    _noted: tuple[object, ...] = ()  # of what is known of the members: what the log says already, or is to say
+    _noted: tuple[object, ...] = ()  # the facts about the members that are in the log, or on their way there
 
     def change_members(
         self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False
     ) -> MembersResponse:
         """Add or remove one member, as leader (Raft thesis 4.1); the answer says why not, and whether to ask again.
 
-        :param stays: who is removed from those that vote stays as a guest.
+        :param stays: a member that is removed from the voters stays as a guest.
 
         One change at a time: the next one is appended no sooner than the longest promise after the last was committed,
-        so that no lease is left that counts on the members before it. Who committed it said how long that is: a lease
-        needs the promise of one of them at least, also that of a holder that this leader never heard.
+        so that no lease is left that counts on the members before it. The voters that committed it said how long that
+        is: a lease needs the promise of one of them at least, also that of a holder that this leader never heard.
         """
         leader = self._leader
         if leader is None:
-            refusal = f"{self.process.name} does not lead"  # any more: whoever asks will soon hear who does
+            refusal = f"{self.process.name} does not lead"  # any more: the caller will soon hear who does
             return MembersResponse(request=0, refusal=refusal, wait_seconds=self.timing.ask_seconds)
         if is_removal and member.name in self.guests:
             return self._remove_guest(member.name, now)
@@ -54,7 +54,7 @@ class MemberChanges(Placing):
                 request=0, refusal="another member has to lead first", wait_seconds=self.timing.promise_seconds
             )
         if is_removal and not stays and member.name not in self._leaving_members:
-            self._leaving_members.add(member.name)  # what it holds goes elsewhere first
+            self._leaving_members.add(member.name)  # its groups move elsewhere first
             self._place_and_tell(now)
             return self._groups_first
         if not is_removal and member.name in self.guests and not leader.has_just_answered(member.name, now):
@@ -69,7 +69,7 @@ class MemberChanges(Placing):
             )
         members = tuple(record for record in self.records if record.name != member.name)
         if not is_removal:
-            guest = self.guests.get(member.name)  # who is one votes from now on
+            guest = self.guests.get(member.name)  # a guest votes from now on
             heard = self.peers[member.name].process if guest is not None else None
             birth = heard.birth if heard is not None else member.birth or self.introductions.disk_id_of(member, now)
             members = (*members, evolve(guest or member, birth=birth))

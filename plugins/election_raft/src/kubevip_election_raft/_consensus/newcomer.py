@@ -90,10 +90,10 @@ class Newcomer(Member):
                     self._count_on_members(now)
             return
         if self.membership is Membership.DISK_UNKNOWN and introduction.names(self.process):
-            self._is_founder = True  # or as good as one: whatever vote this disk gave is on it
+            self._is_founder = True  # or as good as one: every vote this disk gave is on it
             self._configure()
         if self.is_guest and not self._is_named and introduction.names(self.process):
-            self._is_named = True  # whoever appended that may need this vote to lead again (4.1)
+            self._is_named = True  # the leader that appended the entry may need this vote to lead again (4.1)
             self._configure()
         is_later = introduction.has_state and introduction.members_index > self._log.members()[0]
         is_left_out = own not in {record.name for record in introduction.records}

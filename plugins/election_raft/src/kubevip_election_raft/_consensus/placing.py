@@ -39,15 +39,15 @@ class Placing(Replicator):
             prefer_seconds=PREFER_HEARTBEATS * self.timing.heartbeat_seconds,
         )
         self._spreader = Spreader()
-        self._placer.note(self._agreed.placements.items())
+        self._placer.record_placement(self._agreed.placements.items())
         for entry in self._log.between(self._log.commit, self._log.last_index):
             self._note_decided(entry, now)
-        for name, peer in self.peers.items():  # who was never heard gets some time to be heard
+        for name, peer in self.peers.items():  # a peer that was never heard gets some time to be heard
             peer.alive_at = now if peer.heard_at == -math.inf or name in self.guests else peer.heard_at
             peer.here_since, peer.placed_at = math.inf, now
         self._members_since, self._leaving_members = math.inf, set()
         records = self._as_heard(now)
-        is_first = self._log.members()[0] == 0 and any(record.birth for record in records)  # whoever joins has to know
+        is_first = self._log.members()[0] == 0 and any(record.birth for record in records)  # joiners have to know
         self._propose(SetMembers(members=records) if is_first or records != self.records else NoOp(), now)
         self._place(now)
         self._beat(self._leader, now)

@@ -43,7 +43,7 @@ class Receiver(SelfOrganizing):
     def move(self, group: str, to: str, now: float) -> str:
         """Place `group` on the member `to`; return why not, or "" when it is decided.
 
-        What there is to send comes with the next Ready.
+        The messages to send come with the next Ready.
         """
         if self._leader is None or self._placer is None:
             return f"{self.process.name} does not lead" + (f"; {self._leader_name} does" if self._leader_name else "")
@@ -61,9 +61,9 @@ class Receiver(SelfOrganizing):
         return refusal
 
     def decide(self, request: MoveRequest | MembersRequest, now: float) -> MoveResponse | MembersResponse:
-        """Answer what is asked of the leader; who asks a member that leads no more may ask again soon.
+        """Answer a request to the leader; if this member leads no more, the sender may ask again soon.
 
-        What there is to send comes with the next Ready.
+        The messages to send come with the next Ready.
         """
         if isinstance(request, MembersRequest):
             answer = self.change_members(request.member, is_removal=request.is_removal, now=now)
@@ -86,8 +86,8 @@ class Receiver(SelfOrganizing):
         if peer.process is not None and sender.incarnation < peer.process.incarnation:
             return  # of a run that is over
         if getattr(message, "term", 0) > self.term + MOST_TERMS_AHEAD:
-            return  # whoever says this is broken; there would be no term left for anybody
-        if peer.hear(sender, now):  # it was restarted
+            return  # the sender is broken; there would be no term left for anybody
+        if peer.record_contact(sender, now):  # it was restarted
             self._rests_until = -math.inf
             if self._placer is not None and self._placer.held[sender.name] > 0:
                 self._place_and_tell(now)
@@ -133,7 +133,7 @@ class Receiver(SelfOrganizing):
         return is_agreed and is_alive and self.term <= message.term <= self.term + MOST_TERMS_AHEAD
 
     def _meet(self, met: Met, now: float) -> None:
-        self.introductions.note(met)
+        self.introductions.record_introduction(met)
         if self._leader is not None:
             self._leader.ask_again(met.process.name)
         self._handle_introduction(met, now)
@@ -155,7 +155,7 @@ class Receiver(SelfOrganizing):
         peer = self.peers[sender.name]
         is_newest = peer.process is None or sender.incarnation >= peer.process.incarnation
         if is_newest:
-            peer.hear(sender, now)
+            peer.record_contact(sender, now)
         self._answer(self._voter.promises.end_promises_to(sender, self._agreed.placements, now), now)
         if self._leader is not None:
             self._place_and_tell(now)

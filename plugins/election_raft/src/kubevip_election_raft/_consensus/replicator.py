@@ -65,7 +65,7 @@ class Replicator(Elector):
         assert self._placer is not None
         self._silence_at = None  # others hold from now on
         if isinstance(entry.command, Place):
-            self._placer.note(entry.command.placements(entry.grant))
+            self._placer.record_placement(entry.command.placements(entry.grant))
             for placed in entry.command.placed:
                 if placed.process is not None and (peer := self.peers.get(placed.process.name)) is not None:
                     peer.placed_at = now
@@ -167,7 +167,7 @@ class Replicator(Elector):
         return self.peers.order_successors(self._possible_heirs, since, for_others=self._leads_for_others)
 
     def _successors_by_log(self, leader: Leader, now: float) -> tuple[str, ...]:
-        """Return the heirs as they are to be asked to stand at once: who lacks nothing first, as it is elected (3.10).
+        """Return the heirs in the order to ask them to stand at once: a complete log first, as it wins (3.10).
 
         Heartbeats do not name them in this order: it changes with each answer, and heirs have to agree on one.
         """
@@ -250,10 +250,10 @@ class Replicator(Elector):
         if message.term > self.term:
             self._enter_term(message.term, sender.name, now)
         elif self._leader is not None:
-            return  # 3.4: one leader a term; whoever says this is not one of us
+            return  # 3.4: one leader a term; the sender is not one of us
         elif self._role is not Role.FOLLOWER or self._leader_name != sender.name:
             self._follow(sender.name, now)
-        self._voter.hear(sender.name, message.seconds, now)
+        self._voter.record_leader(sender.name, message.seconds, now)
         if self.removed_by is not None:  # it was added again
             self.removed_by = None
             self._configure()

@@ -1,13 +1,13 @@
-"""Input and output of a node, in the order that it demands: what may leave early, the disk, the rest.
+"""Input and output of a node, in the order that it demands: early messages, the disk, the rest.
 
 It decides nothing.
 
 Each event goes to the node at once, in the task in which it happened, unless the disk is at work: then it
 waits its turn. So an answer to a heartbeat leaves before the task that read it goes back to sleep.
 
-What waits is bounded, however long the disk takes: of one key only the newest is kept, in the place of the older, as
-any message may be lost and a newer one says more. Afterwards it is put to the node one by one, and the other tasks run
-in between if that takes long.
+The queue is bounded, however long the disk takes: of one key only the newest is kept, in the place of the older, as any
+message may be lost and a newer one says more. Afterwards it is put to the node one by one, and the other tasks run in
+between if that takes long.
 """
 
 from __future__ import annotations
@@ -38,8 +38,7 @@ LATE_SAVE = 0.5
 #: milliseconds.
 LATE_PART = 0.2
 
-#: A late loop is also a late reader: what arrived meanwhile, which it takes in so many turns, may be the heartbeat that
-#: is missed.
+#: A late loop also reads late: the missed heartbeat may have arrived meanwhile, and reading it takes so many turns.
 TURNS_TO_READ = 2
 
 #: Events that waited for the disk are handled for so long before other tasks run. With one event in each turn of a busy
@@ -100,8 +99,8 @@ class Driver:
     def do(self, key: Hashable, action: Action) -> None:
         """Put something to the node: now, or when the disk has done its work.
 
-        :param key: what it is about; it replaces what waits with the same key. There are few: the sender and kind of a
-            message, or the name of what happened here.
+        :param key: the action's subject; the action replaces a waiting one with the same key. There are few: the sender
+            and kind of a message, or the name of what happened here.
         """
         if self.is_busy:
             self._inbox[key] = action
@@ -109,11 +108,13 @@ class Driver:
             self._attend_to(key, action)
 
     def hear(self, sender: Process, messages: Sequence[Message]) -> None:
-        """The same for what a member said in one breath: what the node has to send because of it leaves together."""
+        """Put a member's batch of messages to the node, as `do` does; the node's replies leave together."""
         if self.is_busy:
-            self._inbox.update((_about(sender, message), partial(_hear, sender, (message,))) for message in messages)
+            self._inbox.update(
+                (_about(sender, message), partial(_deliver_messages, sender, (message,))) for message in messages
+            )
         else:
-            self._attend_to(sender, partial(_hear, sender, messages))
+            self._attend_to(sender, partial(_deliver_messages, sender, messages))
 
     def reply(self, sender: Process, message: Message) -> Message | None:
         """Return the answer to a message that only prolongs promises; None: it has to be heard as any other."""
@@ -224,7 +225,7 @@ def _saved(ready: Ready, node: Node, now: float) -> Ready:
     return node.saved(ready, now)
 
 
-def _hear(sender: Process, messages: Iterable[Message], node: Node, now: float) -> Ready:
+def _deliver_messages(sender: Process, messages: Iterable[Message], node: Node, now: float) -> Ready:
     return node.hear(sender, messages, now)
 
 

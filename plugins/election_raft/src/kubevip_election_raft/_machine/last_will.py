@@ -26,7 +26,7 @@ class LastWill:
 
     @contextmanager
     def left(self, peers: Mapping[str, Endpoint]) -> Generator[None]:
-        """Have these peers told, while the body runs; whoever leaves it alive has released what was held."""
+        """Have these peers told, while the body runs; a process that leaves it alive has released its groups."""
         self.address_to(peers)
         try:
             yield

@@ -1,1 +1,1 @@
-"""Groups that find their members themselves: who founds one, how others join it, and whom its leader takes in."""
+"""Groups that find their members themselves: founding one, joining it, and admission by its leader."""

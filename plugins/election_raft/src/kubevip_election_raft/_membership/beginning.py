@@ -1,4 +1,4 @@
-"""What a member begins with: who it is, what is on its disk, and whom it hears at first."""
+"""A member's starting point: its identity, its saved state, and its first peers."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from kubevip_election_raft._membership.search import search_group
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
 
-#: What a member draws when its state file is made; large enough that no two are alike.
+#: The size of the number that a member draws when its state file is made; large enough that no two are alike.
 BIRTH_BITS = 48
 
 #: By state folder, how often a member was opened by this process: peers must not take the next one for the one before,

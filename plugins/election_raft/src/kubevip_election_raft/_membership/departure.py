@@ -65,17 +65,17 @@ class Departure:
     def note_epoch(self, peer: str, epoch: int) -> None:
         """Take note that `peer` is of `epoch`, which is later than the one of here."""
         self._epoch = max(self._epoch, epoch)
-        self._note(f"the group was recovered without this member, as {peer} reports")
+        self._record_reason(f"the group was recovered without this member, as {peer} reports")
 
     def note_founder(self, name: str) -> None:
         """Take note that `name`, the only voter, has founded the group anew."""
-        self._note(f"{name}, whose vote alone counted, has lost its disk and founded the group anew")
+        self._record_reason(f"{name}, whose vote alone counted, has lost its disk and founded the group anew")
 
     def note_group(self, name: str) -> None:
         """Take note that `name` is of another group, which has more of a right to go on."""
-        self._note(f"{name} is of another group; this member founded one, too, and is alone in it")
+        self._record_reason(f"{name} is of another group; this member founded one, too, and is alone in it")
 
-    def _note(self, why: str) -> None:
+    def _record_reason(self, why: str) -> None:
         self._why = why
         self._is_known.set()
 

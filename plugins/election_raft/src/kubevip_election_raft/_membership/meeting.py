@@ -46,7 +46,7 @@ class Meeting:
 
 @frozen(kw_only=True)
 class _GroupFile:
-    """What `groupFile` says, in JSON: the same, with addresses and the path as text."""
+    """The content of `groupFile`, in JSON: the same, with addresses and the path as text."""
 
     join: tuple[str, ...] = ()
     first: bool = False

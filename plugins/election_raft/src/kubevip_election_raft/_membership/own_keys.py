@@ -134,7 +134,8 @@ def _load(config: RaftConfig, folder: Path, name: str) -> Keyring:
 def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
     """Return keys that are made by a key that all machines of the group have.
 
-    The cluster is named after it: what is left of another cluster, on the disk or in the network, is none of this one.
+    The cluster is named after it: leftovers of another cluster, on the disk or in the network, do not belong to this
+    one.
     """
     folder = host.state_dir / OWN_KEYS
     try:

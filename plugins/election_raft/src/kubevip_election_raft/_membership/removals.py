@@ -43,7 +43,7 @@ class Absences:
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
 
-    def look(self, heard_at: Mapping[str, float], now: float) -> list[str]:
+    def find_overdue_guests(self, heard_at: Mapping[str, float], now: float) -> list[str]:
         """Return the guests that have been away for too long.
 
         :param heard_at: when each guest was heard last; minus infinity for never, which says nothing of how long.
@@ -94,7 +94,7 @@ async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], fl
             continue
         now = clock()
         guests = {name: node.peers[name].heard_at for name in node.guests if name in node.peers}
-        reasons = dict.fromkeys(absences.look(guests, now), "it stays away")
+        reasons = dict.fromkeys(absences.find_overdue_guests(guests, now), "it stays away")
         reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
         met = node.introductions.newest(now)
         lost = find_lost_disks(node.records, met, lambda name: node.peers[name].heard_at)

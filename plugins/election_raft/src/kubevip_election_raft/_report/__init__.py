@@ -1,1 +1,1 @@
-"""What people are told of the group: by `status`, `check`, `doctor` and the log."""
+"""Reports on the group for people: `status`, `check`, `doctor` and the log."""

@@ -18,7 +18,7 @@ STOP_MS = 15
 
 
 def describe(config: RaftConfig, outlook: Outlook) -> Description:
-    """Say how the member votes, listens and how long clients wait; what is wrong is at its place in the section."""
+    """Say how the member votes, listens and how long clients wait; each problem names its place in the section."""
     if config.join is not None:
         return _describe_search(config, config.join, outlook)
     if config.group_file is not None:
@@ -116,7 +116,7 @@ def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
     """Say how what is listed differs from what the group agreed on, as far as the state of this machine tells."""
     if outlook.state_dir is None or not os.access(folder := outlook.state_dir / "raft", os.R_OK):
         return ""
-    # What follows loads the whole protocol, which a file alone does not need.
+    # These imports load the whole protocol, which a file alone does not need.
     from kubevip_election_raft._consensus.values.epoch import members_of
     from kubevip_election_raft._disk.storage import Storage
     from kubevip_election_raft._report.notices import difference
@@ -124,7 +124,7 @@ def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
     storage = Storage(folder, cluster=config.cluster, member=own.name)
     try:
         agreed = members_of(storage.load(only_looks=True))
-    except ElectionError:  # it is not for this user's eyes, or of another member: whoever starts it is told
+    except ElectionError:  # it is not for this user's eyes, or of another member: the start reports that
         return ""
     is_in = any(record.name == own.name for record in agreed)
     return difference(config.records, agreed, own.name) if is_in else ""

@@ -26,13 +26,13 @@ class Notices:
         self._looked_at: tuple[object, ...] = ()
         self._is_overloaded = False
 
-    def look(self, node: Node, own: Endpoint, now: float) -> None:
+    def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
         """Log what there is to notice now and was not before. Cheap while nobody introduces himself."""
         sources = (node.introductions.count, id(node.records), node.removed_by, node.timing)
         if sources == self._looked_at:
             return
         self._looked_at = sources
-        if self._finds_itself:  # whoever waits does so for a moment, and there is no list to compare with
+        if self._finds_itself:  # a node waits only for a moment, and there is no list to compare with
             notices = frozenset[str]()
         else:
             own_notices = (waits(node, own), of_configuration(node))

@@ -20,7 +20,7 @@ class RollCall:
         self._began_at = now
         self._missing: frozenset[str] = frozenset()
 
-    def look(self, heard_at: Mapping[str, float], now: float) -> Iterator[tuple[int, str]]:
+    def find_changes(self, heard_at: Mapping[str, float], now: float) -> Iterator[tuple[int, str]]:
         """Yield level and text of what has changed.
 
         :param heard_at: when each of the other members was heard last.
@@ -37,7 +37,7 @@ class RollCall:
         """Look once a second and write the log, until cancelled."""
         while True:
             await sleep(1)
-            for level, said in self.look(heard_at(), clock()):
+            for level, said in self.find_changes(heard_at(), clock()):
                 logger.log(level, "%s", said)
 
 

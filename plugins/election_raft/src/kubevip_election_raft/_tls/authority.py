@@ -1,7 +1,7 @@
 """The authority of a group: makes it, and certificates in its name. Needs the library `cryptography`, and no clock.
 
 Certificates are valid from 1970 to 9999, so that neither a board whose clock starts in 1970 nor an expiry date that
-nobody remembers puts every virtual IP out at once. What ends a certificate is that its CA is trusted no more.
+nobody remembers puts every virtual IP out at once. A certificate ends only when its CA is no longer trusted.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Encrypts and decrypts a connection with TLS, or passes plain bytes. No socket, no clock.
 
 Both kinds are used alike: `shake` with what arrived until it returns true, sending what `outgoing` gives meanwhile;
-then `seal` what is to be sent and `open` what arrived. Every failure raises ChannelError, whose text is what
-`kubevip status` shows of the connection; what `outgoing` gives then is an alert that tells the other side.
+then `seal` what is to be sent and `open` what arrived. Every failure raises ChannelError, whose text is what `kubevip
+status` shows of the connection; `outgoing` then gives an alert that tells the other side.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ LARGEST_HANDSHAKE_BYTES = 64 * 1024
 
 _RECORD_BYTES = 16 * 1024  # RFC 8446 5.1, at most
 _TLS_HANDSHAKE, _TLS_ALERT = 0x16, 0x15  # RFC 8446 5.1, first byte of a record
-#: RFC 8446 6.2, fatal protocol_version: what somebody hears who speaks something else. OpenSSL says nothing then.
+#: RFC 8446 6.2, fatal protocol_version: the answer to a peer that speaks another protocol. OpenSSL says nothing then.
 _NO_TLS = b"\x15\x03\x03\x00\x02\x02\x46"
 
 _NOT_YET_VALID, _EXPIRED = 9, 10  # X509_V_ERR_CERT_NOT_YET_VALID, X509_V_ERR_CERT_HAS_EXPIRED
@@ -45,7 +45,7 @@ class Channel(Protocol):
         ...
 
     def seal(self, data: bytes) -> bytes:
-        """Return what to send for `data`. What one call returns is sent whole, before what the next returns."""
+        """Return the bytes to send for `data`. Send each result whole, and in the order of the calls."""
         ...
 
     def open(self, data: bytes) -> bytes:
@@ -57,7 +57,7 @@ class Channel(Protocol):
 
 
 class PlainChannel:
-    """No protection: what is sent is what was given."""
+    """No protection: bytes are sent unchanged."""
 
     peer_names: tuple[str, ...] | None = None
 
@@ -183,7 +183,7 @@ def _problem(error: ssl.SSLError) -> str:
     return reason.replace("_", " ").lower() or "no TLS"
 
 
-#: What OpenSSL calls it, and what it means here. ALERT: the other side says so of this one.
+#: OpenSSL's name for each problem, and its meaning here. ALERT: the other side says so of this one.
 _PROBLEMS = {
     "TLSV1_ALERT_UNKNOWN_CA": "wrong CA",
     "TLSV1_ALERT_DECRYPT_ERROR": "wrong CA",  # a CA of the same name with another key

@@ -179,11 +179,11 @@ def _check_name(name: str) -> None:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Write a file that its owner alone can read; whoever reads it meanwhile sees the old one or the new one whole."""
+    """Write a file that its owner alone can read; a concurrent reader sees the old one or the new one whole."""
     fresh = path.with_name(f".{path.name}.new")
     fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
     with open(fd, "wb") as file:
-        os.fchmod(fd, 0o600)  # whatever the umask is, and was
+        os.fchmod(fd, 0o600)  # regardless of the umask, now or earlier
         file.write(data)
         file.flush()
         os.fsync(fd)

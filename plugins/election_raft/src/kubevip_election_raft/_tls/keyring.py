@@ -1,4 +1,4 @@
-"""The keys in use. They are read again when their files change; what cannot be used is not taken over."""
+"""The keys in use. They are read again when their files change; unusable new keys are not taken over."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ class Keyring:
     def refresh(self) -> bool:
         """Take over what is new in the folder; return whether there was something. May block.
 
-        Files that changed since the last call are left alone until the next: whoever copies them has not finished.
+        Files that changed since the last call are left alone until the next: the copying may be unfinished.
         """
         if self._keys is None:
             return False

@@ -1,4 +1,4 @@
-"""The keys of a member, as three files in one folder: what they must be, and what TLS makes of them.
+"""The keys of a member, as three files in one folder: their requirements, and their use by TLS.
 
 `ca.crt` (one CA or more: whom to trust), `tls.crt` (this member's certificate, and CAs in between if there are any) and
 `tls.key`: PEM, called as in a TLS Secret of Kubernetes. A member is known by a DNS name in its certificate that is
@@ -75,7 +75,7 @@ class Keys:
         """Problems that need a remedy, though the keys work for now."""
         warnings: list[str] = []
         if (path := self.folder / CA_KEY_FILE).exists():
-            warnings.append(f"{path}: whoever reads it can vote as any member; keep it on no member")
+            warnings.append(f"{path}: anybody who reads it can vote as any member; keep it on no member")
         if self.valid_until is not None and self.valid_until - datetime.now(UTC) < SOON:
             warnings.append(
                 f"{self.folder / CERTIFICATE_FILE} expires at {self.valid_until:%Y-%m-%d %H:%M} UTC, and then no "

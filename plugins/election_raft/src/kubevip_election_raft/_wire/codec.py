@@ -36,7 +36,7 @@ VERSIONS = (1, 2)
 #: The first version in which a frame may say only what has changed.
 FIRST_WITH_CHANGES = 2
 
-#: What a member may say at once: who holds each of as many groups as it may stand for, with long names.
+#: The largest frame of a member: room for the holders of as many groups as it may stand for, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
 
 #: Of what a peer says at rest there are few kinds; so many are kept in mind of each connection.
@@ -44,7 +44,7 @@ MOST_HEARD = 8
 
 _LONGEST_ROUND = 18  # digits of 2^53, with the bracket that ends the frame, and some to be refused by name
 
-#: What somebody may say whose greeting is not checked yet; many times what a greeting needs.
+#: The largest frame before the sender's greeting is checked; many times the size of a greeting.
 LARGEST_GREETING_BYTES = 16 * 1024
 
 

@@ -5,7 +5,7 @@ seal. The secret itself is only with its parent process, which says it when noth
 whoever hears it knows who speaks, whatever way it came, without a handshake, which would take longer than all the rest.
 Somebody who overhears it can only say the same again, of the same process, and it is as true then.
 
-What is said is of a fixed length, so nothing of it is interpreted before it is believed.
+The message has a fixed length, so nothing of it is interpreted before it is believed.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ class Connection:
         """Take over a non-blocking socket, connected or connecting."""
         self.socket, self._channel = socket, channel
         self._unsent = b""  # sealed: it has to go out whole
-        self._may_hold = True  # what came right behind the handshake
+        self._may_hold = True  # data may have come right behind the handshake
 
     @property
     def peer_names(self) -> tuple[str, ...] | None:
@@ -110,7 +110,7 @@ class Connection:
         return self._channel.open(data) or None if data else b""
 
     def hang_up(self) -> None:
-        """End it; whoever reads it then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
+        """End it; its reader then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
         with suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
 

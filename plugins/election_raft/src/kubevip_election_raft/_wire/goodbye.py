@@ -1,8 +1,8 @@
 """The last will of a member: its parent process tells the peers that it is dead, by the secret that it left.
 
-Standard library only: whoever calls it may have nothing else. A statement and no deed: it is said only when the
+Standard library only: the calling process may have nothing else. A statement and no deed: it is said only when the
 addresses of the member were taken down, so a peer that hears it need not wait for the promise to run out. Peers know it
-by its seal, see `seals`: there is no handshake, which would take longer than all the rest.
+by its seal, see `commitments`: there is no handshake, which would take longer than all the rest.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 FUNCTION = "kubevip_election_raft._wire.goodbye:say"
 ORDER = 110  # after the deeds, which are below 100
 
-#: What is said: this, and the secret.
+#: A goodbye consists of this and the secret.
 MAGIC, SECRET_BYTES = b"\xffbye", 32
-#: What a peer answers when it has taken it.
+#: A peer's answer when it has accepted the goodbye.
 HEARD = b"+"
 
 #: All peers are told side by side, which may take so long. A peer that was not told waits for the promise to run out.
@@ -111,7 +111,7 @@ class _Call:
         """Do what can be done without waiting; return whether there is nothing more to do, or it failed."""
         while not self.problem:
             try:
-                return self._tell()
+                return self._send_goodbye()
             except BlockingIOError:
                 return False
             except OSError as failure:
@@ -121,7 +121,7 @@ class _Call:
                 self.begin()
         return True
 
-    def _tell(self) -> bool:
+    def _send_goodbye(self) -> bool:
         assert self._socket is not None  # it has begun
         if failed := self._socket.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
             raise OSError(failed, "")

@@ -25,12 +25,12 @@ class Link:
     """Sends to one peer. `problem` says why it cannot: "refused", "no answer", "wrong CA", what the peer refuses.
 
     `endpoint` is where the group has the peer, `listed` where the configuration of here does, and `tried` where it is
-    tried, or reached, now: whoever has moved is found at one of them.
+    tried, or reached, now: a peer that has moved is found at one of them.
 
     `software` and `config` name what the peer says it runs, `version` is that of the protocol to speak with it, in
-    which `encode` writes: see `Identity.encode`.
-    `is_refused`: it said that this member is not wanted. `lateness`: so many attempts in a row took too long.
-    What cannot be sent at once waits in a short queue in which a newer message replaces an older one of its kind.
+    which `encode` writes: see `Identity.encode`. `is_refused`: it said that this member is not wanted. `lateness`: so
+    many attempts in a row took too long. A message that cannot be sent at once waits in a short queue in which a newer
+    message replaces an older one of its kind.
     """
 
     name: str
@@ -97,7 +97,7 @@ class Link:
         self._has_spoken = False
 
     def _encode(self, message: Payload) -> bytes:
-        """Return the bytes to write next: what they leave out is what was written before."""
+        """Return the bytes to write next: they leave out the parts that were written before."""
         kind, self._has_spoken = type(message), True
         before, self._written[kind] = self._written.get(kind), message
         if before is not None and self.version >= FIRST_WITH_CHANGES and (data := encode_repeat(before, message)):
@@ -133,7 +133,7 @@ class Link:
         self._knocked.set()
 
     def end(self, problem: str) -> None:
-        """Have no connection any more; what it held is lost."""
+        """Have no connection any more; its unsent messages are lost."""
         self.connection, self.problem = None, problem
         self._problems.clear()
         self._unsent.clear()

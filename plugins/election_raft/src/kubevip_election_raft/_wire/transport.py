@@ -1,14 +1,14 @@
 """Frames between members over TCP: one outgoing connection a peer, used for sending, and theirs, used for receiving.
 
-Nothing is promised about delivery: what cannot be sent at once waits in a short queue in which a newer message replaces
-an older one of its kind, and what a broken connection held is lost. The protocol asks again.
+Nothing is promised about delivery: a message that cannot be sent at once waits in a short queue in which a newer
+message replaces an older one of its kind, and a broken connection loses its unsent messages. The protocol asks again.
 
-`send` works without a task switch when the kernel has room. What is said to a peer in one breath, or in answer to what
-was read from it at once, is one write, so a heartbeat costs one system call on either side, and the sealing of some
-hundred bytes.
+`send` works without a task switch when the kernel has room. A batch of messages to a peer, or of answers to one read
+from it, is one write, so a heartbeat costs one system call on either side, and the sealing of some hundred bytes.
 
 With keys, nothing of a frame is looked at before the other side has proven its name. Without, its address has to do.
-What the parent process of a dead peer says comes without either, and is believed for the secret in it (`seals`).
+The goodbye from a dead peer's parent process comes without either, and is believed for the secret in it
+(`commitments`).
 """
 
 from __future__ import annotations
@@ -234,7 +234,7 @@ class Transport:
         link.connection, link.problem = connection, ""
         self.send(
             link.name, self._death_notices.ping(self._digest())
-        )  # first: whoever promises has to know when it is over
+        )  # first: a voter has to know when its promise is over
         try:
             async with create_task_group() as tg:
                 tg.start_soon(link.keep_flushing)
@@ -408,7 +408,7 @@ class Transport:
                     connection.hang_up()
 
     async def _watch_keys(self) -> None:
-        """Take over new keys, and then make every connection anew: what the old keys allowed may be forbidden now.
+        """Take over new keys, and then make every connection anew: a peer that the old keys admitted may be barred now.
 
         One peer after the other, so that a holder hears the answers of the others meanwhile.
         """

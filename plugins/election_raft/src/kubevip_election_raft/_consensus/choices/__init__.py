@@ -1,1 +1,1 @@
-"""What a leader decides by itself: which member holds each group, and which members vote."""
+"""The leader's own decisions: which member holds each group, and which members vote."""

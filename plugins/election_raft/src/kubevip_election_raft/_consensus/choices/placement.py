@@ -20,7 +20,7 @@ from kubevip_election_raft._consensus.values.messages import Offer, Offers
 #: A group leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: Who is less fit than this cannot hold all of a group: what is between this and 100 is no reason to move it.
+#: A member that is less fit than this cannot hold all of a group; a fitness between this and 100 moves no group.
 WHOLE_FITNESS = 50
 
 #: Groups in one entry of the log; more go into several.
@@ -98,7 +98,7 @@ class Placer:
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
 
-    def note(self, placements: Iterable[tuple[str, Placement | None]]) -> None:
+    def record_placement(self, placements: Iterable[tuple[str, Placement | None]]) -> None:
         """Take into account what was decided: each group with its placement, or None."""
         own: dict[int, tuple[Placement, Placement]] = {}  # many groups share one; the original keeps its id in use
         for group, placement in placements:

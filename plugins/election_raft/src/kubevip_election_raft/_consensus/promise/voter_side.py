@@ -1,4 +1,4 @@
-"""The promise rule, the voter's side: what makes at most one process hold a group at any instant, whoever leads and
+"""The promise rule, the voter's side: it makes at most one process hold a group at any instant, whoever leads and
 whatever clocks do.
 
 A voter promises a group to one process at a time. While a promise runs, every other process, every other incarnation,
@@ -6,7 +6,7 @@ and every older grant is refused, the voter itself included. It ends when it has
 when the process itself, or its keeper, said that nothing of it is up. Promises are not on disk; a voter that starts
 gives none for as long as the longest it may have given before.
 
-The holder's side is in `holder`. Two majorities share a voter, and that voter is bound to one process at a time.
+The holder's side is in `holder_side`. Two majorities share a voter, and it is bound to one process at a time.
 Nothing else is needed for safety: terms, votes, and the log are about who should hold.
 
 A process asks for everything again with each heartbeat. As long as it asks for the same, and all of that was promised,

@@ -1,1 +1,1 @@
-"""What a member knows, and the rules that each part of it keeps."""
+"""A member's state, and the rules that each part of it keeps."""

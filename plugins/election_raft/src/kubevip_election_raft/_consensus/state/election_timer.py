@@ -66,7 +66,7 @@ class ElectionTimer:
         self.wait(moment)
 
     def lead(self) -> None:
-        """It leads itself: what the leader before it said of its heirs was of that time."""
+        """Note that this member leads: the previous leader's list of heirs is out of date."""
         self._successors = ()
 
     def succeed(self, heir: str | None, now: float) -> None:

@@ -26,11 +26,11 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 #: Others than members that are remembered: the newest ones.
 MOST_STRANGERS = 32
 
-#: Who is refused comes again within two seconds; after this time it does not ask any more.
+#: A refused node comes again within two seconds; after this time it does not ask any more.
 ASKING_SECONDS = 5.0
 
-#: Who says that it listens elsewhere is believed when it has stayed for so long: two machines that were made from one
-#: disk take turns, and the members are not to change with each of them.
+#: A member that says that it listens elsewhere is believed when it has stayed for so long: two machines that were made
+#: from one disk take turns, and the members are not to change with each of them.
 STAYING_SECONDS = 1.0
 
 
@@ -65,13 +65,13 @@ class Introductions:
     def __init__(self, own: Process, listed: Sequence[MemberRecord], record: MemberRecord | None = None) -> None:
         self._own = own
         self.listed = tuple(listed)
-        #: what this member says of itself
+        #: this member's own record
         self.own_record = record or next((it for it in self.listed if it.name == own.name), None)
         self.known: Collection[str] = ()  # the members, whose introductions are not forgotten for those of strangers
         self.count, self._noted_at = 0, -math.inf  # how many were noted, and when the last one was
         self._met: dict[str, Met] = {}
 
-    def note(self, met: Met) -> None:
+    def record_introduction(self, met: Met) -> None:
         """Take the newest introduction of somebody."""
         name = met.process.name
         self.count, self._noted_at = self.count + 1, met.at

@@ -72,8 +72,8 @@ class Leader:
     def set_followers(self, voters: Iterable[str], guests: Collection[str] = ()) -> None:
         """Lead these from now on; one that is new gets everything from the start, or a snapshot.
 
-        It counts as heard when the newest round began: a leader of one that adds a second one leads on meanwhile.
-        What a guest had on its disk does not count when it becomes a voter: that may have been another disk.
+        It counts as heard when the newest round began: a leader of one that adds a second one leads on meanwhile. The
+        log on a guest's disk does not count when it becomes a voter: that may have been another disk.
         """
         newest_at = self._sent.get(self._round, self._began_at)
         before = {name: progress for name, progress in self.followers.items() if name not in self._guests}

@@ -96,8 +96,8 @@ class Log:
         """Take a leader's entries after `previous_index`; return whether this log had that entry (3.5).
 
         Entries of its own that conflict are removed with all that follow them. Of those that are committed none can
-        conflict: whoever sends such a thing is no leader, and nothing is taken. The same goes for entries that do not
-        follow one another.
+        conflict: the sender of such a conflict is no leader, and nothing is taken. The same goes for entries that do
+        not follow one another.
         """
         if entries and any(entry.index != index for index, entry in enumerate(entries, previous_index + 1)):
             return False
@@ -160,7 +160,7 @@ class Log:
         """Take a leader's snapshot in the place of what it covers; return whether it says anything new (5.3)."""
         if snapshot.index <= self.commit:
             return False
-        if self.term_at(snapshot.index) == snapshot.term:  # what follows it here still stands
+        if self.term_at(snapshot.index) == snapshot.term:  # the entries after it still stand
             del self._entries[: snapshot.index - self.snapshot.index]
         else:
             self._entries.clear()

@@ -1,8 +1,8 @@
 """The state of a member, and its changes of role; `elector`, `replicator` and `node` say when it changes.
 
 FOLLOWER -> PRE_CANDIDATE (asks whether it would be elected; Raft thesis 9.6) -> CANDIDATE -> LEADER. A leader that a
-majority does not answer is one no more (CheckQuorum, 6.2). What a member holds is none of this: it goes on with it
-whoever leads, for as long as a majority promises.
+majority does not answer is one no more (CheckQuorum, 6.2). Holding is independent of these roles: a member keeps its
+groups under any leader, for as long as a majority promises.
 """
 
 from __future__ import annotations
@@ -60,11 +60,11 @@ class Member:
         """Start as a follower that keeps silent for one longest promise.
 
         :param members: names of all voters in the order that all of them share, while the log names none.
-        :param saved: what the last run of this member left on its disk.
+        :param saved: the state that the last run of this member left on its disk.
         :param stands_first: stand before the others when the group forms; nothing more.
-        :param seeds: what is known of `members` beyond their names.
+        :param seeds: the details of `members` beyond their names.
         :param asks: without state, vote only when it is known that no group exists (see `introductions`).
-        :param own: what this member says of itself, if it is not to be found in `seeds`: it asks to be a guest.
+        :param own: this member's own record, if it is not to be found in `seeds`: it asks to be a guest.
         :param most_voters: so many vote at most in a group that organizes itself; 0: people say who votes.
         """
         self.process, self.members, self.timing = process, tuple(members), timing
@@ -167,8 +167,8 @@ class Member:
         return self._voter.hard_state.term
 
     def _note_lateness(self, seconds: float, now: float) -> None:
-        """Note that something is done that was due `seconds` ago: whoever is late again and again needs more time."""
-        if self.overload.note(seconds, now):
+        """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
+        if self.overload.record_delay(seconds, now):
             before, self.timing = self.timing, self.overload.timing
             self._holder.set_timing(self.holding_timing)
             self._election_timer.timing = self.timing
@@ -186,7 +186,7 @@ class Member:
         self._voter.adopt(term)
 
     def _follow(self, leader: str | None, now: float) -> None:
-        """Become a follower. What is held is held on; what was decided and is not committed is asked for no more."""
+        """Become a follower. Keep the held groups; stop asking for placements that are not committed."""
         if self._leader is not None:
             self._holder.forget_uncommitted(now)
         self._role, self._leader_name, self._leader, self._placer = Role.FOLLOWER, leader, None, None
@@ -293,7 +293,7 @@ class Member:
             self._holder.set_timing(self.holding_timing)
 
     def _count_on_members(self, now: float) -> None:
-        """Hold by the promises of those that are agreed to be members: what is not may never be (see `holder`)."""
+        """Count the promises of the agreed members only: a newer list may never be agreed (see `holder_side`)."""
         records = self._agreed.members or self._seeds
         self._holder.set_voters([record.name for record in records], self._agreed.members_index, now)
 
@@ -305,7 +305,7 @@ class Member:
         """Return whether the log names this very `sender`, so that what is on its disk counts."""
         return self._disk_ids.get(sender.name) == sender.birth
 
-    # What is agreed
+    # Agreed state
 
     def _commit(self, index: int, now: float) -> bool:
         """Take everything up to `index` as agreed; return whether anything is new."""

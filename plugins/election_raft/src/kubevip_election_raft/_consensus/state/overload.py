@@ -38,7 +38,7 @@ class Overload:
         """By how much it was late at most, of the last times."""
         return max((seconds for _, seconds in self._late), default=0.0)
 
-    def note(self, seconds: float, now: float) -> bool:
+    def record_delay(self, seconds: float, now: float) -> bool:
         """Note that something was done that was due `seconds` ago; return whether the time spans changed."""
         before = self.timing
         if seconds > self._slack_seconds:

@@ -39,7 +39,7 @@ class Peer:
     fitness: int = NOT_STANDING
     fitness_among_guests: int = NOT_STANDING
 
-    def hear(self, process: Process, now: float) -> bool:
+    def record_contact(self, process: Process, now: float) -> bool:
         """Note that something of `process` was received now; return whether it is a new run."""
         self.heard_at = now
         if process is self.process or process == self.process:  # nearly always the same object
@@ -83,7 +83,7 @@ class Peers(dict[str, Peer]):
         super().__init__((name, Peer()) for name in names)
 
     def set_names(self, names: Iterable[str]) -> None:
-        """Have these from now on; what is known of those that stay is kept."""
+        """Have these from now on; peers that stay keep their state."""
         kept = {name: self.get(name) or Peer() for name in names}
         self.clear()
         self.update(kept)

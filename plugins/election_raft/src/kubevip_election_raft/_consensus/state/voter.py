@@ -1,7 +1,7 @@
 """Votes once a term, and promises each group to one process at a time.
 
 A voter refuses votes and pre-votes without looking at terms while it hears a leader (stickiness, Raft thesis 4.2.3),
-and for one longest promise after its start. What it promised does not matter for a vote: leading is not holding.
+and for one longest promise after its start. Its promises do not matter for a vote: leading is not holding.
 
 A member that is not `is_entitled` does not vote: it may have lost an earlier vote with its disk.
 """
@@ -53,7 +53,7 @@ class Voter:
         """Return for how long this voter gives `name` no vote; 0 = it may now."""
         return max(self.free_at(name) - now, 0.0)
 
-    def hear(self, leader: str, seconds: float, now: float) -> None:
+    def record_leader(self, leader: str, seconds: float, now: float) -> None:
         """Note that `leader` was heard; others are refused for `seconds`."""
         self._leader, self._leader_heard_until = leader, now + seconds
 
@@ -73,9 +73,9 @@ class Voter:
     def settle(self, now: float) -> None:
         """Forget how long promises were when the last of the long ones is over, those of an earlier run included.
 
-        No sooner: whoever starts again before that has to keep silent as long once more. What was asked for meanwhile,
-        and is promised now, stays noted: those answers need no save of their own. As long as somebody asks for long
-        ones, nothing is forgotten and saved anew.
+        No sooner: a voter that starts again before that has to keep silent as long once more. A length that was asked
+        for meanwhile, and is promised now, stays noted: those answers need no save of their own. As long as somebody
+        asks for long ones, nothing is forgotten and saved anew.
         """
         if now < self.settles_at:
             return

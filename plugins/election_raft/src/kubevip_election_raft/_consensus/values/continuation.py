@@ -1,4 +1,4 @@
-"""What a member knows, has not on its disk, and others count on: with it the next version of kubevip is that member.
+"""The member's unsaved state that others count on: with it the next version of kubevip goes on as that member.
 
 It is made in the last moment in which the version before does anything, and both run in the same process, one after the
 other. So to all others nothing happened but a pause. Times are readings of the clock that the node is given.

@@ -168,7 +168,7 @@ class Placement:
 
 @frozen(kw_only=True)
 class GroupState:
-    """The sum of the committed entries: who is to hold each group. Nobody holds a group that is not there.
+    """The sum of the committed entries: the intended holder of each group. Nobody holds a group that is not there.
 
     `members` vote. They were set by the entry `members_index`; none, by index 0, while they are those of the
     configuration. `guests` are the other members.

@@ -54,7 +54,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
         raise ValueError(f"this is {own}, which has to be among those that are kept")
     if unknown := sorted(set(keep) - set(names)):
         raise ValueError(f"{', '.join(unknown)}: no member (members: {', '.join(names)})")
-    # What a guest has on its disk counts from now on, whatever the log knows of that disk.
+    # The state on a guest's disk counts from now on, whatever the log knows of that disk.
     birth = next((record.birth for record in before.members if record.name == own), saved.hard_state.birth)
     kept = tuple(evolve(it, birth=birth if it.name == own else 0) for it in records if it.name in keep)
     guests = tuple(record for record in before.guests if record.name not in keep)
@@ -72,7 +72,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
 def joining(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecord]) -> Saved:
     """Return the state with which `own` waits to be taken into `epoch`: it hears `known`, and is no member itself.
 
-    What it may have promised is still heeded: it keeps silent for as long as before. Without any state it knows nobody
+    Its possible promises are still heeded: it keeps silent for as long as before. Without any state it knows nobody
     afterwards either, and asks.
     """
     waiting = HardState(promise_seconds=saved.hard_state.promise_seconds, epoch=epoch)

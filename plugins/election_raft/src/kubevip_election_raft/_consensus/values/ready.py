@@ -65,9 +65,9 @@ class Holding:
 class SoftState:
     """The state of a member that is not kept on disk.
 
-    `holdings`: by group, what it holds; an entry may have run out. `leaving`: what it is to withdraw, until when nobody
-    else can hold, and then to release, as somebody else is to hold it. `agreed`: who is to hold what, as far as it
-    knows. The three are new objects when they change, and so is the whole. `until` is the end
+    `holdings`: by group, what it holds; an entry may have run out. `leaving`: the groups that it must withdraw and then
+    release for another holder, each with the time until which nobody else can hold it. `agreed`: the intended holder of
+    each group, as far as it knows. The three are new objects when they change, and so is the whole. `until` is the end
     of the lease that holdings share, or else the last one of them; its renewal changes no holding.
 
     `members` are those that vote, as the log names them last, agreed on or not, and `guests` the others by name; `met`

@@ -10,8 +10,8 @@ from attrs import frozen
 
 logger = logging.getLogger("kubevip.raft.transport")
 
-#: Who has not greeted yet may be anybody; beyond this many at once they are closed unread. The address of each member
-#: has places of its own, so that nobody elsewhere can keep a member out by connecting and saying nothing.
+#: A client that has not greeted yet may be anybody; beyond this many at once they are closed unread. The address of
+#: each member has places of its own, so that nobody elsewhere can keep a member out by connecting and saying nothing.
 MOST_STRANGERS = 16
 
 #: Each handshake costs about a millisecond of a processor, so addresses of no member share this many a second.

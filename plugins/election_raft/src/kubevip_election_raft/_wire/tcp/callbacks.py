@@ -38,7 +38,7 @@ async def call_when_readable(source: socket.socket, take: Callable[[], bool]) ->
 class Alarm:
     """Calls `ring` once, at the time that it was set to last, while `run` runs.
 
-    `ring` may set it again. It may ring a little early or late: who has to know looks at a clock.
+    `ring` may set it again. It may ring a little early or late: read a clock for the exact time.
     """
 
     def __init__(self, ring: Callable[[], None]) -> None:
@@ -58,7 +58,7 @@ class Alarm:
             self._arm(loop)
 
     async def run(self) -> None:
-        """Ring when it is due, until cancelled; whatever `ring` raises, this raises."""
+        """Ring when it is due, until cancelled; exceptions of `ring` pass through."""
         if (loop := _asyncio_loop()) is None:
             await self._run_as_task()
         self._loop, self._outcome = loop, loop.create_future()

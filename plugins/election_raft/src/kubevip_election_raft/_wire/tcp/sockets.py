@@ -18,7 +18,7 @@ IPAddress = IPv4Address | IPv6Address
 #: retransmissions would grow in a long cut, so that a new connection works soon after it is mended.
 USER_TIMEOUT_SECONDS = 1.0
 
-#: Room for unsent frames. Small: what a peer did not read for long is of no use to it.
+#: Room for unsent frames. Small: a frame that a peer did not read for long is of no use to it.
 SEND_BUFFER_BYTES = 32 * 1024
 
 
