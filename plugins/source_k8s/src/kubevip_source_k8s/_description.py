@@ -59,7 +59,7 @@ def _lines(config: K8sSourceConfig) -> Iterator[str]:
         yield f"the entries of ConfigMap {config.namespace}/{config.config_map}"
     else:
         where = f"namespace {', '.join(config.namespaces)}" if config.namespaces else "all namespaces"
-        anything = "what the cloud provider gave" if config.only_allocated else "any; `addresses` limits them"
+        anything = "those that the cloud provider gave" if config.only_allocated else "any; `addresses` limits them"
         permitted = ", ".join(map(str, config.addresses)) or anything
         yield f"Services of type LoadBalancer in {where}; addresses: {permitted}"
     who = "kubevip's listeners" if config.balances else "kube-proxy"

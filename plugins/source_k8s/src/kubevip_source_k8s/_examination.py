@@ -45,7 +45,7 @@ async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
         findings.append(
             Finding(
                 fact=str(error),
-                consequence="Services that are new or changed are not followed; what is held stays",
+                consequence="Services that are new or changed are not followed; held addresses stay",
                 remedy="see whether the API server runs, and whether these credentials may read services",
             )
         )

@@ -30,7 +30,7 @@ class K8sGroupConfig(ApiOptions):
     """NAMESPACE/NAME of the Secret with the key of the group, and the name of the node that founds it. The first node
     makes it."""
     file: Path = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
-    """What the election reads: its `groupFile`. The key is kept beside it."""
+    """The file that the election reads: its `groupFile`. The key is kept beside it."""
 
     @property
     def namespace(self) -> str:

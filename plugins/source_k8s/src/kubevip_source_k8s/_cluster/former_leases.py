@@ -112,7 +112,7 @@ class FormerLeases:
                 await is_allowed()
                 news, now = self._news, current_time()
                 if due := [name for name, lease in self._leases.items() if lease.free_at <= now]:
-                    await self._take(self._rng.choice(due))  # other nodes take others meanwhile
+                    await self._take_lease(self._rng.choice(due))  # other nodes take others meanwhile
                     continue
                 with move_on_at(min(lease.free_at for lease in self._leases.values())):
                     await news.wait()
@@ -121,19 +121,19 @@ class FormerLeases:
         if not reflector.synced.value:
             return
         names = {change.key[1] for change in changes}
-        if reflector not in self._followed:  # what it does not have is not there
+        if reflector not in self._followed:  # a Lease that it lacks does not exist
             self._followed.add(reflector)
             names |= self._leases.keys()
         for name in names & self._leases.keys():
             if (name == self._base.name) is (reflector is self._shared):
                 self._see(reflector, name)
                 if self._memory is not None and self._leases[name].is_taken:
-                    self._memory.touch(is_urgent=True)  # what the reflector knows is written down
+                    self._memory.touch(is_urgent=True)  # save the reflector's copy
 
     def _see(self, reflector: Reflector[JsonObject], name: str) -> None:
-        self._note(name, reflector.objects.get((self._base.namespace, name)))
+        self._observe_lease(name, reflector.objects.get((self._base.namespace, name)))
 
-    def _note(self, name: str, found: JsonObject | None) -> None:
+    def _observe_lease(self, name: str, found: JsonObject | None) -> None:
         lease = self._leases[name]
         was_taken, was_of_kubevip = lease.is_taken, lease.is_of_kubevip
         lease.see(found, current_time())
@@ -147,7 +147,7 @@ class FormerLeases:
         self._news.set()
         self._news = Event()
 
-    async def _take(self, name: str) -> None:
+    async def _take_lease(self, name: str) -> None:
         lease, namespace = self._leases[name], self._base.namespace
         body, version = lease.taken(micro_time(datetime.now(UTC))), lease.version
         try:
@@ -168,4 +168,4 @@ class FormerLeases:
         else:
             self._trouble = ""
             if lease.version == version:  # else the watch was faster than the answer, and may know a later holder
-                self._note(name, kept_lease(as_mapping(made)))
+                self._observe_lease(name, kept_lease(as_mapping(made)))

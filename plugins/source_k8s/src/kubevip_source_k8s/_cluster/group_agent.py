@@ -1,7 +1,7 @@
 """The agent `k8s-group`: tells the election of this node where it finds the other nodes of the cluster.
 
 The nodes share a key, which is in a Secret. A node that finds none makes it, and founds the group; of several the API
-lets one do that. What is known is on the disk then, so a node that starts while the API is away goes on with it.
+lets one do that. This knowledge is on the disk then, so a node that starts while the API is away goes on with it.
 Deleting the Secret ends the group: all nodes notice the next key within seconds, and form a new one.
 """
 

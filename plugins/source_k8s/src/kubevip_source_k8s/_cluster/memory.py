@@ -27,8 +27,8 @@ KeptT = TypeVar("KeptT")
 #: Its name in the state directory.
 MEMORY_FILE = "cluster.jsonl"
 
-#: What has changed is written so often at most: a cluster in which something changes all the time has thousands of
-#: endpoints, and the disk may be an SD card.
+#: Changes are written so often at most: a cluster in which something changes all the time has thousands of endpoints,
+#: and the disk may be an SD card.
 SAVE_SECONDS = 30.0
 #: The first time it is written soon: the process may end.
 FIRST_SAVE_SECONDS = 2.0
@@ -50,7 +50,7 @@ class Memory:
             self._is_urgent.set()
 
     async def load(self) -> None:
-        """Read what was known before; what cannot be read is as good as nothing."""
+        """Read the saved copies; an unreadable file counts as empty."""
 
         def read() -> tuple[str, tuple[Copy, ...]]:
             with self._path.open(encoding="utf-8") as file:

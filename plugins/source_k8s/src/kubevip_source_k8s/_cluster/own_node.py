@@ -42,10 +42,10 @@ class OwnNode:
         while True:
             await status.wait_until(lambda snapshot: any(group.is_leading for group in snapshot.groups))
             await sleep(FIRST_SECONDS)
-            await self._look(status.value)
+            await self._check_node(status.value)
             await sleep(AGAIN_SECONDS)
 
-    async def _look(self, snapshot: Snapshot) -> None:
+    async def _check_node(self, snapshot: Snapshot) -> None:
         self.requests += 1
         try:
             node = await self._api.request("GET", NODES.path(name=self._node), timeout_seconds=REQUEST_SECONDS)

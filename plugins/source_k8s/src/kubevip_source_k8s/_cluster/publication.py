@@ -91,7 +91,7 @@ class Publication:
         self.touch()
 
     async def run(self, feed: Feed, is_ready: Callable[[], bool]) -> None:
-        """Publish until cancelled; nothing before `is_ready`: what was not listed yet could be taken for removed."""
+        """Publish until cancelled; nothing before `is_ready`: an unlisted object could be taken for removed."""
         while not is_ready():
             with move_on_after(LOOK_SECONDS):
                 await self._news.wait()

@@ -105,7 +105,7 @@ class ServicesSource:
     ) -> None:
         """Prepare.
 
-        :param memory: what is known outlives the process there.
+        :param memory: saves the known objects beyond the end of the process.
         """
         self._api, self._config, self._memory = api, config, memory
         self._rules = Rules(

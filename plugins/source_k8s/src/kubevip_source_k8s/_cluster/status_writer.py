@@ -52,7 +52,7 @@ class StatusWriter:
     :param services: returns the names of all.
     :param sharers: returns the names of those that have an address.
     :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
-    :param source: what the source is called in what it writes: the same on all its nodes, unlike any other's.
+    :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
     :param group: the group that holds the addresses, but for those of the policy Local.
     :param is_pending: says whether what a Service asks for now may be unknown yet to what is granted.
     """
@@ -93,7 +93,7 @@ class StatusWriter:
             self.touch(self._services())
             return
         self.touch(granted.changed_since(before))
-        self._news.set()  # what had to wait for it is among the dirty ones
+        self._news.set()  # the Services that waited for it are among the dirty ones
 
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Take over what this node holds and leads, until cancelled."""
@@ -160,7 +160,7 @@ class StatusWriter:
                 self._dirty.pop(key, None)
                 self._taken_back.discard(key)
             elif self._granted is None or (key not in self._granted and self._is_pending(key)):
-                continue  # what is granted will be told
+                continue  # the grant will be reported later
             else:
                 del self._dirty[key]
                 try:

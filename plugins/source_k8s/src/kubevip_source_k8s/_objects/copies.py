@@ -1,4 +1,4 @@
-"""What is kept of the objects of a cluster as lines of JSON, and back. Pure."""
+"""Converts the kept fields of a cluster's objects to lines of JSON, and back. Pure."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ class Copy:
 
     path: str
     version: str
-    objects: Mapping[Key, Any]  # Any: what is kept of an object depends on its kind
+    objects: Mapping[Key, Any]  # Any: the kept form of an object depends on its kind
 
 
 def lines_of(cluster: str, copies: Iterable[Copy]) -> Iterator[str]:

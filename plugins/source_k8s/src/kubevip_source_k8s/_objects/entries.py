@@ -89,14 +89,14 @@ def _listed(written: object, places: Places) -> list[JsonObject]:
         raise ConfigError([places.problem(f"is not JSON: {error}; kubevip keeps the last good list", *path)]) from None
     services = cast("Mapping[str, object]", value).get("services") if isinstance(value, dict) else None
     if isinstance(value, dict) and services is None:
-        return []  # what the provider leaves when the last Service is gone: null
+        return []  # the provider leaves null when the last Service is gone
     if not isinstance(services, list):
         message = 'expected {"services": [...]}; kubevip keeps the last good list'
         raise ConfigError([places.problem(message, *path)])
     if len(cast("list[object]", services)) > MOST_ENTRIES:
         message = f"expected at most {MOST_ENTRIES} services; kubevip keeps the last good list"
         raise ConfigError([places.problem(message, *path)])
-    # what is no mapping stands in as an empty one, so that it is refused under its own index
+    # an item that is no mapping stands in as an empty one, so that it is refused under its own index
     return [cast("JsonObject", item) if isinstance(item, dict) else {} for item in cast("list[object]", services)]
 
 
@@ -146,7 +146,7 @@ def _wish(entry: JsonObject, namespace: str, owner: str, index: int, permitted: 
         service=(namespace, name),
         addresses=(address,),
         ports=(ServicePort(number=port, protocol=protocol),),
-        rank=(f"{index:06}",),  # the provider appends: who is first has the address
+        rank=(f"{index:06}",),  # the provider appends: the first entry has the address
     )
 
 

@@ -37,7 +37,7 @@ def number(value: JsonObject, *path: str) -> int:
 
 
 def objects(value: JsonObject, *path: str) -> list[JsonObject]:
-    """Return the mappings of the list at `path`; what else is in it is passed over."""
+    """Return the mappings of the list at `path`; skip its other items."""
     found = inner(value, *path[:-1]).get(path[-1])
     if not isinstance(found, Sequence) or isinstance(found, str):
         return []

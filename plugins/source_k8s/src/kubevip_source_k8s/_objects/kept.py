@@ -42,7 +42,7 @@ class Listed:
 
 
 def kept_service(value: JsonObject) -> JsonObject:
-    """Return what is kept of a Service: what is asked for, its ports, and what its status says of its addresses."""
+    """Return the kept fields of a Service: its requests, its ports, and the addresses in its status."""
     metadata, spec = inner(value, "metadata"), inner(value, "spec")
     kept = _picked(metadata, (*_IDENTITY, "creationTimestamp", "deletionTimestamp"))
     annotations = inner(metadata, "annotations")

@@ -58,7 +58,7 @@ class Parts:
         for each in before | found:
             self._together.pop(each, None)
             self._loose.pop(each, None)
-        self.touch(_in_order(before - found))  # what was together with them stands for itself now
+        self.touch(_in_order(before - found))  # addresses that were together with them stand alone now
         addresses = tuple(_in_order(found))
         desired = self._desired(addresses)
         name = str(addresses[0])

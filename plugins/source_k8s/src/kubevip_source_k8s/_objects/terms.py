@@ -49,7 +49,7 @@ def source_name(config: K8sSourceConfig) -> str:
     if config.group is None and config.election is None:
         return config.own_lease
     if config.former_lease is not None:
-        return config.former_lease  # what is written already stays theirs
+        return config.former_lease  # statuses that are written already stay theirs
     return f"group {config.group or OWN}"
 
 

@@ -1,6 +1,6 @@
 """Turns the wishes of all objects into the addresses and listeners of this node.
 
-Pure. Each object is a unit of its own: what is wrong with it leaves out that object and is said of it. A change costs
+Pure. Each object is a unit of its own: a problem leaves out only that object, and is reported for it. A change costs
 what depends on the object that changed, its addresses and whoever shares them; all other values are used again as they
 are.
 """
@@ -245,7 +245,7 @@ class Translator:
     # Addresses
 
     def _grant(self, address: IPAddress) -> None:
-        """Say who has `address`, and the virtual IP that it becomes; who depends on that is translated again."""
+        """Decide the owner of `address` and its virtual IP; objects that depend on that are translated again."""
         claims = sorted(self._claims.get(address, ()), key=lambda key: (self._wishes[key].rank, str(key)))
         self._dirty.update(dict.fromkeys(claims))
         self._together.touch((address,))
@@ -351,7 +351,7 @@ class Translator:
             )
 
 
-#: Who balances what where the source names no proxy.
+#: The proxy for each transport where the source names none.
 _PROXIES = {"tcp": "tcp", "udp": "nft"}
 
 

@@ -48,9 +48,9 @@ _NOTHING: Mapping[str, object] = {}
 
 
 class FormerLease:
-    """What is known of one Lease. Times are readings of one clock, given by the caller.
+    """The known state of one Lease. Times are readings of one clock, given by the caller.
 
-    `is_taken`: it belongs to the nodes that elect among themselves, which may hold its addresses. `holder`: who has it
+    `is_taken`: it belongs to the nodes that elect among themselves, which may hold its addresses. `holder`: its holder
     otherwise, "" for nobody. `free_at`: from when on it may be taken; infinity: not before there is news.
     `is_of_kubevip`: its last known holder is a kubevip, of whatever release.
     """

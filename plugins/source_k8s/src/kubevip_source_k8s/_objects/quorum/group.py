@@ -38,7 +38,7 @@ class GroupError(ValueError):
 
 @frozen(kw_only=True)
 class Founding:
-    """What the Secret says: the key that all nodes of the group share, PEM, and the node that founds the group."""
+    """The content of the Secret: the key that all nodes of the group share, PEM, and the node that founds the group."""
 
     key: str
     founder: str
