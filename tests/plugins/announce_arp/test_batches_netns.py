@@ -187,3 +187,13 @@ async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any,
         await address._upkeep.have_done()
         assert await address.silence_all(led.values())
         assert "0x" not in shell(f"nft list set arp {table} led0")
+
+
+async def test_node_sends_no_probe_after_its_tenure(wire: Any, tmp_path: Any) -> None:
+    tenure = make_tenure(group="g0")
+    async with ADDRESS.open(AddressConfig(), make_host(tmp_path)) as address, address.prepare(VIPS[0]):
+        assert not await address.raise_all([(VIPS[0], tenure)])  # the second time it asks the network
+        tenure.end()
+        assert not await address.raise_all([(VIPS[0], tenure)])
+    probes = [frame for frame in wire.heard() if frame[38:42] == VIPS[0].address.packed]
+    assert [frame for frame in probes if not any(frame[42:])] == []  # a standby's question bears a mark

@@ -226,7 +226,7 @@ class AddressAnnouncer:
             elif self._is_free(vip):
                 to_ask.append((vip, tenure, device, place))
         if to_ask and self._inquiry is not None:
-            refused = await self._inquiry.ask((vip, device) for vip, _, device, _ in to_ask)
+            refused = await self._inquiry.ask((vip, tenure, device) for vip, tenure, device, _ in to_ask)
             self._refused |= {
                 vip.address: (tenure, refused[vip.address]) for vip, tenure, _, _ in to_ask if vip.address in refused
             }
@@ -290,7 +290,7 @@ class AddressAnnouncer:
         asked_in, refusal = self._refused.pop(vip.address, (None, None))
         if self._inquiry is None or asked_in is tenure:
             return refusal
-        return (await self._inquiry.ask([(vip, device)])).get(vip.address)
+        return (await self._inquiry.ask([(vip, tenure, device)])).get(vip.address)
 
     def _is_free(self, vip: VirtualIP) -> bool:
         """Return whether nothing on this machine has an address."""

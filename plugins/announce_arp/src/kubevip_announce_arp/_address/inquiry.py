@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import TaskGroup
 
-    from kubevip import Host, IPAddress, VirtualIP
+    from kubevip import Host, IPAddress, Tenure, VirtualIP
     from kubevip.errors import AnnounceError
     from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._config import AddressConfig
@@ -127,19 +127,19 @@ class Inquiry:
         """Return whether `ask` would ask."""
         return not (self._count == 0 or vip.address in self._certain or device.trouble or device.unfit_for_arp)
 
-    async def ask(self, wanted: Iterable[tuple[VirtualIP, Device]]) -> Mapping[IPAddress, AnnounceError]:
+    async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
         """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
 
         However many there are, it takes (probes + 1) x probeInterval where no member ever announced one, and less than
         a tenth of a second where one may have.
         """
-        wanted = [(vip, device) for vip, device in wanted if self.has_to_ask(vip, device)]
+        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, device)]
         if not wanted:
             return {}
         new, known = list[Question](), list[Question]()
-        async for vip, device in in_turns(wanted, _BUILT_PER_TURN):
+        async for vip, tenure, device in in_turns(wanted, _BUILT_PER_TURN):
             frame = question(vip.address, device.hardware_address)
-            (known if str(vip.address) in self._announced else new).append(Question(vip, device, frame))
+            (known if str(vip.address) in self._announced else new).append(Question(vip, tenure, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
         asked = {each.vip.address: each for each in (*new, *known)}
         self._asked |= asked

@@ -14,7 +14,7 @@ from kubevip_announce_arp._arp.frames import show
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
-    from kubevip import VirtualIP
+    from kubevip import Tenure, VirtualIP
     from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._arp.segment import Segment, Segments
     from kubevip_announce_arp._netlink.devices import Device
@@ -31,6 +31,7 @@ class Question:
     """
 
     vip: VirtualIP
+    tenure: Tenure
     device: Device
     frame: bytes
     refusal: AnnounceError | None = None
@@ -47,6 +48,10 @@ class Question:
         """Take note that it cannot be asked."""
         remedy = " (CAP_NET_RAW is needed)" if error.errno == errno.EPERM else ""
         self._refuse(f"{self.device.name} cannot be asked whether {self.vip.address} is free: {error.strerror}{remedy}")
+
+    def give_up(self) -> None:
+        """Ask no more, as the tenure is over: the next holder would take the probes for those of a rival."""
+        self._refuse("the leadership ended meanwhile")
 
     def _refuse(self, why: str) -> None:
         self.refusal = self.refusal or AnnounceError(f"virtual IP {self.vip.name}: {why}")
@@ -81,6 +86,8 @@ async def ask(questions: Collection[Question], segments: Segments, *, pauses: Co
 
 async def _send(asked: Mapping[Question, Segment]) -> None:
     for number, (each, segment) in enumerate(asked.items()):
+        if each.tenure.remaining_seconds <= 0:
+            each.give_up()
         if each.refusal is not None:
             continue
         if (delay := segment.delay(1)) > 0 or number % _ASKED_PER_TURN == 0:
