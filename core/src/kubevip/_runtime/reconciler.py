@@ -150,8 +150,10 @@ class Reconciler:
             tg.start_soon(take_over)
             tg.start_soon(self._context.vacancies.run)
             try:
+                units: TaskGroup | None = None
                 with CancelScope(shield=True):  # bounded: one turn
-                    units: TaskGroup = await tg.start(host_units)
+                    units = await tg.start(host_units)
+                assert units is not None  # nobody cancels that scope
                 resolved: Resolved | None = None
                 while True:
                     resolved = await wanted.wait_for_change(resolved)
