@@ -880,6 +880,16 @@ async def test_status_tells_who_is_there_and_who_is_waited_for(tmp_path: Path) -
             await election.move("api", "n2")
 
 
+async def test_status_counts_how_long_renewals_take(tmp_path: Path) -> None:
+    began = current_time()
+    async with RAFT.open(config(1), host(tmp_path, "n1")) as election, create_task_group() as tg:
+        assert election.status()["renewals"]["count"] == 0
+        tg.start_soon(Stand().run, election)
+        await until(lambda: election.status()["renewals"]["count"] >= 3)
+        assert 0 < election.status()["renewals"]["sum_seconds"] < current_time() - began
+        tg.cancel_scope.cancel()
+
+
 async def test_status_tells_which_configuration_each_member_runs(tmp_path: Path) -> None:
     settings, digests = config(3), {"n1": "5f0c1a9e", "n2": "5f0c1a9e", "n3": "9b77e310"}
     async with AsyncExitStack() as stack:

@@ -19,7 +19,7 @@ from anyio import (
 )
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy, Handover, Latest
+from kubevip import Candidacy, Handover, Latencies, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_raft._candidates import TAKEOVER_SECONDS, Candidates
 from kubevip_election_raft._config import DEFAULT_PORT
@@ -104,6 +104,7 @@ class RaftElection:
         self._is_leaving = False
         self._offers_changed = Event()
         self._state: Latest[SoftState | None] = Latest(None)
+        self._renewals = Latencies()
         self._candidates = Candidates(process.name, last_terms, clock, self._inheritance.claim)
         self._releases = Releases(self._wait_until_withdrawn)
         self._leader_requests = LeaderRequests(process.name, self._state, clock=clock, rng=rng)
@@ -235,7 +236,7 @@ class RaftElection:
 
     def status(self) -> Mapping[str, object]:
         """Return what `kubevip status` shows of the members."""
-        return self._describe()
+        return {**self._describe(), "renewals": self._renewals.status()}
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Show or change the members: `list`, `add`, `remove`, `replace`, with `name`, and for `add` `address`, `port`.
@@ -272,6 +273,10 @@ class RaftElection:
     def changed(self, state: SoftState) -> None:
         """Take what the node is now, after everything that happened to it."""
         before = self._state.value
+        if before is not None and state.until > before.until and self._driver is not None:
+            asked_at = self._driver.node.find_request_time(state.until)
+            if asked_at is not None:
+                self._renewals.add(self._clock.now() - asked_at)
         if before is None or (state.role, state.term, state.leader) != (before.role, before.term, before.leader):
             self._log(state)
         elif state.holdings is before.holdings and state.leaving is before.leaving and state.agreed is before.agreed:

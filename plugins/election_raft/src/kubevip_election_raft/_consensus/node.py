@@ -73,6 +73,10 @@ class Node(Receiver):
         """For how long this member asks others to promise."""
         return self._holder.promise_seconds
 
+    def find_request_time(self, until: float) -> float | None:
+        """Return when this member asked for the lease that ends at `until`; None if that round is forgotten."""
+        return self._holder.find_request_time(until)
+
     @property
     def held_by_me(self) -> int:
         """The number of groups that this leader has placed on itself."""

@@ -284,6 +284,13 @@ class Holder:
         """The end of the lease that `holdings` share; where they share none, that of the last one of them."""
         return self._lease.until if self._is_lease_used else self._last_end
 
+    def find_request_time(self, until: float) -> float | None:
+        """Return when this process asked for the lease that ends at `until`; None if that round is forgotten."""
+        for asked_at, end in reversed(self._asked.values()):
+            if end == until:
+                return asked_at
+        return None
+
     @property
     def _span(self) -> float:
         return self.promise_seconds / CLOCK_RATIO
