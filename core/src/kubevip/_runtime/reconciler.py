@@ -56,8 +56,8 @@ logger = logging.getLogger("kubevip.reconcile")
 #: How long a replaced virtual IP waits for its successor to come up before it goes all the same.
 REPLACE_SECONDS = 3.0
 
-#: For so long after this node gave an address away it does nothing but vote: whoever takes over may share its
-#: processors, and each millisecond of tidying up would be one without an answer.
+#: For so long after this node gave an address away it does nothing but vote: the next holder may share its processors,
+#: and each millisecond of tidying up would be one without an answer.
 QUIET_SECONDS = 0.05
 
 #: How long others may take to take over, when everything stops, before it is withdrawn all the same.
