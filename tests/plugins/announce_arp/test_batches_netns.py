@@ -172,7 +172,9 @@ async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, cap
     monkeypatch.setattr(devices, "_PATIENCE_SECONDS", 3600)
     async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address:
         async with address.announce(VIPS[0], make_tenure(group="g0"), lambda health: None):
-            address._devices._tell(AddressEvent(socket.if_nametoindex("e0"), VIPS[0].address, 32, True, False, 0))
+            address._devices._notify_listeners(
+                AddressEvent(socket.if_nametoindex("e0"), VIPS[0].address, 32, True, False, 0)
+            )
     assert "somebody removed it" not in caplog.text
 
 

@@ -84,11 +84,11 @@ class AddressAnnouncer:
         )
         self._occupants = Occupants(devices, self._belongings, look)
         self._parked = ParkedAddresses(devices, self._upkeep.guards, self._belongings.owns)
-        self._parked.look(silenced)
+        self._parked.check_addresses(silenced)
         self._inquiry, self._raising = inquiry, Lock(fast_acquire=True)
         self._prepared: dict[IPAddress, Place] = {}
         self._left_out: dict[IPAddress, Tenure] = {}  # in which tenure `raise_all` left each to be asked for later
-        self._refused: dict[IPAddress, tuple[Tenure, AnnounceError]] = {}  # what came of that, until `announce` says it
+        self._refused: dict[IPAddress, tuple[Tenure, AnnounceError]] = {}  # its errors, until `announce` raises them
         self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
 
     def status(self) -> Mapping[str, object]:
@@ -128,7 +128,7 @@ class AddressAnnouncer:
         self._upkeep.adopt(places)
         for place in places:
             if self._inquiry is not None:
-                self._inquiry.note(place.address)
+                self._inquiry.record_announcement(place.address)
 
     async def take_off_unused(self, places: Collection[Place]) -> None:
         """Take off those of the adopted addresses that are not held here after a while."""
@@ -139,7 +139,8 @@ class AddressAnnouncer:
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
         """Fence the address, and record that this instance is to own it, so that a takeover has less to do.
 
-        What somebody else on this machine has is not touched, and let go of when somebody gets it while it is prepared.
+        An address that another program on this machine has is left alone. A prepared address is let go when another
+        program gets it.
 
         :raises AnnounceError: when there is no device for it, somebody else has it, or nothing can be recorded.
         """
@@ -203,7 +204,7 @@ class AddressAnnouncer:
             if held.problem:
                 self._upkeep.missing.add(held)
             if self._inquiry is not None:
-                self._inquiry.note(vip.address)
+                self._inquiry.record_announcement(vip.address)
             self._upkeep.report(held)
             yield
         finally:
@@ -254,7 +255,7 @@ class AddressAnnouncer:
             if held.problem:
                 self._upkeep.lower_unclaimed(held)
             elif self._inquiry is not None:  # or a lease that lapses now would have the network asked again
-                self._inquiry.note(held.vip.address)
+                self._inquiry.record_announcement(held.vip.address)
         raised = frozenset(held.vip.name for held in raising if not held.problem)
         if raised:
             devices = ", ".join(sorted({held.place.device for held in raising}))
@@ -333,7 +334,7 @@ class AddressAnnouncer:
     async def _lower(self, held: Held) -> None:
         """Try to take an address off until it is; give up after _LOWER_SECONDS if a fence keeps it silent.
 
-        Where nothing does, give up only after its lifetime: who waits for this lets another node take over then.
+        Without a fence, give up only after the address's lifetime: the caller then lets another node take over.
         """
         give_up_at, pause, told, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
         while True:

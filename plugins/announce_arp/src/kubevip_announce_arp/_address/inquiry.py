@@ -83,10 +83,10 @@ class Inquiry:
         self._changed, self._wonders, self._limiter = Event(), Event(), CapacityLimiter(1)
         self._is_recorded = True
 
-    def note(self, address: IPAddress) -> None:
+    def record_announcement(self, address: IPAddress) -> None:
         """Take note that a member of the group has announced an address."""
         if address not in self._certain:
-            self._note(address, is_certain=True)
+            self._record_address(address, is_certain=True)
 
     @contextmanager
     def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
@@ -205,15 +205,15 @@ class Inquiry:
         groups = self._followed.get(claim.address, ()) if claim.marks else ()
         senders = {group: self._marks.sender(group, claim.marks) for group in groups}
         asked = self._asked.get(claim.address)
-        # This node leads the group, so no other member has the address: what one said was long on its way.
+        # This node leads the group, so no other member has the address: a member's claim must have been delayed.
         if asked is not None and Sender.MEMBER not in senders.values():
             asked.answer(claim)
         if claim.is_probe or not senders:
             return
         if Sender.MEMBER in senders.values():
-            self._note(claim.address, is_certain=True)
+            self._record_address(claim.address, is_certain=True)
         elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._announced:
-            self._note(claim.address, is_certain=False)
+            self._record_address(claim.address, is_certain=False)
         for group, sender in senders.items():
             if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
                 self._holders[group] = sender  # others of its addresses may have been announced before, too
@@ -226,7 +226,7 @@ class Inquiry:
             self._wondering |= {address: (group, self._standing_by[group][address]) for address in new}
             self._wonders.set()
 
-    def _note(self, address: IPAddress, *, is_certain: bool) -> None:
+    def _record_address(self, address: IPAddress, *, is_certain: bool) -> None:
         if address not in self._certain and (text := str(address)) not in self._announced:
             self._announced.add(text)
             self._is_recorded = False

@@ -59,11 +59,11 @@ class ParkedAddresses:
     def see(self, event: AddressEvent | LinkEvent | None) -> None:
         """Take note of what the kernel told of addresses, after `Devices` did; None: anything may have changed."""
         if event is None:
-            self.look({*self._wanted, *self._parked})
+            self.check_addresses({*self._wanted, *self._parked})
         elif isinstance(event, AddressEvent) and (event.address in self._wanted or event.address in self._parked):
             self._check_address(event.address)
 
-    def look(self, addresses: Iterable[IPAddress]) -> None:
+    def check_addresses(self, addresses: Iterable[IPAddress]) -> None:
         """See which of these addresses are parked now."""
         for address in addresses:
             self._check_address(address)

@@ -136,12 +136,12 @@ class Devices:
                 _discard_waiting(self._told)  # more was told than it could hold; the lost events may have undone these
                 self.readings += 1
                 await self._read()
-                self._tell(None)
+                self._notify_listeners(None)
                 for entry in [entry for entry in self._all_addresses() if entry not in known]:
-                    self._tell(entry)
+                    self._notify_listeners(entry)
                 continue
             async for event in in_turns(news, _READS):
-                self._tell(event)
+                self._notify_listeners(event)
 
     async def _take_in(self, told: socket.socket, bell: socket.socket) -> list[AddressEvent | LinkEvent] | None:
         """Apply all events that wait, and return those that are news; None if some are lost.
@@ -278,7 +278,7 @@ class Devices:
                 return None
         return received
 
-    def _tell(self, event: AddressEvent | LinkEvent | None) -> None:
+    def _notify_listeners(self, event: AddressEvent | LinkEvent | None) -> None:
         for listener in tuple(self._listeners):
             listener(event)
 
