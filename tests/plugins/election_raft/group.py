@@ -260,7 +260,7 @@ def receive(sender: Process, message: Message, node: Node, now: float) -> Ready:
     """Give a message to a node as its transport does: by the short path, if the node takes that."""
     if isinstance(message, PromiseRequest) and (response := node.renew(sender, message, now)) is not None:
         return Ready(messages=(Outgoing(sender.name, response),))
-    return node.hear(sender, (message,), now)
+    return node.receive_messages(sender, (message,), now)
 
 
 def _meet(process: Process, introduction: Introduction, node: Node, now: float) -> Ready:

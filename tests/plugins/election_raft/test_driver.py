@@ -102,7 +102,7 @@ class Rig:
         self.state = state
 
     def receive(self, message: Any) -> None:
-        self.driver.do((N2.name, type(message)), lambda node, now: node.hear(N2, (message,), now))
+        self.driver.do((N2.name, type(message)), lambda node, now: node.receive_messages(N2, (message,), now))
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -310,7 +310,7 @@ async def test_late_loop_reads_before_it_stands() -> None:
     async def read() -> None:
         await wait_readable(ours)
         ours.recv(1)
-        driver.do("heartbeat", lambda node, now: node.hear(N2, (HEARTBEAT,), now))
+        driver.do("heartbeat", lambda node, now: node.receive_messages(N2, (HEARTBEAT,), now))
         heard.set()
 
     with ours, theirs:

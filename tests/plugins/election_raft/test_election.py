@@ -316,12 +316,12 @@ async def test_move_fails_when_the_leader_does_not_answer(tmp_path: Path, monkey
         second, third = (name for name in rig.stands if name != first)
         driver = rig.elections[first]._driver
         assert driver is not None
-        hear = driver.hear
+        hear = driver.receive_messages
 
         def lose_request(sender: Process, messages: Sequence[Message]) -> None:
             hear(sender, [message for message in messages if not isinstance(message, MoveRequest)])
 
-        monkeypatch.setattr(driver, "hear", lose_request)
+        monkeypatch.setattr(driver, "receive_messages", lose_request)
         with pytest.raises(ElectionError, match=f"the leader {first} does not answer"):
             await rig.elections[third].move("api", second)
         assert rig.elections[third]._leader_requests._outstanding == {}

@@ -81,7 +81,7 @@ def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved:
 
 
 def ask_for_vote(node: Node, sender: str, term: int, now: float) -> VoteResponse:
-    ready = node.hear(process(sender), (VoteRequest(term=term, last_index=9, last_term=9),), now)
+    ready = node.receive_messages(process(sender), (VoteRequest(term=term, last_index=9, last_term=9),), now)
     (outgoing,) = ready.messages
     assert isinstance(outgoing.message, VoteResponse)
     return outgoing.message
@@ -142,7 +142,7 @@ def test_candidate_stops_standing_when_the_voters_change() -> None:
     node.tick(now)
     roles = [node.state.role]
     node.meet(process("n2"), Introduction(members=born("n1", "n2", "n3", "n4"), members_index=9), now)
-    node.hear(process("n3"), (PreVoteResponse(term=0, asked=1, is_granted=True),), now)
+    node.receive_messages(process("n3"), (PreVoteResponse(term=0, asked=1, is_granted=True),), now)
     assert [*roles, node.state.role] == [Role.PRE_CANDIDATE, Role.FOLLOWER]
     assert node.deadline == float("inf")
 
@@ -216,7 +216,7 @@ def test_unelected_founder_introduces_itself_again() -> None:
     failed = founder.tick(founder._give_up_at)
     told = [outgoing.message for outgoing in failed.early if outgoing.to == "n2"]
     assert not ask_for_vote(other, "n1", 1, 1.0).is_granted
-    other.hear(process("n1"), told, 1.1)
+    other.receive_messages(process("n1"), told, 1.1)
     assert ask_for_vote(other, "n1", 1, 1.2).is_granted
 
 
@@ -226,7 +226,10 @@ def test_founder_remembers_the_members_after_a_restart() -> None:
     again = newcomer(saved=after(node, node.tick(P)))
     assert again.membership is Membership.MEMBER
     assert again.introduction == Introduction(members=(*born("n1", "n2"), THREE[2]), guests=())
-    assert again.hear(process("n2", birth=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P) == Ready()
+    assert (
+        again.receive_messages(process("n2", birth=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P)
+        == Ready()
+    )
 
 
 # Joining
@@ -249,7 +252,7 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
             seconds=P,
             entries=(entry,),
         )
-        return node.hear(process("n1"), (message,), 0.02)
+        return node.receive_messages(process("n1"), (message,), 0.02)
 
     first = append(1, (*born("n1", "n2"), THREE[2]))
     assert (node.membership, ask_for_vote(node, "n1", 2, P).is_granted) == (Membership.DISK_UNKNOWN, False)
@@ -300,7 +303,7 @@ def test_copy_counts_only_when_the_log_names_its_disk() -> None:
 
     def is_committed_with(sender: str) -> bool:
         last = node._log.last_index
-        save(node, node.hear(process(sender), (AppendResponse(term=1, round=1, matched=last),), now), now)
+        save(node, node.receive_messages(process(sender), (AppendResponse(term=1, round=1, matched=last),), now), now)
         return node._log.commit == last
 
     assert not is_committed_with("n3")
@@ -355,7 +358,7 @@ def test_removed_member_is_one_again_when_added_again() -> None:
     node = member("n3")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     heartbeat = AppendEntries(term=4, round=1, previous_index=9, previous_term=4, commit=9, seconds=P)
-    node.hear(process("n1"), (heartbeat,), 1.1)
+    node.receive_messages(process("n1"), (heartbeat,), 1.1)
     assert node.membership is Membership.MEMBER
     assert node._election_timer.due < 2.0
 
@@ -376,7 +379,7 @@ def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, he
     append = AppendEntries(
         term=4, round=1, previous_index=4, previous_term=3, commit=5, seconds=P, entries=(added,), heirs=("n1",)
     )
-    assert bool(node.hear(process("n4"), (append,), 1.1).entries) == hears
+    assert bool(node.receive_messages(process("n4"), (append,), 1.1).entries) == hears
     assert node._election_timer.due < 2.0
 
 
@@ -456,8 +459,10 @@ def lead(node: Node, *voters: str) -> float:
     now = node.deadline
     save(node, node.tick(now), now)
     for voter in voters:
-        save(node, node.hear(process(voter), (PreVoteResponse(term=0, asked=1, is_granted=True),), now), now)
-        save(node, node.hear(process(voter), (VoteResponse(term=1, asked=1, is_granted=True),), now), now)
+        save(
+            node, node.receive_messages(process(voter), (PreVoteResponse(term=0, asked=1, is_granted=True),), now), now
+        )
+        save(node, node.receive_messages(process(voter), (VoteResponse(term=1, asked=1, is_granted=True),), now), now)
     assert node.state.role is Role.LEADER
     return now
 

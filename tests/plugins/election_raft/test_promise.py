@@ -128,14 +128,14 @@ def test_voter_refuses_a_grant_that_was_released() -> None:
 def test_voter_answers_a_waiting_request_when_the_group_is_free(ends: str) -> None:
     promises = promised_to(A1, 5)
     promises.ask(B1, ask(6, round_=7), {}, 0.05)
-    assert promises.look({}, P - 0.001) == []
+    assert promises.answer_due_requests({}, P - 0.001) == []
     if ends == "a release":
         answers = promises.release(A1, (Claim(group="g", grant=grant(5)),), {}, 0.06)
     elif ends == "a goodbye":
         answers = promises.end_promises_to(A1, {}, 0.06)
     else:
         assert promises.free_at == pytest.approx(P)
-        answers = promises.look({}, P)
+        answers = promises.answer_due_requests({}, P)
     assert answers == [(B1, PromiseResponse(round=7, incarnation=1))]
     assert promises.free_at == math.inf
 
@@ -213,7 +213,7 @@ def test_long_promise_is_saved_before_it_is_given_after_silence() -> None:
     voter = voter_that_starts(HardState(promise_seconds=P), 0.0)
     voter.promise(A1, ask(1, seconds=2.0), {}, P / 2)
     voter.settle(P)
-    assert len(voter.promises.look({}, P)) == 1
+    assert len(voter.promises.answer_due_requests({}, P)) == 1
     assert voter.hard_state.promise_seconds == 2.0
 
 

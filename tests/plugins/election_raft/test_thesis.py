@@ -425,14 +425,16 @@ def test_3_6_2_leaders_own_copy_counts_only_when_it_is_saved() -> None:
     now = P + 1.0
     node.tick(now)
     for peer in ("n2", "n3"):
-        node.hear(Process(name=peer, incarnation=1), (PreVoteResponse(term=1, asked=2, is_granted=True),), now)
+        node.receive_messages(
+            Process(name=peer, incarnation=1), (PreVoteResponse(term=1, asked=2, is_granted=True),), now
+        )
     assert node.state.role is Role.CANDIDATE
-    node.hear(Process(name="n2", incarnation=1), (VoteResponse(term=2, asked=2, is_granted=True),), now)
+    node.receive_messages(Process(name="n2", incarnation=1), (VoteResponse(term=2, asked=2, is_granted=True),), now)
     assert node.state.role is Role.CANDIDATE  # its own vote is not on disk
     vote = Ready(hard_state=HardState(term=2, vote="n1", promise_seconds=P))
     ready = node.saved(vote, now)
     assert node._leader is not None
-    node.hear(Process(name="n2", incarnation=1), (AppendResponse(term=2, round=1, matched=1),), now)
+    node.receive_messages(Process(name="n2", incarnation=1), (AppendResponse(term=2, round=1, matched=1),), now)
     assert node._log.commit == 0  # one of three has it
     node.saved(ready, now)
     assert node._log.commit == 1

@@ -46,8 +46,8 @@ LONGEST_NAME = 253
 #: good part of its 50 ms. All that is said of them fits into a frame.
 MOST_GROUPS = 3000
 
-#: What this member stands for is told again no sooner than after so long for each group: at the start groups come one
-#: by one, and telling all costs a good part of that time, here and at every peer.
+#: This member's offers are sent again no sooner than after so long for each group: at the start groups come one by one,
+#: and telling all costs a good part of that time, here and at every peer.
 TELL_SECONDS_PER_GROUP = 1e-4
 
 #: While more than a few groups come in so short a time, this member is busy starting them. It offers them afterwards,
@@ -85,12 +85,12 @@ class RaftElection:
         """Prepare.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
-        :param is_witness: vote only: nothing is held here, whatever stands. What the group agreed on counts more.
-        :param describe: what else there is to say in `status`.
+        :param is_witness: vote only: nothing is held here, whatever stands. The agreed role overrides this.
+        :param describe: returns further fields for `status`.
         :param explain: says why no holder is known.
-        :param secret: what the keeper knows this member by.
+        :param secret: the secret by which the keeper knows this member.
         :param silent: returns the voters that do not answer.
-        :param before: what the version of kubevip before this one left.
+        :param before: the handover from the previous version of kubevip.
         """
         self._silent, self._handover_seconds = silent, 0.0
         self._secret, self._inheritance = secret, Inheritance(None if before is None else before.member, clock)
@@ -268,7 +268,7 @@ class RaftElection:
         except ValueError as error:
             raise ElectionError(str(error)) from None
 
-    # What the node tells
+    # Reports from the node
 
     def changed(self, state: SoftState) -> None:
         """Take what the node is now, after everything that happened to it."""
@@ -296,7 +296,7 @@ class RaftElection:
         for message in messages:
             if isinstance(message, Answer):
                 self._leader_requests.handle_answer(message)
-        self._driver.hear(sender, messages)
+        self._driver.receive_messages(sender, messages)
 
     def met(self, sender: Process, introduction: Introduction, source: str) -> None:
         """Take how a member, or somebody who wants to be one, introduced itself."""

@@ -2,7 +2,7 @@
 
 It reads no clock, opens no socket, draws chance from the `rng` that it is given, and never waits. The caller
 
-1. calls `hear` for what a member said, `tick` at `deadline`, and the other methods when what they name happens, always
+1. calls `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name, always
    with the `now` of one clock that goes on while the machine sleeps (CLOCK_BOOTTIME), read right before the call;
 2. may send `Ready.early` at once; writes what a Ready wants to persist to stable storage, one Ready after the other and
    nothing else in between, then sends `Ready.messages`, then calls `saved` if there was anything to persist. Messages
@@ -91,7 +91,7 @@ class Node(Receiver):
         process = self._voter.promises.holder(group, now)
         return process.name if process is not None else None
 
-    # What happens
+    # Events
 
     def tick(self, now: float) -> Ready:
         """Do what is due."""
@@ -129,10 +129,10 @@ class Node(Receiver):
         if self._holder.claims:  # both in one go, so that the machine wakes up once
             self._holder.beat_at = min(self._holder.beat_at, now)
 
-    def hear(self, sender: Process, messages: Iterable[Message], now: float) -> Ready:
-        """Take what `sender` said in one breath, in any order, as one step: what follows from it is done once.
+    def receive_messages(self, sender: Process, messages: Iterable[Message], now: float) -> Ready:
+        """Handle a batch of messages from `sender`, in any order, as one step: their consequences are drawn once.
 
-        Of others than members nothing is taken.
+        Messages from non-members are ignored.
         """
         self._expire_leases(now)
         for message in messages:
@@ -142,7 +142,7 @@ class Node(Receiver):
         return self._finish_step(now, is_heartbeat=True)
 
     def renew(self, sender: Process, request: PromiseRequest, now: float) -> PromiseResponse | None:
-        """Answer a request that repeats a granted one, as `hear` would; None: call that instead.
+        """Answer a request that repeats a granted one, as `receive_messages` would; None: call that instead.
 
         Most of what a voter hears of guests is this. The answer may leave at once; state, disk and deadline stay.
         """
@@ -190,7 +190,7 @@ class Node(Receiver):
         return self._finish_step(now)
 
     def suspended(self, now: float) -> Ready:
-        """End everything that is held because the machine slept: what was up may have answered without being watched.
+        """End all holdings because the machine slept: their addresses may have answered without being watched.
 
         Leadership ends as well.
         """
@@ -202,7 +202,7 @@ class Node(Receiver):
             self._election_timer.wait(now, 0)
         return self._finish_step(now)
 
-    # What the owner wants
+    # Requests of the owner
 
     def offer(
         self,
@@ -216,7 +216,7 @@ class Node(Receiver):
         """Say what this member would hold, and how fit it is for each.
 
         :param is_leaving: it is to keep only what nobody else takes.
-        :param promise_seconds: how long promises to it are to be at least. What it holds ends when that gets longer.
+        :param promise_seconds: how long promises to it are to be at least. Its holdings end when that gets longer.
         :param request: not 0: the leader answers with an OffersResponse that repeats it.
         """
         self._expire_leases(now)
@@ -226,7 +226,7 @@ class Node(Receiver):
         self._holder.ask_for_at_least(promise_seconds, now)
         if new != self.offers:
             self.offers = evolve(new, version=self.offers.version + 1)
-            if len(marked) > OFFERS_PER_VOTE or self.is_guest:  # whoever leads next has to know them
+            if len(marked) > OFFERS_PER_VOTE or self.is_guest:  # the next leader has to know them
                 for name in [name for name in self.other_voters if name != self._leader_name]:
                     self._send(name, self.offers)
         was_candidate = self._election_timer.is_candidate
@@ -270,7 +270,7 @@ class Node(Receiver):
         return self._finish_step(now)
 
     def resign(self, now: float) -> Ready:
-        """Give leadership away, if this member leads; what it holds stays where it is."""
+        """Give leadership away, if this member leads; it keeps the groups that it holds."""
         self._expire_leases(now)
         if self._leader is not None:
             self._resign(self._successors_by_log(self._leader, now), f"{self.process.name} stopped", now)
@@ -285,7 +285,7 @@ class Node(Receiver):
         return leader.heard_at + GUEST_SILENCE_SECONDS if leader is not None else math.inf
 
     def _expire_leases(self, now: float) -> None:
-        """Before anything else: what is over is over, however long the process did not run."""
+        """End expired leases before anything else, however long the process did not run."""
         self._note_lateness(now - max(self.deadline, self._awake_since), now)
         self._holder.notice(now)
         if now >= self._voter.settles_at:
@@ -309,7 +309,7 @@ class Node(Receiver):
             if own is not None:
                 self._holder.answer(self.process.name, own, now)
         if self._voter.promises.free_at <= now:
-            self._answer(self._voter.promises.look(self._agreed.placements, now), now)
+            self._answer(self._voter.promises.answer_due_requests(self._agreed.placements, now), now)
         self._deadline = None
         return self._ready()
 

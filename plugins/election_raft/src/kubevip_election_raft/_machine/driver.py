@@ -107,7 +107,7 @@ class Driver:
         else:
             self._attend_to(key, action)
 
-    def hear(self, sender: Process, messages: Sequence[Message]) -> None:
+    def receive_messages(self, sender: Process, messages: Sequence[Message]) -> None:
         """Put a member's batch of messages to the node, as `do` does; the node's replies leave together."""
         if self.is_busy:
             self._inbox.update(
@@ -226,7 +226,7 @@ def _saved(ready: Ready, node: Node, now: float) -> Ready:
 
 
 def _deliver_messages(sender: Process, messages: Iterable[Message], node: Node, now: float) -> Ready:
-    return node.hear(sender, messages, now)
+    return node.receive_messages(sender, messages, now)
 
 
 def _about(sender: Process, message: Message) -> Hashable:

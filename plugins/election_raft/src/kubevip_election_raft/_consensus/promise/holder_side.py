@@ -1,4 +1,4 @@
-"""The promise rule, the holder's side: what this process holds or is to hold, and what was promised to it.
+"""The promise rule, the holder's side: the groups that this process holds or is to hold, and the promises to it.
 
 A majority of the voters must have promised. A voter counts the length of a promise from receipt; the holder counts
 length / 1.2 from *before* it sent, so it is over here before it is over there although clocks may run at rates 8.3 %
@@ -39,7 +39,7 @@ class Holder:
     def __init__(self, process: Process, timing: Timing) -> None:
         self._process, self._timing, self.least_seconds = process, timing, 0.0
         self._claimed: dict[str, ClaimedGroup] = {}
-        self._claims: tuple[Claim, ...] | None = None  # what to ask for; None: to be put together anew
+        self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together anew
         self._asked: dict[int, tuple[float, float]] = {}  # by round: time before it was sent, and the end of its lease
         self._answers: dict[str, Answer] = {}  # by voter
         self.round = self._tenures = 0
@@ -59,7 +59,7 @@ class Holder:
         self.holdings: Mapping[str, Holding] = {}
         self.leaving: Mapping[str, Holding] = {}
 
-    # What is to be held
+    # Groups to hold
 
     @contextmanager
     def batch(self, now: float) -> Generator[None]:
@@ -72,12 +72,12 @@ class Holder:
             yield
         finally:
             self._is_batch = False
-        self._look(now)
+        self._update_holdings(now)
 
     def set_voters(self, voters: Collection[str], members_index: int, now: float) -> None:
         """Count the promises of these from now on; `members_index` is that of the agreed entry that set them.
 
-        What is held is held to the end of its lease. It was promised by a majority of the voters of before, and that
+        A held group stays held to the end of its lease. It was promised by a majority of the voters of before, and that
         shares one with every majority of now (Raft thesis 4.1); the voters do not change again before it is over.
         """
         for claimed in self._claimed.values():
@@ -98,25 +98,25 @@ class Holder:
         if claimed is not None and claimed.claim.grant == grant:
             if is_committed and not claimed.is_committed:
                 claimed.is_committed = True
-                self._look(now)
+                self._update_holdings(now)
             return
         if claimed is not None and not is_committed:
-            return  # what is held goes on until the new decision is certain
+            return  # the holding goes on until the new decision is certain
         claim = Claim(group=group, grant=grant)
         new = ClaimedGroup(claim=claim, rise=rise, is_committed=is_committed, first_round=self.round + 1)
         if claimed is not None and not claimed.is_leaving:  # to the same process again: it goes on
             new.promised, new.tenure, new.was_held = self._promised(claimed), claimed.tenure, claimed.was_held
             new.kept_until = claimed.kept_until
         elif claimed is not None:
-            return  # what is up has to go first; the decision is looked at again then
+            return  # the addresses have to go first; the decision is looked at again then
         self._claimed[group], self._apart[group], self._claims = new, None, None
         self.beat_at = now
-        self._look(now)
+        self._update_holdings(now)
 
     def withdraw(self, group: str, now: float) -> Claim | None:
         """Stop asking for `group`, as is agreed; return the claim if it is to be released at once: nothing is up.
 
-        What this leader has decided since, and is not agreed yet, it goes on to ask for.
+        It goes on asking for a placement that this leader has decided since, and that is not agreed yet.
         """
         claimed = self._claimed.get(group)
         if claimed is None or not claimed.is_committed:
@@ -127,7 +127,7 @@ class Holder:
             claimed.promised, claimed.first_round = self._promised(claimed), math.inf
             claimed.is_leaving = True
             self._apart[group], self._claims = None, None
-            self._look(now)
+            self._update_holdings(now)
         return None
 
     def release(self, group: str, now: float) -> Claim | None:
@@ -138,10 +138,10 @@ class Holder:
         """Ask no more for what was decided and may never be committed. It is not released: it may yet be committed."""
         for group in [group for group in self._apart if not self._claimed[group].is_committed]:
             self._remove(group)
-        self._look(now)
+        self._update_holdings(now)
 
     def ask_for_at_least(self, seconds: float, now: float) -> None:
-        """Ask for promises of at least so many seconds; what was promised for less counts no more."""
+        """Ask for promises of at least so many seconds; shorter promises count no more."""
         is_longer = seconds > self.promise_seconds
         self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
         if is_longer and self._claimed:
@@ -150,7 +150,7 @@ class Holder:
         self._shorten()
 
     def lengthen(self, seconds: float, now: float) -> None:
-        """Ask for promises of at least so many seconds; what was promised runs on."""
+        """Ask for promises of at least so many seconds; earlier promises run on."""
         self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
         self.beat_at = min(self.beat_at, now) if self._claimed else self.beat_at
         self._shorten()
@@ -169,7 +169,7 @@ class Holder:
             claimed.was_held, claimed.rise = True, evolve(claimed.rise, why="upgraded")
 
     def set_timing(self, timing: Timing) -> None:
-        """Ask for promises of another length from now on; what was promised runs on."""
+        """Ask for promises of another length from now on; earlier promises run on."""
         self._timing = timing
         self._shorten()
 
@@ -185,14 +185,14 @@ class Holder:
         }
 
     def end_all(self, now: float) -> None:
-        """Hold nothing from now on of what is held: what was up may have answered without being watched."""
+        """End all holdings now: their addresses may have answered without being watched."""
         for claimed in self._claimed.values():
             claimed.promised.clear()
             claimed.tenure, claimed.kept_until = 0, -math.inf
         self._asked.clear()
         self._answers.clear()
         self._set_all_apart()
-        self._look(now)
+        self._update_holdings(now)
 
     def is_spent(self, group: str, grant: Grant) -> bool:
         """Return whether `group` was given back under `grant`, or a newer one."""
@@ -231,8 +231,8 @@ class Holder:
     def answer(self, voter: str, response: PromiseResponse, now: float) -> float | None:
         """Take an answer into account; return when its round was asked, or None if it is not an answer to this process.
 
-        A refusal takes nothing back: what was promised before still runs. An answer of a voter that knows newer members
-        than are agreed on here waits until these are: the answer often comes first.
+        A refusal takes nothing back: earlier promises still run. An answer of a voter that knows newer members than are
+        agreed on here waits until these are: the answer often comes first.
         """
         if response.incarnation != self._process.incarnation or response.round not in self._asked:
             return None
@@ -252,7 +252,7 @@ class Holder:
                         claimed.promised[voter] = promised_until
                     self._apart[group] = None
             self._answers[voter] = Answer(response.round, until, refused)
-        self._look(now)
+        self._update_holdings(now)
         return asked_at
 
     def _can_do_without(self, voter: str, round_: int) -> bool:
@@ -268,16 +268,16 @@ class Holder:
                 claimed.promised[voter] = max(until, claimed.promised.get(voter, -math.inf))
 
     def notice(self, now: float) -> None:
-        """Before anything else: what has run out is held no more, however long the process did not run."""
+        """End expired holdings before anything else, however long the process did not run."""
         if self._first_end <= now or (self._is_lease_used and self._lease.until <= now):
-            self._look(now)
+            self._update_holdings(now)
 
     @property
     def promise_seconds(self) -> float:
         """The length of the promises that this process asks for."""
         return max(self._timing.promise_seconds, self.least_seconds)
 
-    # What is held
+    # Held groups
 
     @property
     def until(self) -> float:
@@ -321,13 +321,13 @@ class Holder:
         """Have every group looked at by itself."""
         self._apart.update(dict.fromkeys(self._claimed))
 
-    def _look(self, now: float) -> None:
+    def _update_holdings(self, now: float) -> None:
         """See anew what is held."""
         if self._is_batch:
             return
         ends = [answer.until for voter, answer in self._answers.items() if voter in self._voters]
         until, lease = self._end(ends), self._lease
-        if min(until, lease.until) <= now:  # it ran out, or there was none: what comes next is another one
+        if min(until, lease.until) <= now:  # it ran out, or there was none: the next lease is a new one
             self._lease = Lease(until=until, is_shared=True)
             if self._is_lease_used:
                 self._set_all_apart()
@@ -389,11 +389,11 @@ class Holder:
         if claimed is None:
             return None
         self.released[group] = claimed.claim.grant
-        self._look(now)
+        self._update_holdings(now)
         return claimed.claim
 
     def _remove(self, group: str) -> ClaimedGroup | None:
-        """Ask no more for a group. What was asked before says nothing of a later claim to it: see `first_round`."""
+        """Ask no more for a group. Earlier rounds say nothing of a later claim to it: see `first_round`."""
         claimed = self._claimed.pop(group, None)
         if claimed is not None:
             self._apart.pop(group, None)

@@ -94,7 +94,7 @@ class Promises:
 
     @property
     def free_at(self) -> float:
-        """When `look` may have something to answer; infinity when nothing is parked."""
+        """When `answer_due_requests` may have something to answer; infinity when nothing is parked."""
         if not self._waiting:
             return math.inf
         return min(parked.free_at for parked in self._waiting.values())
@@ -224,7 +224,7 @@ class Promises:
             self._given[group] = Promise(to=process, grant=self._given[group].grant, period=released)
         return self._answer_parked(agreed, now)
 
-    def look(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
+    def answer_due_requests(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
         """Return answers to parked requests whose time has come."""
         return self._answer_parked(agreed, now) if self.free_at <= now else []
 
