@@ -294,3 +294,16 @@ def test_newcomer_forgets_members_that_were_never_agreed_on():
     group["n4"].meet(group["n2"].process, without, group.now)
     group["n4"].meet(group["n1"].process, group["n1"].introduction, group.now + 0.1)
     assert group["n4"].members == ("n1", "n2", "n3")
+
+
+@pytest.mark.parametrize("seconds", [0.3, 0.5, 0.7])
+def test_deleted_voter_votes_while_the_majority_needs_it(seconds: float) -> None:
+    group = Group(1, most_voters=3)
+    group.elect()
+    group.invite("n2", "n3")
+    group.advance(5 + seconds)
+    group.cut_off("n3")
+    group.advance(0.3)
+    group["n1"].deleted = frozenset({"n2"})
+    group.advance(6)
+    assert (group.leaders, group["n1"].members) == (["n1"], ("n1",))

@@ -57,12 +57,19 @@ class SelfOrganizing(MemberChanges):
     def _review_voters(self, now: float) -> None:
         """Make the next change of those that vote, if there is one; it may have to wait for the one before it."""
         change = self._next_change(now)
-        if change is None:
+        if change is None or not (change.votes or self._has_majority_without(change.name, now)):
             return
         answer = self.change_members(
             MemberRecord(name=change.name), is_removal=not change.votes, stays=not change.votes, now=now
         )
         self._review_at = now + (answer.wait_seconds or self.timing.promise_seconds)
+
+    def _has_majority_without(self, name: str, now: float) -> bool:
+        """Return whether most of the other voters answer now. Else the group would stop when `name` loses its vote."""
+        assert self._leader is not None
+        others = [voter for voter in self.members if voter != name]
+        here = sum(voter == self.process.name or self._leader.has_just_answered(voter, now) for voter in others)
+        return here > len(others) // 2
 
     def _next_change(self, now: float) -> quorum.Change | None:
         members = [self._describe(record, now) for record in (*self.records, *self.guests.values())]
