@@ -271,3 +271,16 @@ async def test_leaders_close_every_group_that_they_forget(rig: Rig) -> None:
     rig.open()
     rig.leaders.leave(left)
     assert rig.leaders.plan(current_time(), ()).close == {"left"}
+
+
+async def test_group_that_left_its_gate_early_stays_out(rig: Rig) -> None:
+    lease, (given, kept) = sharing("given", "kept", seconds=1)
+    for tenure in (given, kept):
+        rig.leaders.join(tenure)
+    given._move(lease.valid_until)
+    lease.renew(current_time() + 3)
+    rig.open()
+    rig.leaders.leave(kept)
+    assert rig.leaders.plan(current_time(), ()).openers == {}
+    given._move(float("inf"))
+    assert rig.leaders.plan(current_time(), ()).openers.keys() == {"given"}

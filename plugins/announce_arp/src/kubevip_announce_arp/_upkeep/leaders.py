@@ -52,6 +52,7 @@ class Leader:
     opener: Opener
     stop: Callable[[], None]
     users: int = 0
+    was_in_the_way: bool = False
 
     @property
     def is_led(self) -> bool:
@@ -122,7 +123,7 @@ class Leaders:
         """Return what is to be done; `wanted` are groups to renew in any case, if they are led."""
         live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.valid_until > now}
         for name in self._in_the_way(live, now):
-            del live[name]
+            live.pop(name).was_in_the_way = True
         moved, self._moved = self._moved, set()
         moved |= self._given - live.keys()  # they end before anybody said so, and their gate is open still
         self._given = {name for name, leader in live.items() if leader.tenure.ends_at < math.inf and leader.is_led}
@@ -150,14 +151,22 @@ class Leaders:
 
     @staticmethod
     def _in_the_way(live: Mapping[str, Leader], now: float) -> list[str]:
-        """Return the groups to close a little before their ends: the gate would close with them, for all others."""
+        """Return the groups to close a little before their ends: the gate would close with them, for all others.
+
+        Such a group stays closed while it ends before its lease: the gate may be open for longer by now.
+        """
         ending = {
             name: one
             for name, one in live.items()
             if one.tenure.ends_at < math.inf and one.tenure.ends_at - now < (one.tenure.lease.valid_until - now) / 2
         }
         needed = {one.opener for name, one in live.items() if name not in ending} if ending else ()
-        return [name for name, one in ending.items() if one.opener in needed]
+        return [
+            name
+            for name, one in live.items()
+            if (name in ending and one.opener in needed)
+            or (one.was_in_the_way and one.tenure.ends_at < one.tenure.lease.valid_until)
+        ]
 
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
         """Take note of what became of openers that were `asked` for, or that `opened` unasked.
