@@ -301,3 +301,17 @@ def test_next_version_closes_a_parked_address_of_a_gate(wire: Wire, shell: Shell
     after.close(["api"])
     assert "arp" not in wire.answers("10.9.0.100")
     assert "10.9.0.100" not in shell("nft list map inet kubevip_fence_test group4")
+
+
+@with_own_and_shared_chains
+def test_address_stays_fenced_when_it_changes_its_group(wire: Wire, shell: Shell, others: int) -> None:
+    fence = make_fence(others=others)
+    shell("ip address add 10.9.0.100/32 dev e0")
+    fence.add([("web", PACKED["10.9.0.100"])])
+    fence.discard([("api", PACKED["10.9.0.100"])])
+    fence.lead({"api": GATE})
+    fence.renew({GATE: time.monotonic() + 5})
+    assert wire.answers("10.9.0.100") == set()
+    fence.lead({"web": GATE})
+    fence.renew({GATE: time.monotonic() + 5})
+    assert "arp" in wire.answers("10.9.0.100")

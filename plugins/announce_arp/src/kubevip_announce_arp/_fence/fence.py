@@ -55,6 +55,7 @@ class Fence:
         self._tables, self._netlink, self._clock = tables, netlink, clock
         self._groups = _gates()
         self._keys = Keys(self._groups, tables, netlink, clock, self._restore)
+        self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
         self._has_shared_chains = False
         self._parked: set[bytes] = set()
         self._generation = 0
@@ -69,6 +70,7 @@ class Fence:
         self._parked.update(parked)
         if self._parked:
             self._groups[_LEFT] = FencedGroup(number=0, addresses=set(self._parked))
+            self._group_of = dict.fromkeys(self._parked, self._groups[_LEFT])
 
     def describe(self) -> dict[str, object]:
         """Return what `adopt` needs to go on with the tables, JSON-compatible."""
@@ -97,6 +99,7 @@ class Fence:
         if any(group.gate == groups[second].number for group in groups.values()):
             groups[first], groups[second] = groups[second], groups[first]  # the next lease gets the first one
         self._groups.update(groups)
+        self._group_of = {packed: group for group in groups.values() for packed in group.addresses}
         self._generation, self._has_shared_chains = generation, described["layout"] == SHARING_LAYOUT
         self._parked = {*map(bytes.fromhex, described["parked"])}
         return True
@@ -148,10 +151,13 @@ class Fence:
     def add(self, members: Iterable[tuple[str, bytes]]) -> None:
         """Fence addresses (4 or 16 bytes; empty: none yet), each with a group. Nothing passes until it is renewed.
 
+        An address of another group leaves that one in the same transaction.
+
         :raises OSError: when the kernel refuses.
         """
         changes: list[Change] = []
-        new: list[tuple[int, bytes]] = []
+        old: list[tuple[int, bytes]] = []
+        new: dict[bytes, int] = {}
         for name, packed in members:
             group = self._groups.get(name)
             if group is None:
@@ -163,13 +169,13 @@ class Fence:
                     self._has_shared_chains = True
                     changes += self._tables.add_shared_chains()
             if packed and packed not in group.addresses:
+                if (former := self._group_of.get(packed)) is not None:
+                    former.addresses.discard(packed)
+                    if packed not in new:
+                        old.append((former.chains, packed))
                 group.addresses.add(packed)
-                new.append((group.chains, packed))
-                left = self._groups.get(_LEFT)
-                if left is not None and packed in left.addresses:
-                    left.addresses.discard(packed)
-                    changes += self._tables.unsilence([(left.number, packed)])
-        changes += self._take_in(new)
+                self._group_of[packed], new[packed] = group, group.chains
+        changes += self._take_out(old) + self._take_in([(chains, packed) for packed, chains in new.items()])
         if changes:
             self._keys.commit(changes)
 
@@ -225,12 +231,9 @@ class Fence:
             group = self._groups.get(name)
             if group is not None and packed in group.addresses:
                 group.addresses.discard(packed)
+                self._group_of.pop(packed, None)
                 old.append((group.chains, packed))
-        parked = [member for member in old if member[1] in self._parked]
-        changes = self._tables.unsilence(parked) if parked else []
-        if others := [member for member in old if member[1] not in self._parked]:
-            changes += self._tables.remove_addresses(others)
-        if changes:
+        if changes := self._take_out(old):
             self._keys.commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
@@ -299,6 +302,14 @@ class Fence:
         changes = self._tables.add_addresses(member for member in members if member[1] not in self._parked)
         if parked := [member for member in members if member[1] in self._parked]:
             changes += self._tables.silence(parked)
+        return changes
+
+    def _take_out(self, members: list[tuple[int, bytes]]) -> list[Change]:
+        """Return the changes that undo `_take_in`."""
+        parked = [member for member in members if member[1] in self._parked]
+        changes = self._tables.unsilence(parked) if parked else []
+        if others := [member for member in members if member[1] not in self._parked]:
+            changes += self._tables.remove_addresses(others)
         return changes
 
     def _set_gates(self, gates: Mapping[str, int | None]) -> None:
