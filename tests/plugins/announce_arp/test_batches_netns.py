@@ -13,12 +13,15 @@ import anyio
 import pytest
 from anyio import fail_after, sleep
 from anyio.to_thread import run_sync
+from attrs import evolve
 
-from kubevip import Health, Lease, Tenure, VirtualIP
+from kubevip import Handover, Health, Lease, Tenure, VirtualIP
 from kubevip.testing import ManualTenure, make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
 from kubevip_announce_arp._netlink import devices
 from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
+from kubevip_announce_arp._upkeep import records
+from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_announce_arp.plugin import ADDRESS, ARP
 
 pytestmark = [pytest.mark.anyio, pytest.mark.netns]
@@ -199,3 +202,22 @@ async def test_node_sends_no_probe_after_its_tenure(wire: Any, tmp_path: Any) ->
         assert not await address.raise_all([(VIPS[0], tenure)])
     probes = [frame for frame in wire.heard() if frame[38:42] == VIPS[0].address.packed]
     assert [frame for frame in probes if not any(frame[42:])] == []  # a standby's question bears a mark
+
+
+@pytest.mark.parametrize(("layout", "staying"), [(2, 20), (99, 0)])
+async def test_next_version_keeps_addresses_only_with_a_fence(wire, shell, tmp_path, monkeypatch, layout, staying):
+    host, lease = make_host(tmp_path), Lease(anyio.current_time() + 60)
+    vips = [evolve(vip, group=vip.name) for vip in VIPS[:20]]
+    monkeypatch.setattr(Kernel, "clear", lambda _: [])  # a process that becomes the next version tidies nothing
+    monkeypatch.setattr(Kernel, "_lower", lambda *_: {})
+    async with ADDRESS.open(AddressConfig(probes=0), host) as address, AsyncExitStack() as ready:
+        for vip in vips:
+            await ready.enter_async_context(address.prepare(vip))
+        await address.raise_all([(vip, Tenure(vip.group, 1, lease.valid_until, lease=lease)) for vip in vips])
+        async with address.hand_over(10) as describe:
+            state, owned = describe().state, records.read_owned(tmp_path)
+    records.write_owned(tmp_path, owned)
+    assert "places" not in state, "the version before would keep them, without a fence"
+    state["fence"]["layout"] = layout
+    async with ADDRESS.open(AddressConfig(probes=0), evolve(host, handed_over=Handover(state=state))):
+        assert await on_device(shell) == staying

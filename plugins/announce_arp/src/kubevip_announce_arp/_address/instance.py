@@ -52,7 +52,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
     devices = Devices()
     with only_one(host.instance) as presence, closing(devices), closing(AddressSocket()) as addresses:
         before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
-        adopted = [Place.described(place) for place in before.get("places", ())]
+        adopted = [Place.described(it) for key in ("places", "places_by_shared_chains") for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
         await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
@@ -62,6 +62,9 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         fence, reason = await to_thread.run_sync(open_fence, host.instance, config.fence, parked, before.get("fence"))
         let_go = host.keep_open(fence.fileno()) if fence is not None else lambda: None
         try:
+            if adopted and (fence is None or fence.installs):  # new tables know nothing of these addresses
+                adopted, kept = list[Place](), frozenset[records.Ownership]()
+                await to_thread.run_sync(remove_leftovers, host.state_dir, addresses)
             if fence is None:
                 lifetime, renew = UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS
                 _logger.warning("unfenced: %s; a process that hangs keeps its addresses for some seconds", reason)

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from attrs import asdict, field, frozen
 
 from kubevip import IPAddress
-from kubevip_announce_arp._fence.tables import key_of
+from kubevip_announce_arp._fence.tables import LAYOUT, key_of
 from kubevip_announce_arp._netlink.route_socket import MESSAGES_AT_ONCE, encode_ahead
 from kubevip_announce_arp._upkeep import records
 
@@ -234,7 +234,10 @@ class Kernel:
             return "the lifetime of an address cannot be renewed"
         self._note_lifetime(places, lifetime)
         self._lead((place for place in places if place.subnet is not None and place.subnet.version == 6), lifetime)
-        return {"places": [place.describe() for place in places], "fence": fence.describe()}
+        described = fence.describe()
+        # A version that knows only the first layout replaces other tables. It must take the addresses off before that.
+        key = "places" if described["layout"] == LAYOUT else "places_by_shared_chains"
+        return {key: [place.describe() for place in places], "fence": described}
 
     def adopt(self, places: Iterable[Place]) -> None:
         """Take addresses for those of this process that the one before it put up."""
