@@ -3,16 +3,20 @@
 Runs in a network namespace of its own, on one node, with an election that the benchmark decides: what is left of a
 takeover when the election is taken away. The longest wait is that of somebody else who wants a turn every millisecond
 meanwhile, as an election does that has to renew. `make bench-takeover`; needs root.
+
+"announce" ends when a neighbour has the first gratuitous ARP of every address: clients wait for that. "raise" and
+"withdraw" end when observers have heard of every address, which the core does afterwards and with pauses.
 """
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing, suppress
 from ipaddress import IPv4Address
 from pathlib import Path
 
@@ -26,10 +30,12 @@ from kubevip._daemon.scheduling.garbage import GarbageCollection
 from kubevip.abc import Election, Observer
 from kubevip.testing import ManualElection, running_app
 from kubevip_announce_arp.plugin import ADDRESS, ARP
+from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, wall_clock_ahead, wall_time
 from kubevip_proxy_tcp.plugin import TCP
 
 GROUP = "g"
 EVERY_SECONDS = 0.001
+ETH_P_ARP, SO_RCVBUFFORCE = 0x0806, 33
 
 
 @frozen
@@ -79,7 +85,31 @@ class Bystander:
             self.longest_wait = max(self.longest_wait, time.perf_counter() - began - EVERY_SECONDS)
 
 
-async def measure(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
+class Neighbour:
+    """Receives ARP at the other end of the link; the kernel notes the time, so nobody has to read meanwhile."""
+
+    def __init__(self) -> None:
+        self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0)
+        self._socket.setsockopt(socket.SOL_SOCKET, SO_RCVBUFFORCE, 64 << 20)
+        ask_for_stamps(self._socket)
+        self._socket.bind(("v1", ETH_P_ARP))
+
+    def read_announcements(self, since: float) -> list[float]:
+        """Return for each address how long after `since`, a monotonic time, it was first announced."""
+        first, since = dict[bytes, float](), since + wall_clock_ahead()
+        with suppress(BlockingIOError):
+            while True:
+                frame, ancillary, *_ = self._socket.recvmsg(64, ANCILLARY_BYTES)
+                sender, target, at = frame[28:32], frame[38:42], wall_time(ancillary)
+                if sender == target and at is not None and at >= since:
+                    first.setdefault(sender, at - since)
+        return list(first.values())
+
+    def close(self) -> None:
+        self._socket.close()
+
+
+async def measure(addresses: int, rounds: int, state_dir: Path, neighbour: Neighbour) -> list[Row]:
     election = ManualElection()
 
     @asynccontextmanager
@@ -94,7 +124,7 @@ async def measure(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
         yield counter
 
     counting = Provider(name="counting", summary="Counts", config=NoConfig, open=open_counter)
-    took: dict[str, list[float]] = {"raise": [], "withdraw": []}
+    took: dict[str, list[float]] = {"announce": [], "raise": [], "withdraw": []}
     waited: list[float] = []
     bystander = Bystander()
     async with (
@@ -116,7 +146,7 @@ async def measure(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
         for number in range(rounds + 1):
             for what, held in (("raise", addresses), ("withdraw", 0)):
                 bystander.longest_wait = 0.0
-                started = time.perf_counter()
+                started = time.monotonic()
                 if held:
                     election.lead(GROUP, 300)
                 else:
@@ -124,10 +154,15 @@ async def measure(addresses: int, rounds: int, state_dir: Path) -> list[Row]:
                 while counter.held != held:
                     await counter.changed.wait()
                 if number:  # the first takeover probes the addresses and opens what stays open
-                    took[what].append((time.perf_counter() - started) * 1000)
+                    took[what].append((time.monotonic() - started) * 1000)
                 await anyio.sleep(0.05)
                 if number:
                     waited.append(bystander.longest_wait * 1000)
+                announced = neighbour.read_announcements(started)
+                if number and held:
+                    assert len(announced) == addresses, f"{len(announced)} of {addresses} were announced"
+                    took["announce"].append(max(announced) * 1000)
+                await anyio.sleep(0.01)  # the bystander waited for that reading
         tg.cancel_scope.cancel()
     rows = [row(f"{what} {addresses} address(es) and a listener", values, "ms") for what, values in took.items()]
     return [*rows, row(f"longest wait of others meanwhile, {addresses} address(es)", waited, "ms")]
@@ -144,8 +179,8 @@ def main(rounds: int) -> Sequence[Row]:
         subprocess.run(command.split(), check=True)
     rows: list[Row] = []
     for addresses in (1, 100, 500, 2000):
-        with tempfile.TemporaryDirectory() as state_dir:
-            rows += anyio.run(measure, addresses, max(rounds * 100 // (100 + addresses), 3), Path(state_dir))
+        with tempfile.TemporaryDirectory() as state_dir, closing(Neighbour()) as neighbour:
+            rows += anyio.run(measure, addresses, max(rounds * 100 // (100 + addresses), 3), Path(state_dir), neighbour)
     return rows
 
 
