@@ -188,9 +188,9 @@ def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int
     assert received == sent
 
 
-def written(messages: Sequence[Any]) -> bytes:
+def written(messages: Sequence[Any], version: int = 2) -> bytes:
     """Write messages into one connection, each kind in changes from its second message on."""
-    envelope, last = Envelope(cluster="rack-7", sender=SENDER, version=2), dict[type, Any]()
+    envelope, last = Envelope(cluster="rack-7", sender=SENDER, version=version), dict[type, Any]()
     data = b""
     for message in messages:
         before = last.get(type(message))
@@ -201,7 +201,8 @@ def written(messages: Sequence[Any]) -> bytes:
 
 @given(st.lists(frames.map(lambda frame: frame.message), max_size=30))
 def test_decoder_restores_messages_that_came_as_changes(messages: list[Any]) -> None:
-    assert [frame.message for frame in Decoder().feed(written(messages))] == messages
+    for version in (2, 3):
+        assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages
 
 
 @given(st.lists(st.lists(st.integers(0, 12), max_size=14), min_size=2, max_size=4))
@@ -211,7 +212,8 @@ def test_decoder_restores_long_lists_that_came_as_changes(lists: list[list[int]]
         PromiseRequest(round=round_, seconds=0.18, claims=tuple(claims[number] for number in numbers))
         for round_, numbers in enumerate(lists)
     ]
-    assert [frame.message for frame in Decoder().feed(written(messages))] == messages
+    for version in (2, 3):
+        assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages
 
 
 def test_frame_is_as_short_for_thousands_of_groups_as_for_one() -> None:
@@ -324,7 +326,7 @@ def test_nothing_beyond_the_largest_frame_is_kept() -> None:
         (b"\xff", "not JSON"),
         (b"[]", "frame: expected an object"),
         (b'{"v":' + b"9" * 5000 + b"}", "not JSON"),
-        (body_of(frame_of(Ping()), v=3), "protocol version 3; this member understands 1 and 2"),
+        (body_of(frame_of(Ping()), v=4), "protocol version 4; this member understands 1 and 2 and 3"),
         (body_of(frame_of(Ping()), v=True), "protocol version"),
         (body_of(frame_of(Ping()), k="Shutdown"), "unknown kind"),
         (body_of(frame_of(Ping()), k=["Ping"]), "unknown kind"),
@@ -370,3 +372,11 @@ def test_frame_holds_thousands_of_groups() -> None:
     many = tuple(Claim(group=f"service-{number:05}", grant=Grant(term=17, index=4711)) for number in range(5000))
     frame = frame_of(PromiseRequest(round=1, seconds=0.18, claims=many))
     assert Decoder().feed(encode(frame)) == [frame]
+
+
+@pytest.mark.parametrize(("version", "grants"), [(2, 40), (3, 2)])
+def test_lists_are_packed_only_for_peers_that_can_read_it(version: int, grants: int) -> None:
+    claims = tuple(Claim(group=f'g"{number}', grant=Grant(term=1, index=1)) for number in range(40))
+    messages = [Release(claims=claims[:20]), Release(claims=claims[20:])]
+    assert written(messages, version).count(b"grant") == grants
+    assert [frame.message for frame in Decoder().feed(written(messages, version))] == messages

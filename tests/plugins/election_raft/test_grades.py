@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, Placer, Stand
-from kubevip_election_raft._consensus.values.entries import Grant, Place, Placed, Process
+from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
 NAMES = ("n1", "n2", "n3")
@@ -29,7 +29,7 @@ def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None 
 def held_by_n1() -> Placer:
     placer = Placer(own="n1", order=NAMES)
     placer.record_placement(
-        Place(placed=(Placed(group="g", process=PROCESSES["n1"]),)).placements(Grant(term=1, index=1))
+        Entry(term=1, index=1, command=Place(placed=(Placed(group="g", process=PROCESSES["n1"]),))).placements
     )
     return placer
 
@@ -57,7 +57,7 @@ def test_group_stays_when_no_member_is_fitter(fitness: tuple[int, ...]) -> None:
 def test_group_leaves_an_unfit_holder_at_most_once_in_a_while() -> None:
     placer = held_by_n1()
     ((moved),) = placer.decide(stands(25, 100, 100), is_there, 100.0)
-    placer.record_placement(Place(placed=(moved,)).placements(Grant(term=1, index=2)))
+    placer.record_placement(Entry(term=1, index=2, command=Place(placed=(moved,))).placements)
     assert placer.decide(stands(25, 25, 100), is_there, 101.0) == ()
     assert placer.look_at == 100.0 + UNFIT_MOVE_SECONDS
     assert len(placer.decide(stands(25, 25, 100), is_there, placer.look_at)) == 1

@@ -7,8 +7,11 @@ from functools import partial
 
 from attrs import evolve
 
+from kubevip_election_raft._consensus import replicator
+from kubevip_election_raft._consensus.choices.placement import GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
+from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 
 from .group import Group
@@ -114,3 +117,56 @@ def test_groups_keep_one_lease_while_a_voter_restarts() -> None:
         world._play(world.now + 0.02)
         held = [holding for name in ("n1", "n2") for holding in world.node(name).state.holdings.values()]
         assert [holding.lease.is_shared for holding in held] == [True] * 300
+
+
+def hold_150_each() -> Group:
+    group = Group(groups=tuple(f"g{number}" for number in range(450)))
+    group.advance(0.5)
+    assert count_held(group) == [150, 150, 150]
+    return group
+
+
+def count_held(group: Group) -> list[int]:
+    return [len(group[name].state.holdings) for name in group.names]
+
+
+def test_groups_leave_a_holder_that_answers_in_parts() -> None:
+    group = hold_150_each()
+    group.offer("n1", is_leaving=True)
+    assert group["n1"].held_by_me == 0
+    group.advance(PART_SECONDS / 2)
+    for left in (150 - GROUPS_PER_PART, 150 - 2 * GROUPS_PER_PART, 0):
+        assert (count_held(group)[0], sum(count_held(group))) == (left, 450)
+        group.advance(PART_SECONDS)
+
+
+def test_groups_move_at_once_when_their_holder_gives_up() -> None:
+    group = hold_150_each()
+    group.offer("n3", is_leaving=True)
+    group.offer("n3", None)
+    group.advance(PART_SECONDS / 2)
+    assert count_held(group) == [225, 225, 0]
+
+
+def test_leader_removes_a_member_after_its_last_part() -> None:
+    group = hold_150_each()
+    for _ in range(40):
+        group["n1"].change_members(MemberRecord(name="n3"), is_removal=True, now=group.now)
+        group.do("n1", Node.tick)
+        group.advance(0.01)
+        assert sum(count_held(group)) == 450
+    assert {placement.why for placement in group["n1"].state.agreed.placements.values()} == {"first", "n3 stopped"}
+    assert group["n1"].members == ("n1", "n2")
+
+
+def test_restarted_member_learns_the_offers_of_its_peers() -> None:
+    """As leader it would otherwise place all groups of a dead member on itself."""
+    group = hold_150_each()
+    group.restart("n2")
+    group.stabilize()
+    assert group["n2"].peers["n3"].offers == group["n3"].offers
+
+
+def test_member_compacts_few_entries_that_place_many_groups(monkeypatch) -> None:
+    monkeypatch.setattr(replicator, "MOST_COMMITTED_GROUPS", 450)
+    assert [member.disk.entries for member in hold_150_each().members.values()] == [(), (), ()]

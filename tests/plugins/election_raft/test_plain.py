@@ -20,7 +20,17 @@ def test_long_list_is_written_as_its_items_are(members: int) -> None:
     assert parse(Place, json.loads(text)) == place(members)
 
 
-@pytest.mark.parametrize("fields", [{}, {"group": 7}, {"group": "g" * 254}, {"group": "g", "why": []}])
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {},
+        {"group": 7},
+        {"group": ["g", ["g"]]},
+        {"group": ["g"] * 8150},
+        {"group": "g" * 254},
+        {"group": "g", "why": []},
+    ],
+)
 def test_parser_refuses_a_bad_item_after_good_ones(fields: dict) -> None:
     data = to_plain(place(2))
     data["placed"].append({"process": None, "why": "", **fields})

@@ -220,7 +220,7 @@ def test_long_promise_is_saved_before_it_is_given_after_silence() -> None:
 def holder_of_three(*, is_committed: bool = True) -> Holder:
     holder = Holder(A1, Timing(promise_seconds=P))
     holder.set_voters("abc", 0, 0.0)
-    holder.place("g", grant(5), RISE, is_committed=is_committed, now=10.0)
+    holder.place(["g"], grant(5), RISE, is_committed=is_committed, now=10.0)
     return holder
 
 
@@ -269,7 +269,7 @@ def test_holder_holds_a_group_only_when_it_is_committed() -> None:
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
     assert until(holder) is None
-    holder.place("g", grant(5), RISE, is_committed=True, now=10.02)
+    holder.place(["g"], grant(5), RISE, is_committed=True, now=10.02)
     assert until(holder) == 10.0 + P / CLOCK_RATIO
 
 
@@ -337,7 +337,7 @@ def test_holder_keeps_its_tenure_when_placed_here_again() -> None:
     holder.ask(10.0)
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
-    holder.place("g", grant(8), RISE, is_committed=True, now=10.02)
+    holder.place(["g"], grant(8), RISE, is_committed=True, now=10.02)
     assert (holder.holdings["g"].tenure, holder.holdings["g"].grant) == (1, grant(8))
 
 
@@ -346,18 +346,18 @@ def test_holder_releases_a_group_only_after_its_withdrawal() -> None:
     holder.ask(10.0)
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
-    assert holder.withdraw("g", 10.02) is None
+    assert holder.withdraw(["g"], 10.02) == ()
     assert holder.holdings == {}
     assert holder.leaving["g"].until == 10.0 + P / CLOCK_RATIO
     assert holder.ask(10.05) is None
-    assert holder.release("g", 10.06) == Claim(group="g", grant=grant(5))
+    assert holder.release(["g"], 10.06) == (Claim(group="g", grant=grant(5)),)
     assert holder.leaving == {}
 
 
 def test_holder_releases_an_unused_group_at_once() -> None:
     holder = holder_of_three()
     holder.ask(10.0)
-    assert holder.withdraw("g", 10.02) == Claim(group="g", grant=grant(5))
+    assert holder.withdraw(["g"], 10.02) == (Claim(group="g", grant=grant(5)),)
 
 
 def test_answer_does_not_count_for_a_group_placed_after_it() -> None:
@@ -366,11 +366,11 @@ def test_answer_does_not_count_for_a_group_placed_after_it() -> None:
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
     holder.ask(10.05)
-    holder.withdraw("g", 10.06)
-    holder.release("g", 10.06)
-    holder.place("g", grant(5), RISE, is_committed=True, now=10.07)
+    holder.withdraw(["g"], 10.06)
+    holder.release(["g"], 10.06)
+    holder.place(["g"], grant(5), RISE, is_committed=True, now=10.07)
     assert holder.claims == ()  # a grant that was given back is spent
-    holder.place("g", grant(9), RISE, is_committed=True, now=10.07)
+    holder.place(["g"], grant(9), RISE, is_committed=True, now=10.07)
     for voter in ("a", "b", "c"):
         holder.answer(voter, answer(2), 10.08)
     assert until(holder) is None
@@ -395,10 +395,41 @@ def test_lease_ends_before_the_promise_whatever_clocks_do(
     """Scenario A 13: real times; asked at 0, received after `travel`."""
     holder = Holder(A1, Timing(promise_seconds=seconds))
     holder.set_voters("b", 0, 0.0)
-    holder.place("g", grant(1), RISE, is_committed=True, now=0.0)
+    holder.place(["g"], grant(1), RISE, is_committed=True, now=0.0)
     holder.ask(0.0)
     holder.answer("b", answer(1), 0.0)
     voter = Promises(silent_until=-math.inf)
     voter.ask(A1, ask(1, seconds=seconds), {}, travel * voter_rate)
     lease_end = holder.holdings["g"].until / holder_rate
     assert voter.holder("g", lease_end * voter_rate) == A1
+
+
+def test_holder_loses_only_the_refused_groups_of_a_lot() -> None:
+    holder = holder_of_three()
+    holder.place(["x", "y", "z"], grant(6), RISE, is_committed=True, now=10.0)
+    for round_, now, refused in ((1, 10.0, ()), (2, 10.1, (Refusal(group="y"),))):
+        holder.ask(now)
+        holder.answer("a", answer(round_), now)
+        holder.answer("b", PromiseResponse(round=round_, incarnation=1, refused=refused), now)
+    assert holder.holdings["y"].until == 10.0 + P / CLOCK_RATIO
+    holder.withdraw(["z"], 10.2)
+    assert ({*holder.holdings}, {*holder.leaving}) == ({"g", "x"}, {"z"})
+
+
+def test_voter_frees_only_the_released_groups_of_a_promise() -> None:
+    promises = Promises(silent_until=-math.inf)
+    assert is_given(promises, A1, ask(1, groups=("x", "y", "z")), 0.0)
+    promises.release(A1, ask(1, groups=("y",)).claims, {}, 0.01)
+    response = promises.ask(B1, ask(2, groups=("x", "y", "z")), {}, 0.02)
+    assert [refusal.group for refusal in response.refused] == ["x", "z"]
+
+
+@pytest.mark.parametrize("is_asked_for", [True, False])
+def test_voter_prolongs_no_group_that_has_gone_elsewhere(is_asked_for: bool) -> None:
+    promises, claims = Promises(silent_until=-math.inf), ask(1, groups=("x", "y")).claims
+    promises.ask(A1, PromiseRequest(round=1, seconds=P, claims=claims), {}, 0.0)
+    if is_asked_for:
+        promises.judge_again(["y"])
+    request = PromiseRequest(round=2, seconds=P, claims=claims if is_asked_for else claims[:1])
+    promises.ask(A1, request, {"y": Placement(process=B1, grant=grant(2))}, 0.1)
+    assert [promises.holder(group, now) for now in (0.17, 0.19) for group in "xy"] == [A1, A1, A1, None]

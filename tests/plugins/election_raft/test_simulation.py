@@ -228,11 +228,12 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
     holder = node._holder
     place = holder.place
 
-    def with_any_round(group: str, grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
+    def with_any_round(groups: list[str], grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
         with holder.batch(now):
-            place(group, grant, rise, is_committed=is_committed, now=now)
-            if (claimed := holder._claimed.get(group)) is not None and not claimed.is_leaving:
-                claimed.first_round = 0
+            place(groups, grant, rise, is_committed=is_committed, now=now)
+            for lot in holder._lots.select(groups):
+                if not lot.is_leaving:
+                    lot.first_round = 0
 
     holder.place = with_any_round
 
@@ -241,11 +242,9 @@ def releases_what_is_still_up(node: Node) -> None:
     """As if it gave back what it was told to withdraw before that has happened."""
     withdraw = node._holder.withdraw
 
-    def hasty(group: str, now: float) -> Claim | None:
-        claimed = node._holder._claimed.get(group)
-        if claimed is not None and claimed.is_committed:
-            return withdraw(group, now) or node._holder.release(group, now)
-        return None
+    def hasty(groups: list[str], now: float) -> tuple[Claim, ...]:
+        agreed = [group for lot in node._holder._lots.select(groups) if lot.is_committed for group in lot.claims]
+        return withdraw(agreed, now) + node._holder.release(agreed, now)
 
     node._holder.withdraw = hasty
 

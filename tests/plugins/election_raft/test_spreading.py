@@ -6,7 +6,7 @@ from collections import Counter
 
 from kubevip_election_raft._consensus.choices.placement import Placer, Stand
 from kubevip_election_raft._consensus.choices.spreading import SETTLED_SECONDS, Spreader
-from kubevip_election_raft._consensus.values.entries import Grant, Place, Placed, Process
+from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
 
@@ -21,7 +21,7 @@ def spread(placer: Placer, *stands: Stand, seconds: float = 60.0) -> None:
     while now < seconds:
         for placed in spreader.decide(placer, by_name, now):
             index += 1
-            placer.record_placement(Place(placed=(placed,)).placements(Grant(term=1, index=index)))
+            placer.record_placement(Entry(term=1, index=index, command=Place(placed=(placed,))).placements)
         now = max(now + 0.05, spreader.look_at)
 
 
@@ -30,7 +30,7 @@ def held_by(first: Stand) -> Placer:
     placer = Placer(own=first.process.name, order=())
     for group in first.offers:
         placer.record_placement(
-            Place(placed=(Placed(group=group, process=first.process),)).placements(Grant(term=1, index=1))
+            Entry(term=1, index=1, command=Place(placed=(Placed(group=group, process=first.process),))).placements
         )
     return placer
 

@@ -149,7 +149,9 @@ async def test_transport_sends_simultaneous_messages_in_one_write(port: int, mon
     assert writes == [3, 3]
 
 
-@pytest.mark.parametrize(("ours", "theirs", "spoken"), [((1, 2), (1,), 1), ((1,), (1, 2), 1), ((1, 2), (1, 2), 2)])
+@pytest.mark.parametrize(
+    ("ours", "theirs", "spoken"), [((1, 2), (1,), 1), ((1,), (1, 2), 1), (VERSIONS, (1, 2), 2), (VERSIONS, VERSIONS, 3)]
+)
 async def test_members_speak_the_newest_version_that_both_know(
     port: int, monkeypatch: pytest.MonkeyPatch, ours: tuple[int, ...], theirs: tuple[int, ...], spoken: int
 ) -> None:

@@ -1,16 +1,22 @@
-"""Converts values to plain JSON-compatible data and back, for frames and for the disk.
+"""Converts values to JSON and back, for frames and for the disk.
 
 An attrs value becomes an object of its fields; a value of a union of several classes a list of its class and its
 fields. Unknown fields are ignored, so that a later version may add some; everything else that is not as it should be
 raises ShapeError and nothing else.
+
+The items of a long list are mostly alike but for a name, which their class marks as its key. Neighbours that differ in
+nothing else are a run, and their other fields are written and parsed once. A packed run is one item with many keys.
 """
 
 from __future__ import annotations
 
+import json
 import types
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
+from itertools import groupby
+from json.encoder import encode_basestring_ascii as _quote
 from operator import attrgetter
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
 
@@ -18,64 +24,92 @@ import attrs
 
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
-#: The items of a long list about groups are mostly alike, but for their `group`. So the other fields of so many recent
-#: items are kept, to be written or parsed once.
+#: So many recent items of a list or mapping are kept, so that equal ones are parsed once.
 _RECENT_ITEMS = 8
 
 T = TypeVar("T")
 Parser = Callable[[Any], Any]  # takes what JSON gave, which can be anything; hence Any
+_hints_of: Callable[[Any], dict[str, Any]] = cache(get_type_hints)
 
 
 class ShapeError(ValueError):
     """Data that is not the value that it should be; the message says what is wrong with it."""
 
 
-def to_plain(value: Any) -> Any:
-    """Return a value as JSON-compatible data. Any: all types that messages are made of."""
+def to_plain(value: object) -> Any:
+    """Return a value as JSON-compatible data."""
+    return json.loads(to_json(value))
+
+
+def to_json(value: Any, *, packs: bool = False) -> str:
+    """Return a value as JSON. Any: all types that messages are made of.
+
+    :param packs: pack runs; earlier releases cannot read that.
+    """
     kind: type[Any] = value.__class__
-    if kind in _PLAIN_PARSERS or value is None:
-        return value
+    if (write := _PLAIN_WRITERS.get(kind)) is not None:
+        return write(value)
     if kind is tuple:
-        if len(value) > _RECENT_ITEMS and hasattr(value[0], "group"):
-            return _write_about_groups(value)
-        return [to_plain(item) for item in value]
+        if len(value) > 1 and (key := _key_of(value[0].__class__)):
+            return _write_runs(value, key, packs=packs)
+        return f"[{','.join([to_json(item, packs=packs) for item in value])}]"
     if kind is dict:
-        return {key: to_plain(item) for key, item in value.items()}
-    fields = {name: write(getattr(value, name)) for name, write in writers(kind)}  # type: ignore[arg-type]
-    for name in _left_out_when_empty(kind):  # type: ignore[arg-type]
-        if not fields[name]:
-            del fields[name]
-    return fields
+        distinct = {id(item): item for item in value.values()}
+        texts = {number: to_json(item, packs=packs) for number, item in distinct.items()}
+        return join_fields([(name, texts[id(item)]) for name, item in value.items()])
+    return write_fields(value, packs=packs)
 
 
-def _write_about_groups(items: tuple[Any, ...]) -> list[dict[str, Any]]:
-    others_of = attrgetter(*[field.name for field in attrs.fields(items[0].__class__) if field.name != "group"])
-    write = _remembering(to_plain)
-    return [{**write(others_of(item), item), "group": item.group} for item in items]
+def write_fields(value: Any, *, without: str = "", packs: bool = False) -> str:
+    """Return an attrs value as a JSON object, `without` one of its fields."""
+    optional = _left_out_when_empty(value.__class__)
+    return join_fields(
+        (name, write(getattr(value, name), packs=packs))
+        for name, write in writers(value.__class__)
+        if name != without and (name not in optional or getattr(value, name))
+    )
 
 
-def _parse_about_groups(cls: type[Any], value: Any) -> tuple[Any, ...]:
-    read = _remembering(partial(parse_fields, cls))
-
-    def parse_item(item: Any) -> Any:
-        fields = read({**parse_dict(item, cls.__name__), "group": ""}, item)
-        return build(cls, {**fields, "group": parse_name(item.get("group"))})
-
-    return _parse_list(value, parse_item)
+def join_fields(fields: Iterable[tuple[str, str]]) -> str:
+    """Return a JSON object, given each name with the JSON of its value."""
+    return "{" + ",".join([f"{_quote(name)}:{text}" for name, text in fields]) + "}"
 
 
-def _remembering(convert: Parser) -> Callable[[object, Any], dict[str, Any]]:
-    """Return a function of a key and an item: it converts the item, unless a recent one had an equal key."""
-    recent = deque[tuple[object, dict[str, Any]]](maxlen=_RECENT_ITEMS)
+def _write_runs(items: tuple[Any, ...], key: str, *, packs: bool) -> str:
+    others_of = attrgetter(*[name for name, _ in writers(items[0].__class__) if name != key])
+    head, tails, texts = f'{{"{key}":', dict[object, str](), list[str]()
+    for others, (*run,) in groupby(items, others_of):
+        if (tail := tails.get(others)) is None:
+            tail = tails[others] = "," + write_fields(run[0], without=key).removeprefix("{")
+        names = [_quote(getattr(item, key)) for item in run]
+        texts += [f"{head}[{','.join(names)}]{tail}"] if packs else [f"{head}{name}{tail}" for name in names]
+    return f"[{','.join(texts)}]"
 
-    def converted(key: object, item: Any) -> dict[str, Any]:
-        for known, fields in recent:
-            if known == key:
-                return fields
-        recent.appendleft((key, convert(item)))
+
+def _parse_runs(cls: type[Any], key: str, value: Any) -> tuple[Any, ...]:
+    parse_others, items = _remembering(partial(parse_fields, cls)), list[Any]()
+    for run in _check_list(value):
+        if key not in parse_dict(run, cls.__name__):
+            raise ShapeError(f"{cls.__name__}: {key} is missing")
+        fields = parse_others({**run, key: ""})
+        for name in _check_list(run[key], LONGEST_LIST - len(items)) if type(run[key]) is list else (run[key],):
+            fields[key] = parse_name(name)
+            items.append(build(cls, fields))
+    return tuple(_check_list(items))
+
+
+def _remembering(parse_item: Parser) -> Parser:
+    """Return a parser that gives the same object again for data that equals that of a recent item."""
+    recent = deque[tuple[object, object]](maxlen=_RECENT_ITEMS)
+
+    def parse_once(data: object) -> object:
+        for known, item in recent:
+            if known == data:
+                return item
+        recent.appendleft((data, parse_item(data)))
         return recent[0][1]
 
-    return converted
+    return parse_once
 
 
 def parse(cls: type[T], data: Any) -> T:
@@ -84,6 +118,15 @@ def parse(cls: type[T], data: Any) -> T:
     :raises ShapeError: when it is none.
     """
     return build(cls, parse_fields(cls, data))
+
+
+def prepare(hint: Any) -> None:
+    """Make the writers and parsers of all classes in a type hint now; else the first value of each waits for that."""
+    if attrs.has(hint):
+        writers(hint)
+        _field_parsers(hint)
+    for part in _hints_of(hint).values() if attrs.has(hint) else get_args(hint):
+        prepare(part)
 
 
 def parse_name(value: Any) -> str:
@@ -126,12 +169,16 @@ def _parse_bool(value: Any) -> bool:
 
 
 def _parse_list(value: Any, parse_item: Parser) -> tuple[Any, ...]:
+    return tuple(map(parse_item, _check_list(value)))
+
+
+def _check_list(value: Any, longest: int = LONGEST_LIST) -> list[Any]:
     if not isinstance(value, list):
         raise ShapeError("expected a list")
     items: list[Any] = value  # pyright: ignore[reportUnknownVariableType]
-    if len(items) > LONGEST_LIST:
+    if len(items) > longest:
         raise ShapeError("expected a shorter list")
-    return tuple(map(parse_item, items))
+    return items
 
 
 def _parse_mapping(value: Any, parse_item: Parser) -> dict[str, Any]:
@@ -182,7 +229,7 @@ def build(cls: type[T], fields: Mapping[str, Any]) -> T:
 @cache
 def _field_parsers(cls: type[Any]) -> tuple[tuple[str, Parser, bool], ...]:
     """Return name and parser of each field, and whether it has to be there."""
-    hints = get_type_hints(cls)
+    hints = _hints_of(cls)
     return tuple(
         (field.name, _parser(hints[field.name]), field.default is attrs.NOTHING)
         for field in attrs.fields(cls)
@@ -191,23 +238,29 @@ def _field_parsers(cls: type[Any]) -> tuple[tuple[str, Parser, bool], ...]:
 
 
 def _parse_kind(value: Any, classes: Mapping[str, type[Any]]) -> Any:
-    items = _parse_list(value, lambda item: item)
+    items = _check_list(value)
     if len(items) != 2 or not isinstance(items[0], str) or items[0] not in classes:
         raise ShapeError(f"expected one of {', '.join(classes)}")
     return parse(classes[items[0]], items[1])
 
 
-def _write_kind(value: Any) -> list[Any]:
-    return [type(value).__name__, to_plain(value)]
+def _write_kind(value: object, *, packs: bool) -> str:
+    return f'["{type(value).__name__}",{to_json(value, packs=packs)}]'
 
 
 @cache
-def writers(cls: type[Any]) -> tuple[tuple[str, Parser], ...]:
-    """Return each field with what writes it."""
-    hints = get_type_hints(cls)
+def _key_of(cls: type[Any]) -> str:
+    """Return the name of the field that tells the items of a run apart; "" if `cls` has none."""
+    fields = attrs.fields(cls) if attrs.has(cls) else ()
+    return next((field.name for field in fields if "key" in field.metadata), "")
+
+
+@cache
+def writers(cls: type[Any]) -> tuple[tuple[str, Callable[..., str]], ...]:
+    """Return each field with the function that writes it, which is called as `to_json` is."""
+    hints = _hints_of(cls)
     return tuple(
-        (field.name, _write_kind if len(_classes_of(hints[field.name])) > 1 else to_plain)
-        for field in attrs.fields(cls)
+        (field.name, _write_kind if len(_classes_of(hints[field.name])) > 1 else to_json) for field in attrs.fields(cls)
     )
 
 
@@ -228,13 +281,13 @@ def _parser(wanted: Any) -> Parser:
         return lambda value: None if value is None else inner(value)
     if origin is tuple:
         items: tuple[Any, ...] = get_args(wanted)
-        if attrs.has(items[0]) and "group" in attrs.fields_dict(items[0]):
-            return partial(_parse_about_groups, items[0])
+        if key := _key_of(items[0]):
+            return partial(_parse_runs, items[0], key)
         parse_item = _parser(items[0])
         return lambda value: _parse_list(value, parse_item)
     if origin is not None:  # Mapping[str, T] is the only other one
         parse_value = _parser(get_args(wanted)[1])
-        return lambda value: _parse_mapping(value, parse_value)
+        return lambda value: _parse_mapping(value, _remembering(parse_value))
     if attrs.has(wanted):
         return partial(parse, wanted)
     return _PLAIN_PARSERS[wanted]
@@ -252,4 +305,12 @@ _PLAIN_PARSERS: Mapping[type, Parser] = {
     int: _parse_int,
     float: _parse_float,
     bool: _parse_bool,
+}
+
+_PLAIN_WRITERS: Mapping[type, Callable[[Any], str]] = {
+    str: _quote,
+    int: str,
+    float: json.dumps,
+    bool: lambda value: "true" if value else "false",
+    types.NoneType: lambda _: "null",
 }

@@ -33,6 +33,8 @@ class MemberChanges(Placing):
         if leader is None:
             refusal = f"{self.process.name} does not lead"  # any more: the caller will soon hear who does
             return MembersResponse(request=0, refusal=refusal, wait_seconds=self.timing.ask_seconds)
+        if is_removal and member.name in self._leaving_members and self._moves_in_parts(now):
+            return self._groups_first
         if is_removal and member.name in self.guests:
             return self._remove_guest(member.name, now)
         if is_removal == (member.name not in self.members):
@@ -116,6 +118,10 @@ class MemberChanges(Placing):
         self._propose(SetGuests(removed=(name,)), now)
         self._place_and_tell(now)
         return MembersResponse(request=0)
+
+    def _moves_in_parts(self, now: float) -> bool:
+        """Return whether groups wait for a later part, or the last part may still be on its way."""
+        return self._placer is not None and now < self._placer.next_part_at + self.timing.promise_seconds
 
     @property
     def _groups_first(self) -> MembersResponse:

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from itertools import groupby
 
 from attrs import evolve
 
@@ -22,7 +23,7 @@ from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.receiver import Receiver
 from kubevip_election_raft._consensus.state.introductions import Met
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
-from kubevip_election_raft._consensus.values.entries import Process
+from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import (
     Introduction,
     MembersRequest,
@@ -79,8 +80,8 @@ class Node(Receiver):
 
     @property
     def held_by_me(self) -> int:
-        """The number of groups that this leader has placed on itself."""
-        return self._placer.held[self.process.name] if self._placer is not None else 0
+        """The number of groups that stay with this leader although it leaves: nobody else takes them."""
+        return self._placer.count_kept(self.process.name) if self._placer is not None else 0
 
     def has_successor(self, now: float) -> bool:
         """Return whether this member leads and somebody can succeed it."""
@@ -221,7 +222,10 @@ class Node(Receiver):
         """
         self._expire_leases(now)
         self._awake_since = now  # a first offer moves its turn to stand into the past, which is no lateness
-        marked = tuple(self._mark_spent(offer) for offer in offers)
+        spent = self._find_spent(self._holder.released)
+        marked = tuple(
+            [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
+        )
         new = evolve(self.offers, offers=marked, is_leaving=is_leaving)
         self._holder.ask_for_at_least(promise_seconds, now)
         if new != self.offers:
@@ -247,15 +251,12 @@ class Node(Receiver):
     def release(self, groups: Iterable[str], now: float) -> Ready:
         """Give back the promises for `groups`: nothing of them is up any more."""
         self._expire_leases(now)
-        with self._holder.batch(now):
-            claims = tuple([claim for group in groups if (claim := self._holder.release(group, now)) is not None])
-        if claims:
+        if claims := self._holder.release(groups, now):
             self._release_claims(claims, now)
-            released = {claim.group: None for claim in claims}
-            self._apply_placements(released, now)  # they may have been placed here again meanwhile
-            offered = self.offers.offers
-            if any(self._mark_spent(offer).spent is not None for offer in offered if offer.group in released):
-                seconds = self._holder.least_seconds
+            released = [claim.group for claim in claims]
+            self._apply_placements(released, {}, now)  # they may have been placed here again meanwhile
+            if any(group in self.offers.by_group for group in self._find_spent(released)):
+                offered, seconds = self.offers.offers, self._holder.least_seconds
                 return self.offer(offered, now, is_leaving=self.offers.is_leaving, promise_seconds=seconds)
         return self._finish_step(now)
 
@@ -320,9 +321,12 @@ class Node(Receiver):
         else:
             self._cadence.plan_as_voter(due, heartbeat_seconds, now)
 
-    def _mark_spent(self, offer: Offer) -> Offer:
-        """Add to an offer that its group is placed here by a grant that was given back."""
-        placement, spent = self._agreed.placements.get(offer.group), None
-        if placement is not None and placement.process == self.process:
-            spent = placement.grant if self._holder.is_spent(offer.group, placement.grant) else None
-        return offer if offer.spent == spent else evolve(offer, spent=spent)
+    def _find_spent(self, groups: Iterable[str]) -> dict[str, Grant]:
+        """Return those of `groups` that are placed here by a grant that was given back, each with that grant."""
+        return {
+            group: placement.grant
+            for placement, run in groupby(groups, self._agreed.placements.get)
+            if placement is not None and placement.process == self.process
+            for group in run
+            if self._holder.is_spent(group, placement.grant)
+        }

@@ -9,6 +9,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.placement import Placer, Stand, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
+from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.replicator import Replicator
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
@@ -39,7 +40,7 @@ class Placing(Replicator):
             prefer_seconds=PREFER_HEARTBEATS * self.timing.heartbeat_seconds,
         )
         self._spreader = Spreader()
-        self._placer.record_placement(self._agreed.placements.items())
+        self._placer.record_placement(self._agreed.placements)
         for entry in self._log.between(self._log.commit, self._log.last_index):
             self._note_decided(entry, now)
         for name, peer in self.peers.items():  # a peer that was never heard gets some time to be heard
@@ -162,12 +163,15 @@ class Placing(Replicator):
         return min(placer.look_at, self._silence_at)
 
     def _on_offers(self, sender: Process, offers: Offers, now: float) -> None:
-        is_new = self.peers[sender.name].learn(offers)
+        peer = self.peers[sender.name]
+        if peer.offers is None and sender.name in self.members and len(self.offers.offers) > OFFERS_PER_VOTE:
+            self._send(sender.name, self.offers)  # it has just started, and needs them if it comes to lead
+        is_new = peer.learn(offers)
         if self._leader is None:
             return
         if is_new:
             self._place_and_tell(now)
         if offers.request:
             assert self._placer is not None
-            kept = self._placer.held[sender.name]
+            kept = self._placer.count_kept(sender.name)
             self._send(sender.name, OffersResponse(request=offers.request, kept=kept))

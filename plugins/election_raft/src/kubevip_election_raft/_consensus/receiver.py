@@ -146,8 +146,7 @@ class Receiver(SelfOrganizing):
             self._send(sender.name, response)
 
     def _on_release(self, sender: Process, message: Release, now: float) -> None:
-        for claim in message.claims:
-            self._holder.note_let_go(claim.group, now)
+        self._holder.note_let_go([claim.group for claim in message.claims], now)
         self._answer(self._voter.release(sender, message.claims, self._agreed.placements, now), now)
 
     def _on_goodbye(self, sender: Process, now: float) -> None:

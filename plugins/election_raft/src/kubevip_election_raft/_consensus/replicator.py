@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from itertools import groupby
 
 from kubevip_election_raft._consensus.elector import Elector
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
@@ -23,11 +24,10 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._consensus.values.ready import Role
 
 #: Entries in one message, and groups that they place; more follow when they are answered.
-ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE = 32, 512
+ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE = 32, 1024
 
-#: So many committed entries become a snapshot.
-MOST_COMMITTED_ENTRIES = 256
-
+#: So many committed entries become a snapshot, or fewer that place so many groups: a full file is written anew.
+MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS = 256, 8192
 
 #: A new leader asks so many guests at once what they stand for: each may have thousands of offers to read.
 GUESTS_ASKED_AT_ONCE = 8
@@ -54,21 +54,18 @@ class Replicator(Elector):
             self._configure()
         if isinstance(command, Place):
             with self._holder.batch(now):
-                for placed in command.placed:
-                    if placed.process == self.process:
+                for placement, groups in groupby(entry.placements, entry.placements.get):
+                    if placement is not None and placement.process == self.process:
                         # asked for at once, in the same moment as the entries leave; held only when both came back
-                        before = self._agreed.placements.get(placed.group)
-                        process = before.process if before is not None else None
-                        self._claim(placed.group, now, process, is_committed=False)
+                        self._claim(groups, placement, self._agreed.placements, now, is_committed=False)
 
     def _note_decided(self, entry: Entry, now: float) -> None:
         assert self._placer is not None
         self._silence_at = None  # others hold from now on
-        if isinstance(entry.command, Place):
-            self._placer.record_placement(entry.command.placements(entry.grant))
-            for placed in entry.command.placed:
-                if placed.process is not None and (peer := self.peers.get(placed.process.name)) is not None:
-                    peer.placed_at = now
+        self._placer.record_placement(entry.placements)
+        for placement, _ in groupby(entry.placements.values()):
+            if placement is not None and (peer := self.peers.get(placement.process.name)) is not None:
+                peer.placed_at = now
 
     def _beat(self, leader: Leader, now: float) -> None:
         """Send a heartbeat, with whatever each follower lacks; ask for promises in the same moment."""
@@ -223,9 +220,10 @@ class Replicator(Elector):
 
     def _compact(self) -> None:
         """Put what is committed into a snapshot, when it has become much."""
-        commit = self._log.commit
-        if commit - self._log.snapshot.index >= MOST_COMMITTED_ENTRIES and self._log.saved >= commit:
-            self._log.compact(commit, self._agreed)
+        log = self._log
+        is_long = log.commit - log.snapshot.index >= MOST_COMMITTED_ENTRIES
+        if (is_long or log.committed_groups >= MOST_COMMITTED_GROUPS) and log.saved >= log.commit:
+            log.compact(log.commit, self._agreed)
 
     def _hand_over(self, now: float) -> None:
         """Let somebody else lead, if this leader stands for nothing and another member stands, and lacks nothing.

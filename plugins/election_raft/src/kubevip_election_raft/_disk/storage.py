@@ -31,7 +31,7 @@ from kubevip.errors import ElectionError, Permanent
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, Saved, SetGuests, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.files import link_aside, write_all, write_synced
-from kubevip_election_raft._plain import ShapeError, parse, to_plain
+from kubevip_election_raft._plain import ShapeError, parse, to_json
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -412,7 +412,7 @@ def _show(block: _Block) -> bytes:
     """Return the bytes of a block, sectors as a whole."""
     if _names_guests(block):
         block = evolve(block, format=FORMAT_WITH_GUESTS)
-    line = json.dumps(to_plain(block), separators=(",", ":")).encode() + b"\n"
+    line = to_json(block).encode() + b"\n"
     length = b"%08x%08x" % (len(line), len(line) ^ 0xFFFFFFFF)
     data = length + hashlib.sha256(length + line).hexdigest().encode() + line
     return data.ljust(_padded(len(data)), b"\0")

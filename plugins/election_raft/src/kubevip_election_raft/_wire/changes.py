@@ -15,9 +15,10 @@ from typing import Any
 from kubevip_election_raft._plain import (
     LONGEST_LIST,
     ShapeError,
+    join_fields,
     parse_dict,
     parse_given,
-    to_plain,
+    to_json,
     writers,
 )
 
@@ -25,19 +26,19 @@ from kubevip_election_raft._plain import (
 FEW_ITEMS = 8
 
 
-def changes_between(before: Any, after: Any) -> dict[str, Any]:  # Any: two messages of one kind
-    """Return what changed from one message to the next, its round left out, as JSON-compatible data."""
-    changed: dict[str, Any] = {}
+def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two messages of one kind
+    """Return what changed from one message to the next, its round left out, as JSON; `packs` as in `to_json`."""
+    changed: dict[str, str] = {}
     for name, write in writers(type(after)):  # type: ignore[arg-type]
         old, new = getattr(before, name), getattr(after, name)
         if name == "round" or old is new or old == new:
             continue
-        is_long = type(old) is tuple and type(new) is tuple and len(old) > FEW_ITEMS
-        changed[name] = _replaced(old, new) if is_long else write(new)
-    return changed
+        is_long = _is_list(old) and _is_list(new) and len(old) > FEW_ITEMS
+        changed[name] = _replaced(old, new, packs=packs) if is_long else write(new, packs=packs)
+    return join_fields(changed.items())
 
 
-def _replaced(old: tuple[Any, ...], new: tuple[Any, ...]) -> dict[str, Any]:
+def _replaced(old: tuple[Any, ...], new: tuple[Any, ...], *, packs: bool) -> str:
     """Return which items of a list are others now: all between the first and the last that differ."""
     shorter, start, same_at_end = min(len(old), len(new)), 0, 0
     while start < shorter and (old[start] is new[start] or old[start] == new[start]):
@@ -47,7 +48,8 @@ def _replaced(old: tuple[Any, ...], new: tuple[Any, ...]) -> dict[str, Any]:
         if last is not now_last and last != now_last:
             break
         same_at_end += 1
-    return {"start": start, "end": len(old) - same_at_end, "items": to_plain(new[start : len(new) - same_at_end])}
+    items = to_json(new[start : len(new) - same_at_end], packs=packs)
+    return f'{{"start":{start},"end":{len(old) - same_at_end},"items":{items}}}'
 
 
 def apply_changes(kind: type[Any], fields: Mapping[str, Any], data: Any) -> dict[str, Any]:
@@ -71,3 +73,7 @@ def apply_changes(kind: type[Any], fields: Mapping[str, Any], data: Any) -> dict
 
 def _is_part(value: object) -> bool:
     return isinstance(value, dict)
+
+
+def _is_list(value: object) -> bool:
+    return type(value) is tuple

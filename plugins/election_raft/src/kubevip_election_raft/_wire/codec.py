@@ -4,7 +4,7 @@ A frame is four bytes of length (big endian) and so many bytes of JSON: an objec
 (cluster), `s`, `i` and `b` (name, incarnation and birth of the sender), `e` (its epoch; left out: 0), `k` (kind of the
 message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one).
 Since version 2 that is said only of the first message of a kind on a connection. Each further one is an object of `k`,
-`d` (see `changes`; left out when nothing changed) and `r`.
+`d` (see `changes`; left out when nothing changed) and `r`. Since version 3 long lists are packed (see `_plain`).
 A length beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version
 may add some; everything else that is not as it should be raises FrameError and nothing else.
 
@@ -25,16 +25,24 @@ from attrs import evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process, Repeated
-from kubevip_election_raft._plain import ShapeError, build, parse, parse_dict, parse_fields, parse_name, to_plain
+from kubevip_election_raft._plain import (
+    ShapeError,
+    build,
+    parse,
+    parse_dict,
+    parse_fields,
+    parse_name,
+    to_json,
+    write_fields,
+)
 from kubevip_election_raft._wire.changes import apply_changes, changes_between
 
-#: The versions that this code speaks, oldest first: the newest, and the one before it, so that members can be brought
-#: up to date one after the other. They greet each other in the oldest, say which is the newest that they speak, and go
-#: on in the newest that both do.
-VERSIONS = (1, 2)
+#: The versions that this code speaks, oldest first, so that members can be brought up to date one after the other. They
+#: greet each other in the oldest, say which is the newest that they speak, and go on in the newest that both do.
+VERSIONS = (1, 2, 3)
 
-#: The first version in which a frame may say only what has changed.
-FIRST_WITH_CHANGES = 2
+#: The first version in which a frame may say only what has changed, and the first in which lists are packed.
+FIRST_WITH_CHANGES, FIRST_PACKED = 2, 3
 
 #: The largest frame of a member: room for the holders of as many groups as it may stand for, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
@@ -106,7 +114,7 @@ class Envelope:
         fields = {"v": version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.birth}
         if epoch:
             fields["e"] = epoch
-        self._head = _JSON_WRITER.encode(fields)[:-1]
+        self._head, self._packs = to_json(fields)[:-1], version >= FIRST_PACKED
         self._said: dict[type, tuple[object, bytes]] = {}  # by kind, the fields said last, and what came of them
         self._changed: dict[type, tuple[Payload, Payload, bytes]] = {}  # the same of changes, with what they followed
 
@@ -126,15 +134,14 @@ class Envelope:
             return _close(_REPEATED[kind], message)
         changed = self._changed.get(kind)
         if changed is None or changed[0] is not before or changed[1] is not message:  # or else said to another peer
-            text = _JSON_WRITER.encode(changes_between(before, message))
+            text = changes_between(before, message, packs=self._packs)
             changed = self._changed[kind] = before, message, b'%b,"d":%b' % (_REPEATED[kind], text.encode())
         return _close(changed[2], message)
 
     def _write(self, message: Payload) -> bytes:
         """Return the frame up to where the round stands."""
-        fields = to_plain(message)
-        fields.pop("round", None)
-        return f'{self._head},"k":"{type(message).__name__}","m":{_JSON_WRITER.encode(fields)}'.encode()
+        fields = write_fields(message, without="round", packs=self._packs)
+        return f'{self._head},"k":"{type(message).__name__}","m":{fields}'.encode()
 
 
 def _close(text: bytes, message: Payload) -> bytes:
@@ -355,8 +362,7 @@ def _refuse_constant(text: str) -> object:
     raise FrameError(f"{text} is not a number here")
 
 
-# Made once: json.dumps and json.loads would make new ones for each frame.
-_JSON_WRITER = json.JSONEncoder(separators=(",", ":"))
+# Made once: json.loads would make a new one for each frame.
 _JSON_READER = json.JSONDecoder(parse_constant=_refuse_constant)
 
 _CLASS_OF: Mapping[str, type[Any]] = {cls.__name__: cls for cls in get_args(Payload)}

@@ -32,6 +32,7 @@ from anyio import (
 from anyio.abc import TaskGroup
 
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
+from kubevip_election_raft._plain import prepare
 from kubevip_election_raft._tls.channel import ChannelError
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.codec import (
@@ -128,6 +129,7 @@ class Transport:
         self._admission = Admission(self._addresses, clock)
         self._death_notices = DeathNotices(seal, receive=receive, refuse=self._admission.refuse)
         self._tasks: TaskGroup | None = None
+        prepare(Payload)  # some messages are first needed in a takeover
 
     @property
     def refused_count(self) -> int:

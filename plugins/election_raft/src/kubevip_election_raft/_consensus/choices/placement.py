@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from functools import cache
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from itertools import groupby, islice
 
 from attrs import define, field, frozen
 
-from kubevip_election_raft._consensus.values.entries import Grant, Placed, Placement, Process
+from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
 #: A group leaves an unfit holder at most this often.
@@ -28,7 +28,11 @@ GROUPS_PER_ENTRY = 256
 
 #: So many are placed at once among a few members, in a few milliseconds; the others follow when messages were taken
 #: that came meanwhile. Among many members they are fewer, as each of these is looked at for each group.
-MOST_AT_ONCE, FEW_MEMBERS = 512, 5
+MOST_AT_ONCE, FEW_MEMBERS = 1024, 3
+
+#: While the old holder still answers for its groups, so many of them move at a time, with such a pause: an address is
+#: then silent only for the time that its own part takes.
+GROUPS_PER_PART, PART_SECONDS = 64, 0.035
 
 #: Members need different times to start many groups, and the fastest would get all. So more than a few new groups wait
 #: for the other members, so much longer for each.
@@ -37,6 +41,9 @@ FEW_NEW_GROUPS, SETTLE_SECONDS_PER_GROUP = 100, 0.001
 
 #: Why a process is not there, for people; empty when it is, or may be.
 Gone = Callable[[Process], str]
+
+#: By member, the weight of the groups that it is to hold.
+Load = Mapping[str, int]
 
 
 @frozen(kw_only=True)
@@ -60,16 +67,6 @@ class Stand:
             is_overloaded=offers.is_overloaded,
         )
 
-    def keeps(self, group: str, grant: Grant) -> bool:
-        """Return whether it goes on with `group`, which `grant` placed on it."""
-        offer = self.offers.get(group)
-        return offer is not None and not self.is_leaving and (offer.spent is None or grant > offer.spent)
-
-    def is_well_with(self, group: str, grant: Grant) -> bool:
-        """Return whether it goes on with `group` wherever else that could be: it can hold all of it."""
-        offer = self.offers.get(group)
-        return offer is not None and offer.fitness >= WHOLE_FITNESS and not offer.prefer and self.keeps(group, grant)
-
 
 @define(eq=False)
 class Placer:
@@ -91,26 +88,27 @@ class Placer:
     gone: frozenset[str] = frozenset()
     #: when to look again although nothing happened
     look_at: float = math.inf
-    _processes: dict[Process, Process] = field(factory=dict[Process, Process])  # one object for each
+    #: when the groups move that had to wait last
+    next_part_at: float = -math.inf
+    _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
+    _part_size: int = 0
+    _part_ends_at: float = -math.inf
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
-    _offers: dict[str, Mapping[str, Offer]] = field(factory=dict[str, Mapping[str, Offer]])  # that were looked at
+    _stands: Mapping[str, Stand] = field(factory=dict[str, Stand])  # that were looked at last
     _offered_at: dict[str, float] = field(factory=dict[str, float])
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
 
-    def record_placement(self, placements: Iterable[tuple[str, Placement | None]]) -> None:
-        """Take into account what was decided: each group with its placement, or None."""
-        own: dict[int, tuple[Placement, Placement]] = {}  # many groups share one; the original keeps its id in use
-        for group, placement in placements:
-            if (before := self.wanted.pop(group, None)) is not None:
-                self.held[before.process.name] -= 1
-            if placement is not None:
-                if id(placement) not in own:
-                    process = self._processes.setdefault(placement.process, placement.process)
-                    own[id(placement)] = placement, Placement(process=process, grant=placement.grant, why=placement.why)
-                self.wanted[group] = own[id(placement)][1]
-                self.held[placement.process.name] += 1
-                self._unplaced.pop(group, None)
+    def record_placement(self, placements: Mapping[str, Placement | None]) -> None:
+        """Take into account what was decided: by group its placement, or None."""
+        for before, run in groupby([self.wanted.pop(group, None) for group in placements]):
+            if before is not None:
+                self.held[before.process.name] -= len([*run])
+        placed = {group: placement for group, placement in placements.items() if placement is not None}
+        self.wanted |= placed
+        self.held.update([placement.process.name for placement in placed.values()])
+        for group in self._unplaced.keys() & placed.keys():
+            del self._unplaced[group]
 
     def decide(self, stands: Mapping[str, Stand], gone: Gone, now: float) -> tuple[Placed, ...]:
         """Return what has to change, or the first part of it; nothing when all is well.
@@ -123,37 +121,76 @@ class Placer:
         self.look_at = math.inf
         self._note_who_is_there(stands, now)
         self._note_offers(stands)
-        well = {id(self._processes.setdefault(stand.process, stand.process)): stand for stand in stands.values()}
-        load: Counter[str] | None = None
-        changed: list[Placed] = []
+        orphans, served = self._find_doubtful(stands, gone)
+        self._postponed = []
+        if not orphans and not served:
+            return ()
+        load = dict(self.load(stands))
         most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(stands), FEW_MEMBERS), 1)
-        for group in (*self.wanted, *self._unplaced):
-            if (placement := self.wanted.get(group)) is not None:
-                holder = well.get(id(placement.process))
-                if holder is not None and holder.is_well_with(group, placement.grant):
-                    continue  # nearly always
-            if len(changed) == most:
-                self.look_at = now
-                break
-            if load is None:
-                load, gone = self.load(stands), cache(gone)
-            placed = self._decide_one(group, stands, gone, load, now)
-            if placed is not None:
+        urgent = tuple(islice(self._decide_each(orphans.items(), stands, load, now), most))
+        if now >= self._part_ends_at or not self._part_size:
+            self._part_size, self._part_ends_at = 0, now + PART_SECONDS
+        waiting = iter(served.items())
+        part = tuple(islice(self._decide_each(waiting, stands, load, now), GROUPS_PER_PART - self._part_size))
+        self._part_size += len(part)
+        self._postponed = [group for group, _ in waiting]
+        if len(urgent) == most:
+            self.look_at = now
+        elif self._postponed:
+            self.look_at, self.next_part_at = min(self.look_at, self._part_ends_at), self._part_ends_at
+        return urgent + part
+
+    def count_kept(self, name: str) -> int:
+        """Return how many groups stay with a leaving member after the last part, because nobody else takes them."""
+        kept = own = {group for group in self._postponed if self.wanted[group].process.name == name}
+        for stand in self._stands.values():
+            if not stand.is_leaving:
+                kept = kept.difference(stand.offers)
+        return self.held[name] - len(own) + len(kept)
+
+    def _find_doubtful(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the groups that nobody answers for, and those that may have to leave a holder that still does.
+
+        Each comes with the reason to move it; "" where its holder could keep it.
+        """
+        orphans, served = dict[str, str](), dict[str, str]()
+        for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
+            stand, stopped = stands.get(placement.process.name), f"{placement.process.name} stopped"
+            if stand is None or stand.process != placement.process:
+                if why := gone(placement.process):  # else it may well be there
+                    orphans |= dict.fromkeys(groups, why)
+                continue
+            for group in groups:
+                offer = stand.offers.get(group)
+                if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
+                    orphans[group] = stopped
+                elif stand.is_leaving:
+                    served[group] = stopped
+                elif offer.fitness < WHOLE_FITNESS or offer.prefer:
+                    served[group] = ""
+        return orphans | dict.fromkeys(self._unplaced, "first"), served
+
+    def _decide_each(
+        self, groups: Iterable[tuple[str, str]], stands: Mapping[str, Stand], load: dict[str, int], now: float
+    ) -> Iterator[Placed]:
+        """Yield the moves of doubtful groups, and keep `load` up to date; look no further than the caller reads."""
+        takers = sorted([stand for stand in stands.values() if not stand.is_leaving], key=self._precedence)
+        for group, why in groups:
+            if (placed := self._decide_one(group, why, stands, takers, load, now)) is not None:
                 weight = self._weight(stands, group)
                 if (before := self.wanted.get(group)) is not None:
                     load[before.process.name] -= weight
                 if placed.process is not None:
-                    load[placed.process.name] += weight
-                changed.append(placed)
-        return tuple(changed)
+                    load[placed.process.name] = load.get(placed.process.name, 0) + weight
+                yield placed
 
     def load(self, stands: Mapping[str, Stand]) -> Counter[str]:
         """Return how much each member is to hold."""
         load = Counter[str]()
-        for group, placement in self.wanted.items():
+        for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
             name = placement.process.name
-            offer = stands[name].offers.get(group) if name in stands else None
-            load[name] += offer.weight if offer is not None else self._weight(stands, group)
+            offers = (stands.get(name) or Stand(process=placement.process)).offers
+            load[name] += sum([offers[it].weight if it in offers else self._weight(stands, it) for it in groups])
         return load
 
     def refusal(self, group: str, to: str, stands: Mapping[str, Stand]) -> str:
@@ -172,27 +209,16 @@ class Placer:
     # One group
 
     def _decide_one(
-        self, group: str, stands: Mapping[str, Stand], gone: Gone, load: Mapping[str, int], now: float
+        self, group: str, why: str, stands: Mapping[str, Stand], takers: Sequence[Stand], load: Load, now: float
     ) -> Placed | None:
         placement = self.wanted.get(group)
-        holder = placement.process if placement is not None else None
-        candidates = [stand for stand in stands.values() if group in stand.offers]
-        why = "first"
-        if holder is not None and placement is not None:
-            stand, why = stands.get(holder.name), gone(holder)
-            if not why and (stand is None or stand.process != holder):
-                return None  # it may well be there
-            if not why and stand is not None:
-                if stand.keeps(group, placement.grant):
-                    return self._better(group, stand, candidates, load, now)
-                why = f"{holder.name} stopped"
-        elif not self._is_settled(group, candidates, now):
+        if placement is None and not self._is_settled(group, _standing_for(group, stands.values()), now):
             return None
-        others = [other for other in candidates if not other.is_leaving]
-        if others:
-            best = min(others, key=lambda other: self._key(group, other, load))
+        if placement is not None and not why:
+            return self._better(group, stands[placement.process.name], _standing_for(group, takers), load, now)
+        if (best := _choose(group, takers, load)) is not None:
             return Placed(group=group, process=best.process, why=why)
-        if holder is not None and holder.name in stands and not candidates:
+        if placement is not None and placement.process.name in stands and not _standing_for(group, stands.values()):
             return Placed(group=group, process=None, why=f"nobody stands for {group}")
         return None
 
@@ -212,23 +238,22 @@ class Placer:
     def _is_missed(self, group: str, stand: Stand, candidates: Sequence[Stand]) -> bool:
         """Return whether `stand` would rather have a group at a member that is none of the candidates."""
         wish = self._wish(group, stand)
+        if not wish.prefer:
+            return False
         best = min(_rank(other, wish) for other in candidates)
         return any(name in self.order for name in wish.prefer[:best])
 
-    def _better(
-        self, group: str, holder: Stand, candidates: Sequence[Stand], load: Mapping[str, int], now: float
-    ) -> Placed | None:
+    def _better(self, group: str, holder: Stand, candidates: Sequence[Stand], load: Load, now: float) -> Placed | None:
         """Return where a group goes although its holder is there and stands for it."""
-        others = [stand for stand in candidates if stand is not holder and not stand.is_leaving]
+        others = [stand for stand in candidates if stand is not holder]
         mine = _grade(holder, group)
         fit = [stand for stand in others if _grade(stand, group) > mine]
-        if fit:
+        if (best := _choose(group, fit, load)) is not None:
             due = self._moved_unfit_at.get(group, -math.inf) + UNFIT_MOVE_SECONDS
             if now < due:
                 self.look_at = min(self.look_at, due)
                 return None
             self._moved_unfit_at[group] = now
-            best = min(fit, key=lambda stand: self._key(group, stand, load))
             why = "cannot hold all of it" if mine else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
         wish = self._wish(group, holder)
@@ -244,17 +269,10 @@ class Placer:
             self.look_at = min(self.look_at, due)
         return None
 
-    def _key(self, group: str, stand: Stand, load: Mapping[str, int]) -> tuple[int, int, bool, int, bool, int]:
-        """Return how good a place is; the smallest is the best."""
+    def _precedence(self, stand: Stand) -> tuple[bool, int]:
+        """Return the order of members that are equally good: the leader first, then as configured."""
         name = stand.process.name
-        return (
-            -_grade(stand, group),
-            _rank(stand, self._wish(group, stand)),
-            stand.is_overloaded,
-            load.get(name, 0),
-            name != self.own,
-            self.order.index(name) if name in self.order else len(self.order),
-        )
+        return name != self.own, self.order.index(name) if name in self.order else len(self.order)
 
     @staticmethod
     def _wish(group: str, stand: Stand) -> Offer:
@@ -271,13 +289,14 @@ class Placer:
     def _note_offers(self, stands: Mapping[str, Stand]) -> None:
         """Take note of the groups that are new in what members stand for; most of it was looked at before."""
         offers = {name: stand.offers for name, stand in stands.items()}
-        new = [offered for name, offered in offers.items() if self._offers.get(name) is not offered]
-        if new or len(offers) != len(self._offers):
+        known = {name: stand.offers for name, stand in self._stands.items()}
+        new = [offered for name, offered in offers.items() if known.get(name) is not offered]
+        if new or len(offers) != len(known):
             offered_now = offers.values()
             self._unplaced = {group: None for group in self._unplaced if any(group in them for them in offered_now)}
             for offered in new:
                 self._unplaced |= dict.fromkeys([group for group in offered if group not in self.wanted])
-        self._offers = offers
+        self._stands = stands
 
     def _note_who_is_there(self, stands: Mapping[str, Stand], now: float) -> None:
         there = {
@@ -287,6 +306,22 @@ class Placer:
             if offer.fitness > 0 and not stand.is_leaving
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
+
+
+def _standing_for(group: str, stands: Iterable[Stand]) -> list[Stand]:
+    return [stand for stand in stands if group in stand.offers]
+
+
+def _choose(group: str, stands: Iterable[Stand], load: Load) -> Stand | None:
+    """Return the best place for a group, the first of equally good ones; None if nobody stands for it."""
+    best, lowest = None, None
+    for stand in stands:
+        if (offer := stand.offers.get(group)) is not None:
+            rank = _rank(stand, offer) if offer.prefer else 0
+            cost = -_grade(stand, group), rank, stand.is_overloaded, load.get(stand.process.name, 0)
+            if lowest is None or cost < lowest:
+                best, lowest = stand, cost
+    return best
 
 
 def _grade(stand: Stand, group: str) -> int:
@@ -301,5 +336,6 @@ def _rank(stand: Stand, wish: Offer) -> int:
 
 
 def split(placed: Sequence[Placed]) -> list[tuple[Placed, ...]]:
-    """Return decisions in parts that fit into one entry each."""
+    """Return decisions in parts that fit into one entry each; member by member, as neighbours are handled together."""
+    placed = sorted(placed, key=lambda it: it.process.name if it.process is not None else "")
     return [tuple(placed[start : start + GROUPS_PER_ENTRY]) for start in range(0, len(placed), GROUPS_PER_ENTRY)]

@@ -13,7 +13,13 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.placement import MOST_AT_ONCE, WHOLE_FITNESS, Placer, Stand
+from kubevip_election_raft._consensus.choices.placement import (
+    GROUPS_PER_PART,
+    PART_SECONDS,
+    WHOLE_FITNESS,
+    Placer,
+    Stand,
+)
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 
 #: A member that has been there for so long is likely to stay.
@@ -30,6 +36,7 @@ class Spreader:
     look_at: float = -math.inf
     _here_since: dict[Process, float] = field(factory=dict[Process, float])
     _had_turn: set[str] = field(factory=set[str])  # the members that were looked at since all of them were
+    _unfinished: str = ""  # the member that has got only a part of its share
 
     def decide(self, placer: Placer, stands: Mapping[str, Stand], now: float) -> tuple[Placed, ...]:
         """Return what the next members get that hold little; nothing if it is no time, or nobody does."""
@@ -43,17 +50,23 @@ class Spreader:
         needy = [
             name
             for name, stand in able.items()
-            if load[name] < average / 2 and not stand.is_overloaded and self._is_settled(stand, now)
+            if (load[name] < average / 2 or name == self._unfinished)
+            and not stand.is_overloaded
+            and self._is_settled(stand, now)
         ]
         left, share, looks = [name for name in needy if name not in self._had_turn], dict[str, Placed](), 0
         if needy and not left:  # they cannot hold more: those that others hold are none of theirs
             self._had_turn.clear()
             self.look_at = now + SETTLED_SECONDS / 2
+        self._unfinished = ""
         for name in left:
-            if looks >= MOST_LOOKS or len(share) >= MOST_AT_ONCE:
+            if looks >= MOST_LOOKS:
+                break
+            _add_share(share, able[name], placer, load, average)
+            if len(share) == GROUPS_PER_PART:
+                self._unfinished, self.look_at = name, now + PART_SECONDS
                 break
             self._had_turn.add(name)
-            _add_share(share, able[name], placer, load, average)
             looks += len(able[name].offers)
         return tuple(share.values())
 
@@ -76,3 +89,5 @@ def _add_share(moves: dict[str, Placed], stand: Stand, placer: Placer, load: Cou
         load[holder] -= offer.weight
         load[name] += offer.weight
         moves[group] = Placed(group=group, process=stand.process, why=f"{name} held less than others")
+        if len(moves) == GROUPS_PER_PART:
+            return

@@ -1,27 +1,30 @@
-"""The values that `holder` keeps of each group that it holds or asks for, and of each voter."""
+"""The values that `holder_side` keeps of the groups that it holds or asks for, and of each voter."""
 
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable, Mapping
+from itertools import groupby
 
-from attrs import define, field, frozen
+from attrs import define, evolve, field, frozen
 
-from kubevip_election_raft._consensus.values.messages import Claim
+from kubevip_election_raft._consensus.values.messages import Claim, Grant
 from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
 
 
 @define(kw_only=True, eq=False)
-class ClaimedGroup:
-    """A group that this process holds or asks for.
+class Lot:
+    """Groups that this process holds or asks for, and that have fared alike since one decision placed them here.
 
     `first_round`: the first one that asked for it; answers to earlier rounds say nothing of it. `promised`: by voter,
-    until when it has promised the group, as far as its newest answer does not say it.
+    until when it has promised the lot, as far as its newest answer does not say it.
     `tenure` is 0 while not held. `was_held`: something may be up under it, until the owner says that nothing is.
     `is_leaving`: somebody else is to hold it; it is asked for no more, and what is up is to be withdrawn.
     `kept_until`: the end of the lease that was held when the voters became others.
     """
 
-    claim: Claim
+    claims: dict[str, Claim]  # by group
+    grant: Grant
     rise: Rise
     is_committed: bool
     first_round: float
@@ -30,6 +33,46 @@ class ClaimedGroup:
     was_held: bool = False
     is_leaving: bool = False
     kept_until: float = -math.inf
+
+
+class Lots:
+    """All lots of a holder. Those that are `apart` need a look of their own; the others share one lease, or leave."""
+
+    def __init__(self) -> None:
+        self.by_group: dict[str, Lot] = {}
+        self.apart: dict[Lot, None] = {}
+
+    def list_all(self) -> list[Lot]:
+        """Return each lot once."""
+        return [*dict.fromkeys(self.by_group.values())]
+
+    def add(self, lot: Lot) -> None:
+        """Add a lot of groups that are in no other one."""
+        self.by_group |= dict.fromkeys(lot.claims, lot)
+        self.apart[lot] = None
+
+    def remove(self, lot: Lot) -> None:
+        """Forget a lot with all its groups."""
+        for group in lot.claims:
+            del self.by_group[group]
+        self.apart.pop(lot, None)
+
+    def select(self, groups: Iterable[str]) -> list[Lot]:
+        """Return lots that consist of exactly those `groups` that are claimed; a lot with others, too, is split."""
+        parts: dict[Lot, dict[str, None]] = {}
+        for lot, run in groupby(groups, self.by_group.get):
+            if lot is not None:
+                parts.setdefault(lot, {}).update(dict.fromkeys(run))
+        return [lot if len(part) == len(lot.claims) else self._split(lot, part) for lot, part in parts.items()]
+
+    def set_all_apart(self) -> None:
+        """Have every lot looked at by itself."""
+        self.apart |= dict.fromkeys(self.by_group.values())
+
+    def _split(self, lot: Lot, groups: Iterable[str]) -> Lot:
+        new = evolve(lot, claims={group: lot.claims.pop(group) for group in groups}, promised=dict(lot.promised))
+        self.add(new)
+        return new
 
 
 @frozen
@@ -41,16 +84,17 @@ class Answer:
     refused: frozenset[str]
 
 
-def describe_holding(
-    claimed: ClaimedGroup, until: float, before: Holding | None, lease: Lease | None = None
-) -> Holding:
-    """Return what is held: the same value as `before` if nothing of it changed, so that comparing it costs nothing.
+def describe_holdings(
+    lot: Lot, until: float, shown: Mapping[str, Holding], lease: Lease | None = None
+) -> dict[str, Holding]:
+    """Return one holding for all groups of a lot; nothing if `shown` has the same already.
 
     :param lease: the one that it shares with others; None: it has its own, until `until`.
     """
-    new = (claimed.claim.grant, claimed.tenure, claimed.rise)
-    if before is not None and new == (before.grant, before.tenure, before.rise):
+    before = shown.get(next(iter(lot.claims)))
+    if before is not None and (lot.grant, lot.tenure, lot.rise) == (before.grant, before.tenure, before.rise):
         is_same = before.until == until and not before.lease.is_shared if lease is None else before.lease is lease
         if is_same:
-            return before
-    return Holding(grant=new[0], lease=lease or Lease(until=until), tenure=claimed.tenure, rise=claimed.rise)
+            return {}
+    holding = Holding(grant=lot.grant, lease=lease or Lease(until=until), tenure=lot.tenure, rise=lot.rise)
+    return dict.fromkeys(lot.claims, holding)

@@ -6,7 +6,7 @@ off on each side. An answer names its round; the time of its receipt is never us
 
 One request a heartbeat goes to every voter, for all groups together. It does not matter who leads. An answer counts for
 everything that was asked for, but for what it refuses, so what is held without trouble shares one lease: its renewal
-costs the same for one group and for thousands. Only the groups of which something has changed are looked at one by one.
+costs the same for one group and for thousands. Groups that change together are a `Lot`, and are looked at once.
 
 The voters are the members that are *agreed* on, as this process knows them, and a voter whose log names newer ones does
 not count before these are agreed on here as well. So of two holders that go by different lists these are neighbours,
@@ -18,12 +18,13 @@ A list that a leader appended and nobody agreed to may be no neighbour of what t
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Generator, Mapping
+from collections.abc import Collection, Generator, Iterable, Mapping
 from contextlib import contextmanager
+from itertools import groupby
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.promise.claimed import Answer, ClaimedGroup, describe_holding
+from kubevip_election_raft._consensus.promise.claimed import Answer, Lot, Lots, describe_holdings
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
@@ -38,7 +39,7 @@ class Holder:
 
     def __init__(self, process: Process, timing: Timing) -> None:
         self._process, self._timing, self.least_seconds = process, timing, 0.0
-        self._claimed: dict[str, ClaimedGroup] = {}
+        self._lots = Lots()
         self._claims: tuple[Claim, ...] | None = None  # the claims to ask for; None: to be put together anew
         self._asked: dict[int, tuple[float, float]] = {}  # by round: time before it was sent, and the end of its lease
         self._answers: dict[str, Answer] = {}  # by voter
@@ -49,11 +50,10 @@ class Holder:
         self._voters: frozenset[str] = frozenset()
         self._members_index = 0  # of the entry that set the voters
         self._ahead: dict[str, PromiseResponse] = {}  # by voter, its newest answer that names newer members
-        self._lease = Lease(until=-math.inf, is_shared=True)  # of all groups that are held and not `_apart`
-        self._apart: dict[str, None] = {}  # the groups that are looked at one by one
-        self._first_end, self._last_end = math.inf, -math.inf  # of what is held and is `_apart`
+        self._lease = Lease(until=-math.inf, is_shared=True)  # of all groups that are held and not apart
+        self._first_end, self._last_end = math.inf, -math.inf  # of what is held and is apart
         self._is_lease_used = False
-        self._dropped: dict[str, None] = {}  # the groups that are asked for no more, since it was looked last
+        self._dropped: list[str] = []  # the groups that are asked for no more, since it was looked last
         self._is_batch = False
         self.beat_at = math.inf
         self.holdings: Mapping[str, Holding] = {}
@@ -80,9 +80,9 @@ class Holder:
         A held group stays held to the end of its lease. It was promised by a majority of the voters of before, and that
         shares one with every majority of now (Raft thesis 4.1); the voters do not change again before it is over.
         """
-        for claimed in self._claimed.values():
-            claimed.kept_until = self._until(claimed)
-        self._set_all_apart()
+        for lot in self._lots.list_all():
+            lot.kept_until = self._until(lot)
+        self._lots.set_all_apart()
         self._voters, self._members_index = frozenset(voters), members_index
         self._quorum = len(self._voters) // 2 + 1
         ahead, self._ahead = self._ahead, {}
@@ -90,61 +90,59 @@ class Holder:
             for voter, response in ahead.items():
                 self.answer(voter, response, now)
 
-    def place(self, group: str, grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
-        """Ask for `group` from now on. It is held only when the decision is committed, which may come later."""
-        claimed = self._claimed.get(group)
-        if self.is_spent(group, grant):
-            return
-        if claimed is not None and claimed.claim.grant == grant:
-            if is_committed and not claimed.is_committed:
-                claimed.is_committed = True
-                self._update_holdings(now)
-            return
-        if claimed is not None and not is_committed:
-            return  # the holding goes on until the new decision is certain
-        claim = Claim(group=group, grant=grant)
-        new = ClaimedGroup(claim=claim, rise=rise, is_committed=is_committed, first_round=self.round + 1)
-        if claimed is not None and not claimed.is_leaving:  # to the same process again: it goes on
-            new.promised, new.tenure, new.was_held = self._promised(claimed), claimed.tenure, claimed.was_held
-            new.kept_until = claimed.kept_until
-        elif claimed is not None:
-            return  # the addresses have to go first; the decision is looked at again then
-        self._claimed[group], self._apart[group], self._claims = new, None, None
-        self.beat_at = now
+    def place(self, groups: Collection[str], grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
+        """Ask for `groups` from now on. They are held only when the decision is committed, which may come later."""
+        runs = groupby(groups, self.released.get)
+        groups = [group for released, run in runs if released is None or released < grant for group in run]
+        for lot in self._lots.select(groups) if is_committed else ():  # a holding goes on until the decision is certain
+            if lot.grant == grant:
+                lot.is_committed = True
+            elif not lot.is_leaving:  # else the addresses have to go first; the decision is looked at again then
+                lot.promised, lot.first_round = self._promised(lot), self.round + 1  # to the same process: it goes on
+                lot.claims, lot.grant, lot.rise, lot.is_committed = _claim_all(lot.claims, grant), grant, rise, True
+                self._lots.apart[lot], self._claims, self.beat_at = None, None, now
+        if new := _claim_all([group for group in groups if group not in self._lots.by_group], grant):
+            self._lots.add(
+                Lot(claims=new, grant=grant, rise=rise, is_committed=is_committed, first_round=self.round + 1)
+            )
+            self._claims, self.beat_at = None, now
         self._update_holdings(now)
 
-    def withdraw(self, group: str, now: float) -> Claim | None:
-        """Stop asking for `group`, as is agreed; return the claim if it is to be released at once: nothing is up.
+    def withdraw(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
+        """Stop asking for `groups`, as is agreed; return the claims to release at once: nothing is up under them.
 
         It goes on asking for a placement that this leader has decided since, and that is not agreed yet.
         """
-        claimed = self._claimed.get(group)
-        if claimed is None or not claimed.is_committed:
-            return None
-        if not claimed.was_held:
-            return self._drop(group, now)
-        if not claimed.is_leaving:
-            claimed.promised, claimed.first_round = self._promised(claimed), math.inf
-            claimed.is_leaving = True
-            self._apart[group], self._claims = None, None
-            self._update_holdings(now)
-        return None
+        unused: list[str] = []
+        for lot in self._lots.select(groups):
+            if lot.is_committed and not lot.was_held:
+                unused += lot.claims
+            elif lot.is_committed and not lot.is_leaving:
+                lot.promised, lot.first_round, lot.is_leaving = self._promised(lot), math.inf, True
+                self._lots.apart[lot], self._claims = None, None
+        return self.release(unused, now)
 
-    def release(self, group: str, now: float) -> Claim | None:
-        """Return the claim to release, now that nothing is up under it."""
-        return self._drop(group, now)
+    def release(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
+        """Return the claims to release, now that nothing is up under them."""
+        claims: list[Claim] = []
+        for lot in self._lots.select(groups):
+            self._remove(lot)
+            self.released |= dict.fromkeys(lot.claims, lot.grant)
+            claims += lot.claims.values()
+        self._update_holdings(now)
+        return tuple(claims)
 
     def forget_uncommitted(self, now: float) -> None:
         """Ask no more for what was decided and may never be committed. It is not released: it may yet be committed."""
-        for group in [group for group in self._apart if not self._claimed[group].is_committed]:
-            self._remove(group)
+        for lot in [lot for lot in self._lots.apart if not lot.is_committed]:
+            self._remove(lot)
         self._update_holdings(now)
 
     def ask_for_at_least(self, seconds: float, now: float) -> None:
         """Ask for promises of at least so many seconds; shorter promises count no more."""
         is_longer = seconds > self.promise_seconds
         self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
-        if is_longer and self._claimed:
+        if is_longer and self._lots.by_group:
             self.end_all(now)
             self.beat_at = now
         self._shorten()
@@ -152,7 +150,7 @@ class Holder:
     def lengthen(self, seconds: float, now: float) -> None:
         """Ask for promises of at least so many seconds; earlier promises run on."""
         self.least_seconds = min(seconds, LONGEST_PROMISE_SECONDS)
-        self.beat_at = min(self.beat_at, now) if self._claimed else self.beat_at
+        self.beat_at = min(self.beat_at, now) if self._lots.by_group else self.beat_at
         self._shorten()
 
     def resume(self, round_: int, released: Mapping[str, Grant], seconds: float) -> None:
@@ -165,8 +163,8 @@ class Holder:
 
     def note_all_held(self) -> None:
         """Note that something may be up under every claim: the version before may have held it."""
-        for claimed in self._claimed.values():
-            claimed.was_held, claimed.rise = True, evolve(claimed.rise, why="upgraded")
+        for lot in self._lots.list_all():
+            lot.was_held, lot.rise = True, evolve(lot.rise, why="upgraded")
 
     def set_timing(self, timing: Timing) -> None:
         """Ask for promises of another length from now on; earlier promises run on."""
@@ -186,23 +184,23 @@ class Holder:
 
     def end_all(self, now: float) -> None:
         """End all holdings now: their addresses may have answered without being watched."""
-        for claimed in self._claimed.values():
-            claimed.promised.clear()
-            claimed.tenure, claimed.kept_until = 0, -math.inf
+        for lot in self._lots.list_all():
+            lot.promised.clear()
+            lot.tenure, lot.kept_until = 0, -math.inf
         self._asked.clear()
         self._answers.clear()
-        self._set_all_apart()
+        self._lots.set_all_apart()
         self._update_holdings(now)
 
     def is_spent(self, group: str, grant: Grant) -> bool:
         """Return whether `group` was given back under `grant`, or a newer one."""
         return group in self.released and grant <= self.released[group]
 
-    def note_let_go(self, group: str, now: float) -> None:
-        """Note that the holder before let go of `group` now; for people."""
-        claimed = self._claimed.get(group)
-        if claimed is not None and claimed.tenure == 0:
-            claimed.rise = Rise(why=claimed.rise.why, silent_since=now, stood_at=claimed.rise.stood_at)
+    def note_let_go(self, groups: Iterable[str], now: float) -> None:
+        """Note that the holder before let go of `groups` now; for people."""
+        for lot in self._lots.select(groups):
+            if lot.tenure == 0:
+                lot.rise = evolve(lot.rise, silent_since=now)
 
     # Asking
 
@@ -210,7 +208,8 @@ class Holder:
     def claims(self) -> tuple[Claim, ...]:
         """The claims to ask for; the same object as long as they are the same."""
         if self._claims is None:
-            self._claims = tuple([claimed.claim for claimed in self._claimed.values() if not claimed.is_leaving])
+            lots = self._lots.by_group
+            self._claims = tuple([lot.claims[group] for group, lot in lots.items() if not lot.is_leaving])
         return self._claims
 
     def ask(self, now: float) -> PromiseRequest | None:
@@ -241,19 +240,24 @@ class Holder:
             return None
         (asked_at, until), newest = self._asked[response.round], self._answers.get(voter)
         if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
-            return asked_at  # as if it were lost: each refused group would be looked at by itself, at each heartbeat
+            return asked_at  # as if it were lost: the refused groups would get a lease of their own at each heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
         if newest is not None and response.round < newest.round:  # late: it says more of what was refused since only
             self._count_late(voter, response.round, until, newest.refused - refused)
         else:
-            for group in sorted(refused if newest is None else refused | newest.refused):
-                if (claimed := self._claimed.get(group)) is not None:
-                    if (promised_until := self._promised_until(claimed, voter)) > -math.inf:
-                        claimed.promised[voter] = promised_until
-                    self._apart[group] = None
+            if refused or (newest is not None and newest.refused):
+                self._keep_promises(voter, refused)
+                self._keep_promises(voter, newest.refused if newest is not None else ())
             self._answers[voter] = Answer(response.round, until, refused)
         self._update_holdings(now)
         return asked_at
+
+    def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
+        """Set refused groups apart, with what `voter` has promised of them so far."""
+        for lot in self._lots.select(sorted(groups)):
+            if (until := self._promised_until(lot, voter)) > -math.inf:
+                lot.promised[voter] = until
+            self._lots.apart[lot] = None
 
     def _can_do_without(self, voter: str, round_: int) -> bool:
         """Return whether a majority without that peer promised everything, in this round or the one before."""
@@ -262,10 +266,9 @@ class Holder:
         return voter != self._process.name and willing >= self._quorum
 
     def _count_late(self, voter: str, round_: int, until: float, groups: Collection[str]) -> None:
-        for group in groups:
-            claimed = self._claimed.get(group)
-            if claimed is not None and claimed.first_round <= round_:
-                claimed.promised[voter] = max(until, claimed.promised.get(voter, -math.inf))
+        for lot in self._lots.select(sorted(groups)):
+            if lot.first_round <= round_:
+                lot.promised[voter] = max(until, lot.promised.get(voter, -math.inf))
 
     def notice(self, now: float) -> None:
         """End expired holdings before anything else, however long the process did not run."""
@@ -295,20 +298,20 @@ class Holder:
     def _span(self) -> float:
         return self.promise_seconds / CLOCK_RATIO
 
-    def _promised_until(self, claimed: ClaimedGroup, voter: str) -> float:
-        """Return until when `voter` has promised the group."""
-        before, newest = claimed.promised.get(voter, -math.inf), self._answers.get(voter)
-        if newest is None or newest.round < claimed.first_round or claimed.claim.group in newest.refused:
+    def _promised_until(self, lot: Lot, voter: str) -> float:
+        """Return until when `voter` has promised all groups of a lot."""
+        before, newest = lot.promised.get(voter, -math.inf), self._answers.get(voter)
+        if newest is None or newest.round < lot.first_round or not newest.refused.isdisjoint(lot.claims):
             return before
         return max(before, newest.until)
 
-    def _promised(self, claimed: ClaimedGroup) -> dict[str, float]:
+    def _promised(self, lot: Lot) -> dict[str, float]:
         """Return the same by voter."""
-        return {voter: self._promised_until(claimed, voter) for voter in (*claimed.promised, *self._answers)}
+        return {voter: self._promised_until(lot, voter) for voter in (*lot.promised, *self._answers)}
 
-    def _until(self, claimed: ClaimedGroup) -> float:
+    def _until(self, lot: Lot) -> float:
         """Return when nobody else can hold before; minus infinity before a majority promised."""
-        return max(self._end([self._promised_until(claimed, voter) for voter in self._voters]), claimed.kept_until)
+        return max(self._end([self._promised_until(lot, voter) for voter in self._voters]), lot.kept_until)
 
     def _end(self, ends: list[float]) -> float:
         """Return when a lease ends that voters have promised until these times."""
@@ -316,10 +319,6 @@ class Holder:
             return -math.inf
         ends.sort(reverse=True)
         return ends[self._quorum - 1]
-
-    def _set_all_apart(self) -> None:
-        """Have every group looked at by itself."""
-        self._apart.update(dict.fromkeys(self._claimed))
 
     def _update_holdings(self, now: float) -> None:
         """See anew what is held."""
@@ -330,10 +329,10 @@ class Holder:
         if min(until, lease.until) <= now:  # it ran out, or there was none: the next lease is a new one
             self._lease = Lease(until=until, is_shared=True)
             if self._is_lease_used:
-                self._set_all_apart()
+                self._lots.set_all_apart()
         elif until != lease.until:
             lease.until = until
-        if self._apart or self._dropped:
+        if self._lots.apart or self._dropped:
             self._update_groups_apart(now)
 
     def _update_groups_apart(self, now: float) -> None:
@@ -346,57 +345,56 @@ class Holder:
         common_round = rounds[self._quorum - 1] if len(rounds) >= self._quorum else -1
         refused = frozenset[str]().union(*[answer.refused for answer in answers if answer.until > now])
         holdings, leaving, lease = dict(self.holdings), dict(self.leaving), self._lease
-        apart, ends = dict[str, None](), list[float]()
-        for group in self._dropped:
-            holdings.pop(group, None)
-            leaving.pop(group, None)
+        apart, ends = dict[Lot, None](), list[float]()
+        _discard(holdings, self._dropped)
+        _discard(leaving, self._dropped)
         self._dropped.clear()
-        for group in self._apart:
-            claimed = self._claimed[group]
-            shares = claimed.first_round <= common_round and group not in refused and claimed.kept_until <= lease.until
+        for lot in self._lots.apart:
+            shares = (
+                lot.first_round <= common_round and refused.isdisjoint(lot.claims) and lot.kept_until <= lease.until
+            )
             if shares:
                 until = lease.until
-            elif claimed.promised or claimed.kept_until > -math.inf or claimed.first_round <= common_round:
-                until = self._until(claimed)
+            elif lot.promised or lot.kept_until > -math.inf or lot.first_round <= common_round:
+                until = self._until(lot)
             else:
                 until = -math.inf  # nobody knows of it yet, or too few
-            if claimed.is_leaving:
-                holdings.pop(group, None)
-                leaving[group] = describe_holding(claimed, until, leaving.get(group))
-            elif until <= now or not claimed.is_committed:
-                claimed.tenure = 0  # if it was held, it ran out, and what comes next is another tenure
-                holdings.pop(group, None)
-                apart[group] = None
+            if lot.is_leaving:
+                _discard(holdings, lot.claims)
+                leaving |= describe_holdings(lot, until, leaving)
+            elif until <= now or not lot.is_committed:
+                lot.tenure = 0  # if it was held, it ran out, and what comes next is another tenure
+                _discard(holdings, lot.claims)
+                apart[lot] = None
             else:
-                if claimed.tenure == 0:
+                if lot.tenure == 0:
                     self._tenures += 1
-                    claimed.tenure, claimed.was_held = self._tenures, True
+                    lot.tenure, lot.was_held = self._tenures, True
                 if shares:
-                    claimed.promised, claimed.kept_until = {}, -math.inf
+                    lot.promised, lot.kept_until = {}, -math.inf
                 else:
-                    apart[group] = None
+                    apart[lot] = None
                     ends.append(until)
-                holdings[group] = describe_holding(claimed, until, holdings.get(group), lease if shares else None)
-        self._apart, self._first_end, self._last_end = apart, min(ends, default=math.inf), max(ends, default=-math.inf)
+                holdings |= describe_holdings(lot, until, holdings, lease if shares else None)
+        self._lots.apart = apart
+        self._first_end, self._last_end = min(ends, default=math.inf), max(ends, default=-math.inf)
         self._is_lease_used = any(holding.lease is lease for holding in holdings.values())
         if holdings != self.holdings:
             self.holdings = holdings
         if leaving != self.leaving:
             self.leaving = leaving
 
-    def _drop(self, group: str, now: float) -> Claim | None:
-        claimed = self._remove(group)
-        if claimed is None:
-            return None
-        self.released[group] = claimed.claim.grant
-        self._update_holdings(now)
-        return claimed.claim
+    def _remove(self, lot: Lot) -> None:
+        """Ask no more for a lot. Earlier rounds say nothing of a later claim to its groups: see `first_round`."""
+        self._lots.remove(lot)
+        self._claims = None
+        self._dropped += lot.claims
 
-    def _remove(self, group: str) -> ClaimedGroup | None:
-        """Ask no more for a group. Earlier rounds say nothing of a later claim to it: see `first_round`."""
-        claimed = self._claimed.pop(group, None)
-        if claimed is not None:
-            self._apart.pop(group, None)
-            self._claims = None
-            self._dropped[group] = None
-        return claimed
+
+def _claim_all(groups: Iterable[str], grant: Grant) -> dict[str, Claim]:
+    return {group: Claim(group=group, grant=grant) for group in groups}
+
+
+def _discard(holdings: dict[str, Holding], groups: Iterable[str]) -> None:
+    for group in groups:
+        holdings.pop(group, None)

@@ -9,8 +9,8 @@ gives none for as long as the longest it may have given before.
 The holder's side is in `holder_side`. Two majorities share a voter, and it is bound to one process at a time.
 Nothing else is needed for safety: terms, votes, and the log are about who should hold.
 
-A process asks for everything again with each heartbeat. As long as it asks for the same, and all of that was promised,
-one `Period` is prolonged for all of it: that costs the same for one group and for thousands.
+A process asks for everything again with each heartbeat. One `Period` is prolonged for all that was promised to it
+before, and only its other claims are judged: that costs the same for one group and for thousands.
 
 A request of which something was refused is parked, the newest of each process. When what stood in its way is over, it
 is answered again without being asked: its promise counts from then, and the process counts from when it asked.
@@ -19,21 +19,22 @@ is answered again without being asked: its promise counts from then, and the pro
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import groupby
 
-from attrs import define, evolve, frozen
+from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
 from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECONDS
 
-#: Promises that are over are forgotten when there are more records than this and twice what is asked for.
+#: Promises that are over are forgotten each time that there are so many more records.
 FEW_RECORDS = 64
 
-#: A request for many groups that waits is answered again no sooner than after so long for each of them: they may be
+#: A request that waits for many groups is answered again no sooner than after so long for each of them: they may be
 #: released one by one, and each answer is about all.
-ANSWER_SECONDS_PER_CLAIM = 1e-5
+ANSWER_SECONDS_PER_CLAIM = 2e-6
 
 
 @define(eq=False)
@@ -43,9 +44,9 @@ class Period:
     until: float
 
 
-@define(kw_only=True, eq=False)  # never changed; a frozen one takes three times as long to make, for each group
+@frozen(kw_only=True, eq=False)
 class Promise:
-    """A promise that was given; the period is that of everything that was promised with it."""
+    """A promise that was given, for one group or many; the period is that of everything that was promised with it."""
 
     to: Process
     grant: Grant
@@ -57,14 +58,14 @@ class Promise:
         return self.period.until
 
 
-@frozen(kw_only=True)
+@define(kw_only=True, eq=False)
 class _Granted:
-    """A promise of all `claims` of a process for one period, judged by the placements `agreed`."""
+    """The promises to one process that share a period. `claims`: those of its last request, while all are `covered`."""
 
     process: Process
-    claims: tuple[Claim, ...]
-    agreed: Mapping[str, Placement]
     period: Period
+    covered: dict[str, Claim] = field(factory=dict[str, Claim])  # by group
+    claims: tuple[Claim, ...] | None = None
 
 
 @frozen(kw_only=True)
@@ -87,6 +88,7 @@ class Promises:
         self.silent_until = silent_until
         self.members_index = 0  # of the entry that set the members, as this voter knows them
         self._given: dict[str, Promise] = {}
+        self._most_records = FEW_RECORDS
         self._granted: dict[str, _Granted] = {}  # by member
         self._newest: dict[str, tuple[int, int]] = {}  # by member, incarnation and round of its newest request
         self._waiting: dict[str, _Parked] = {}
@@ -144,22 +146,15 @@ class Promises:
         if place < self._newest.get(process.name, (0, 0)) or self.is_dead(process):
             return None
         self._newest[process.name] = place
-        if self._renew(process, request, agreed, now):
+        if self._renew(process, request, now):
             return self._answer_to(process, request, ())
-        if len(self._given) > max(FEW_RECORDS, 2 * len(request.claims)):
+        if len(self._given) > self._most_records:
             self._forget_old(now)
-        refused: list[Refusal] = []
-        period, silence = Period(now + request.seconds), self.silent_until - now
-        for claim in request.claims:
-            refusal = self._judge(process, claim, agreed.get(claim.group), period, silence, now)
-            if refusal is not None:
-                refused.append(refusal)
-        if not refused and all([self._given[claim.group].period is period for claim in request.claims]):
-            self._granted[process.name] = _Granted(process=process, claims=request.claims, agreed=agreed, period=period)
+        refused = self._promise_anew(process, request, agreed, now)
         self._waiting.pop(process.name, None)
-        waits = [refusal.wait_seconds for refusal in refused if refusal.wait_seconds > 0]
+        waits = {*refused.values()} - {0.0}
         if waits:
-            many = len(request.claims) if len(request.claims) > FEW_RECORDS else 0
+            many = len(refused) if len(refused) > FEW_RECORDS else 0
             answer_at = now + many * ANSWER_SECONDS_PER_CLAIM
             free_at = max(now + min(waits), answer_at)
             self._waiting[process.name] = _Parked(
@@ -167,19 +162,50 @@ class Promises:
             )
         if len(refused) == len(request.claims) > FEW_RECORDS:
             return None
-        return self._answer_to(process, request, tuple(refused))
+        refusals = [Refusal(group=group, wait_seconds=seconds) for group, seconds in refused.items()]
+        return self._answer_to(process, request, tuple(refusals))
 
-    def _renew(self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float) -> bool:
-        """Promise the same as before, if all of it still runs and nothing was decided since; return whether it was."""
+    def _renew(self, process: Process, request: PromiseRequest, now: float) -> bool:
+        """Promise the same as before, if all of it is still covered and runs; return whether it was."""
         granted = self._granted.get(process.name)
-        if granted is None:
+        if granted is None or granted.claims is not request.claims or granted.period.until <= now:
             return False
-        is_same = granted.claims is request.claims and granted.agreed is agreed and granted.process == process
-        if is_same and granted.period.until > now:
-            granted.period.until = max(granted.period.until, now + request.seconds)
-            return True
-        del self._granted[process.name]
-        return False
+        if granted.process is not process and granted.process != process:
+            return False
+        granted.period.until = max(granted.period.until, now + request.seconds)
+        return True
+
+    def _promise_anew(
+        self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
+    ) -> dict[str, float]:
+        """Prolong the claims that are covered, and judge the others; return the refused groups, as `_judge` does."""
+        granted, claims, until = self._granted.get(process.name), request.claims, now + request.seconds
+        if granted is None or granted.process != process or not now < granted.period.until <= until:
+            granted = self._granted[process.name] = _Granted(process=process, period=Period(until))
+        covered = granted.covered
+        new = [claim for claim in claims if covered.get(claim.group) is not claim]
+        if len(covered) + len(new) > len(claims):  # it asks for some no more
+            same = {claim.group for claim in claims if covered.get(claim.group) is claim}
+            self._uncover(granted, [group for group in covered if group not in same])
+        granted.period.until = until
+        refused = self._judge(granted, new, agreed, now)
+        granted.claims = claims if not refused and len(covered) == len(claims) else None
+        return refused
+
+    def judge_again(self, groups: Collection[str]) -> None:
+        """Have the next claims to `groups` judged, and not just prolonged: they were placed anew, or released."""
+        for granted in self._granted.values():
+            self._uncover(granted, [*filter(granted.covered.__contains__, groups)])
+
+    def _uncover(self, granted: _Granted, groups: Iterable[str]) -> None:
+        """Let the promises of these covered groups run out, while the period of the others is prolonged."""
+        for promise, run in groupby(groups, self._given.get):
+            ending = promise and evolve(promise, period=Period(promise.until))
+            for group in run:
+                granted.covered.pop(group, None)
+                if ending is not None:  # else it is over, and forgotten
+                    self._given[group] = ending
+            granted.claims = None
 
     def _answer_to(self, process: Process, request: PromiseRequest, refused: tuple[Refusal, ...]) -> PromiseResponse:
         return PromiseResponse(
@@ -198,15 +224,15 @@ class Promises:
         """
         is_any, released = False, Period(-math.inf)
         self._forget_waiting(process, claims)
-        self._granted.pop(process.name, None)
-        for claim in claims:
-            promise = self._given.get(claim.group)
-            if promise is None or promise.until <= now:
-                if promise is None or promise.to == process:
-                    self._given[claim.group] = Promise(to=process, grant=claim.grant, period=released)
-            elif promise.to == process and promise.grant <= claim.grant:
-                self._given[claim.group] = Promise(to=process, grant=claim.grant, period=released)
-                is_any = True
+        self.judge_again([claim.group for claim in claims])
+        for (grant, promise), run in groupby(claims, lambda claim: (claim.grant, self._given.get(claim.group))):
+            if promise is not None:
+                is_running = promise.until > now
+                if promise.to != process or (is_running and grant < promise.grant):
+                    continue
+                is_any |= is_running
+            ended = Promise(to=process, grant=grant, period=released)
+            self._given |= {claim.group: ended for claim in run}
         return self._answer_parked(agreed, now) if is_any else []
 
     def end_promises_to(self, process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
@@ -220,8 +246,8 @@ class Promises:
             del self._waiting[process.name]
         self._granted.pop(process.name, None)
         released = Period(-math.inf)
-        for group in [group for group, promise in self._given.items() if promise.to == process]:
-            self._given[group] = Promise(to=process, grant=self._given[group].grant, period=released)
+        ended = {it: evolve(it, period=released) for it in {*self._given.values()} if it.to == process}
+        self._given |= {group: ended[promise] for group, promise in self._given.items() if promise in ended}
         return self._answer_parked(agreed, now)
 
     def answer_due_requests(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
@@ -229,26 +255,45 @@ class Promises:
         return self._answer_parked(agreed, now) if self.free_at <= now else []
 
     def _judge(
-        self, process: Process, claim: Claim, agreed: Placement | None, period: Period, silence: float, now: float
-    ) -> Refusal | None:
-        """Promise one claim for `period`, or for what is left of a longer one; or say why not."""
-        if silence > 0:
-            return Refusal(group=claim.group, wait_seconds=min(silence, LONGEST_PROMISE_SECONDS))
-        if agreed is not None and claim.grant < agreed.grant:
-            return Refusal(group=claim.group)
-        promise = self._given.get(claim.group)
-        if promise is not None:
-            if promise.until > now:
-                if promise.to is not process and promise.to != process:
-                    return Refusal(group=claim.group, wait_seconds=min(promise.until - now, LONGEST_PROMISE_SECONDS))
-                if claim.grant < promise.grant:
-                    return Refusal(group=claim.group)
-                if promise.until > period.until:  # an earlier, longer one to the same process counts there still
-                    period = Period(promise.until)
-            elif promise.until == -math.inf and promise.to == process and claim.grant <= promise.grant:
-                return Refusal(group=claim.group)
-        self._given[claim.group] = Promise(to=process, grant=claim.grant, period=period)
-        return None
+        self, granted: _Granted, claims: Sequence[Claim], agreed: Mapping[str, Placement], now: float
+    ) -> dict[str, float]:
+        """Promise the claims that are free; return the other groups, each with its `Refusal.wait_seconds`.
+
+        Neighbours with the same grant, placement and earlier promise are judged once, and share the new promise.
+        """
+        process, given, refused = granted.process, self._given, dict[str, float]()
+
+        def facts_of(claim: Claim) -> tuple[Grant, Placement | None, Promise | None]:
+            return claim.grant, agreed.get(claim.group), given.get(claim.group)
+
+        for (grant, placement, before), run in groupby(claims, facts_of):
+            alike = {claim.group: claim for claim in run}
+            if (wait := self._find_wait(process, grant, placement, before, now)) is not None:
+                refused |= dict.fromkeys(alike, min(wait, LONGEST_PROMISE_SECONDS))
+            elif (
+                before is not None and before.until > granted.period.until
+            ):  # the process still counts on the longer one
+                given |= dict.fromkeys(alike, Promise(to=process, grant=grant, period=Period(before.until)))
+            else:
+                given |= dict.fromkeys(alike, Promise(to=process, grant=grant, period=granted.period))
+                granted.covered |= alike
+        return refused
+
+    def _find_wait(
+        self, process: Process, grant: Grant, agreed: Placement | None, before: Promise | None, now: float
+    ) -> float | None:
+        """Return for how long a claim is refused; 0 if its grant is out of date, None if it can be promised."""
+        if now < self.silent_until:
+            return self.silent_until - now
+        if agreed is not None and grant < agreed.grant:
+            return 0.0
+        if before is None:
+            return None
+        if before.to != process:
+            return before.until - now if before.until > now else None
+        is_older = before.until > now and grant < before.grant
+        is_released = before.until == -math.inf and grant <= before.grant
+        return 0.0 if is_older or is_released else None
 
     def _answer_parked(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
         answers: list[Answer] = []
@@ -270,4 +315,6 @@ class Promises:
             self._waiting[process.name] = evolve(parked, request=evolve(parked.request, claims=left))
 
     def _forget_old(self, now: float) -> None:
-        self._given = {group: promise for group, promise in self._given.items() if promise.until > now}
+        if over := {promise for promise in {*self._given.values()} if promise.until <= now}:
+            self._given = {group: promise for group, promise in self._given.items() if promise not in over}
+        self._most_records = len(self._given) + FEW_RECORDS

@@ -29,6 +29,7 @@ class Log:
         self.snapshot = snapshot
         self._entries = list(entries)
         self.commit = snapshot.index
+        self.committed_groups = 0  # placed by the entries that were committed since the last snapshot
         self.saved = self._handed_out = self.last_index
         self._is_snapshot_new = False
         self._roster: GroupState | None = None  # the members, without any placements; None: to be looked for
@@ -143,6 +144,7 @@ class Log:
             return ()
         newly = self.between(self.commit, index)
         self.commit = index
+        self.committed_groups += sum(len(entry.placements) for entry in newly)
         return newly
 
     # Snapshots
@@ -154,7 +156,7 @@ class Log:
         assert index <= self.commit
         del self._entries[: index - self.snapshot.index]
         self.snapshot = Snapshot(index=index, term=term, state=state)
-        self._is_snapshot_new, self._roster = True, None
+        self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
 
     def restore(self, snapshot: Snapshot) -> bool:
         """Take a leader's snapshot in the place of what it covers; return whether it says anything new (5.3)."""
@@ -166,7 +168,7 @@ class Log:
             self._entries.clear()
         self.snapshot, self.commit = snapshot, snapshot.index
         self.saved, self._handed_out = min(self.saved, snapshot.index), min(self._handed_out, self.last_index)
-        self._is_snapshot_new, self._roster = True, None
+        self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
         return True
 
     # Saving

@@ -8,7 +8,8 @@ groups under any leader, for as long as a majority promises.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import groupby
 from random import Random
 
 from attrs import evolve
@@ -314,37 +315,42 @@ class Member:
             self._apply_agreed(self._agreed.after(newly), groups_of(newly), now)
         return bool(newly)
 
-    def _apply_agreed(self, agreed: GroupState, groups: Iterable[str], now: float) -> None:
+    def _apply_agreed(self, agreed: GroupState, groups: Collection[str], now: float) -> None:
         """Do what follows from a new state in which `groups` may be placed differently."""
         before, self._agreed = self._agreed, agreed
+        self._voter.promises.judge_again(groups)
         if agreed.members_index != before.members_index:
             self._count_on_members(now)
-        self._apply_placements({group: before.placements.get(group) for group in groups}, now)
+        self._apply_placements(groups, before.placements, now)
 
-    def _apply_placements(self, groups: Mapping[str, Placement | None], now: float) -> None:
-        """Hold these groups, or hold them no more, as is agreed; each with its placement until now."""
-        unused: list[Claim] = []
+    def _apply_placements(self, groups: Iterable[str], before: Mapping[str, Placement], now: float) -> None:
+        """Hold these groups, or hold them no more, as is agreed; `before` has their placements until now."""
+        elsewhere: list[str] = []
         with self._holder.batch(now):
-            for group, before in groups.items():
-                placement = self._agreed.placements.get(group)
+            for placement, run in groupby(groups, self._agreed.placements.get):
                 if placement is not None and placement.process == self.process:
-                    self._claim(group, now, before.process if before is not None else None, is_committed=True)
-                elif (claim := self._holder.withdraw(group, now)) is not None:
-                    unused.append(claim)
+                    self._claim(run, placement, before, now, is_committed=True)
+                else:
+                    elsewhere += run
+            unused = self._holder.withdraw(elsewhere, now)
         if unused:
-            self._release_claims(tuple(unused), now)
+            self._release_claims(unused, now)
 
-    def _claim(self, group: str, now: float, before: Process | None, *, is_committed: bool) -> None:
-        """Ask for `group`, which is placed here by the agreed state or by this leader's newest decision."""
-        wanted = self._placer.wanted if self._placer is not None and not is_committed else self._agreed.placements
-        placement = wanted[group]
-        peer = self.peers.get(before.name) if before is not None else None
+    def _claim(
+        self, groups: Iterable[str], by: Placement, before: Mapping[str, Placement], now: float, *, is_committed: bool
+    ) -> None:
+        """Ask for `groups`, which are placed here by the agreed state or by this leader's newest decision."""
+        for previous, run in groupby(groups, before.get):
+            rise = self._explain_rise(by, previous, now)
+            self._holder.place([*run], by.grant, rise, is_committed=is_committed, now=now)
+
+    def _explain_rise(self, placement: Placement, before: Placement | None, now: float) -> Rise:
+        peer = self.peers.get(before.process.name) if before is not None else None
         silent_since = peer.heard_at if peer is not None and peer.heard_at > -math.inf else None
         stood_at = self._stood_at if self._leader is not None and silent_since is not None else now
         if silent_since is not None and stood_at < silent_since:
             stood_at = now
-        rise = Rise(why=placement.why, silent_since=silent_since, stood_at=stood_at)
-        self._holder.place(group, placement.grant, rise, is_committed=is_committed, now=now)
+        return Rise(why=placement.why, silent_since=silent_since, stood_at=stood_at)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:
         """Tell every voter that nothing is up under `claims`."""

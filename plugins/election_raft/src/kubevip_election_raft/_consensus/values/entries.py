@@ -5,7 +5,10 @@ The log says who *should* hold which group, and who is a member; never who holds
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
+from functools import cached_property
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from attrs import Attribute, field, frozen
@@ -29,6 +32,9 @@ SECONDS = within(0.0, LONGEST_PROMISE_SECONDS)
 
 #: Metadata of fields that earlier releases do not know: they are neither sent nor saved while they say nothing.
 LEFT_OUT_WHEN_EMPTY = {"left_out_when_empty": True}
+
+#: Metadata of the first field of a class whose values come in long lists, and mostly differ in that field alone.
+KEY = {"key": True}
 
 
 @frozen(kw_only=True)
@@ -80,7 +86,7 @@ class NoOp:
 class Placed:
     """`group` is to be held by `process`, or by nobody; `why` is a few words for people."""
 
-    group: str
+    group: str = field(metadata=KEY)
     process: Process | None
     why: str = ""
 
@@ -90,15 +96,6 @@ class Place:
     """Says who is to hold some groups from now on."""
 
     placed: tuple[Placed, ...]
-
-    def placements(self, grant: Grant) -> Iterator[tuple[str, Placement | None]]:
-        """Yield each group with its placement by `grant`; groups that are placed alike share one object."""
-        made: dict[tuple[int, str], Placement] = {}
-        for placed in self.placed:
-            key = id(placed.process), placed.why
-            if key not in made and placed.process is not None:
-                made[key] = Placement(process=placed.process, grant=grant, why=placed.why)
-            yield placed.group, made.get(key)
 
 
 @frozen(kw_only=True)
@@ -156,6 +153,16 @@ class Entry:
         """The grant of those whom this entry places."""
         return Grant(term=self.term, index=self.index)
 
+    @cached_property
+    def placements(self) -> Mapping[str, Placement | None]:
+        """By group, where this entry places it; None for nowhere. Neighbours that are placed alike share one object."""
+        placed = self.command.placed if isinstance(self.command, Place) else ()
+        grant, placements = self.grant, dict[str, Placement | None]()
+        for (process, why), run in groupby(placed, attrgetter("process", "why")):
+            placement = None if process is None else Placement(process=process, grant=grant, why=why)
+            placements |= {it.group: placement for it in run}
+        return placements
+
 
 @frozen(kw_only=True)
 class Placement:
@@ -191,10 +198,9 @@ class GroupState:
                 case SetGuests():
                     guests = _merge(guests, entry.command.guests, entry.command.removed)
                 case Place():
-                    for group, placement in entry.command.placements(entry.grant):
-                        if placement is None:
-                            placements.pop(group, None)
-                        else:
+                    for group, placement in entry.placements.items():
+                        placements.pop(group, None)  # groups that are placed alike stay neighbours
+                        if placement is not None:
                             placements[group] = placement
                 case NoOp():
                     pass
@@ -259,7 +265,4 @@ def _merge(
 
 def groups_of(entries: Iterable[Entry]) -> tuple[str, ...]:
     """Return the groups that entries decide about, each once."""
-    commands = [entry.command for entry in entries]
-    return tuple(
-        dict.fromkeys(placed.group for command in commands if isinstance(command, Place) for placed in command.placed)
-    )
+    return tuple({group: None for entry in entries for group in entry.placements})

@@ -14,6 +14,7 @@ from attrs import field, frozen
 
 from kubevip_election_raft._consensus.values.entries import (
     COUNT,
+    KEY,
     SECONDS,
     Entry,
     Grant,
@@ -79,7 +80,7 @@ class Introduction:
 class Claim:
     """A group, and the grant that entitles whoever names it to hold it."""
 
-    group: str
+    group: str = field(metadata=KEY)
     grant: Grant
 
 
@@ -90,7 +91,7 @@ class Refusal:
     Without a wait the grant is not good any more: a newer one is known.
     """
 
-    group: str
+    group: str = field(metadata=KEY)
     wait_seconds: float = field(default=0.0, validator=SECONDS)
 
 
@@ -148,7 +149,7 @@ class Offer:
     placed here by this grant, which was given back since: only a new decision makes this process hold it.
     """
 
-    group: str
+    group: str = field(metadata=KEY)
     fitness: int = field(default=100, validator=within(0, 100))
     weight: int = field(default=1, validator=COUNT)
     prefer: tuple[str, ...] = ()
