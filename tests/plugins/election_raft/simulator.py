@@ -1,7 +1,7 @@
 """Deterministic simulation of a raft group: virtual time, one seed a schedule, invariants after every step.
 
 What it does to the group: messages dropped, delayed, reordered and duplicated; links cut in one or both directions;
-crashes that lose what was not synced; pauses; clocks at rates up to 8.3 % off; slow disks; members with other timings;
+crashes that lose what was not synced; pauses; clocks at rates up to 8.3 % off; disks that stall; mixed timings;
 false and true hints that a connection ended; keepers that say goodbye; graceful stops, moves, resignations, changes of
 fitness; members that vote and hold nothing; one that never comes back; members that start late, and one whose disk is
 lost while the group lives, and which an operator replaces.
@@ -13,6 +13,7 @@ What must hold after every step:
 - state-machine safety: no two members take different entries of one index as committed;
 - **at most one holder of a group at any instant of real time**, where whoever was told that it holds counts as a holder
   to the very end of its lease, even when it was killed, frozen or deposed, unless it released or its keeper spoke;
+- votes, requests for votes and answers to entries vouch only for what is on the disk;
 - no term is taken back by a restart; and once the network is good again, every group is soon held;
 - nobody is disturbed for nothing: a new term begins only after a majority said that it would vote (9.6), or after the
   leader's own word or its keeper's (3.10); nobody leads on that a majority does not answer (6.2);
@@ -51,6 +52,7 @@ from kubevip_election_raft._consensus.values.messages import (
     PreVoteResponse,
     TimeoutNow,
     VoteRequest,
+    VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Holding, Outgoing, Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
@@ -77,6 +79,7 @@ HARMS = (
     *("stop", "move", "move", "resign", "change_fitness"),
     *("hint", "suspend", "stand", "stand", "die", "die"),
     *("reshape", "reshape", "reshape"),
+    *("stall_disk", "stall_disk", "stall_disk"),
 )
 
 
@@ -168,6 +171,7 @@ class Machine:
     node: Node | None = None
     frozen_until: float = 0.0
     is_syncing: bool = False
+    stalls_until: float = 0.0  # its disk
     queue: deque[Callable[[Node, float], Ready]] = field(factory=deque)
     tick_at: float = math.inf
     holds_until: dict[str, float] = field(
@@ -339,13 +343,13 @@ class World:
             self.at(machine.frozen_until, partial(self._drain, machine))
 
     def _do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
-        """Let the process of `machine` do something, as soon as it runs and its disk is not at work."""
+        """Let the process of `machine` do something, as soon as it runs; also while its disk is at work."""
         if machine.node is not None:
             machine.queue.append(action)
             self._drain(machine)
 
     def _drain(self, machine: Machine) -> None:
-        while machine.queue and machine.node is not None and not machine.is_syncing:
+        while machine.queue and machine.node is not None:
             if machine.frozen_until > self.now:
                 return
             self._perform(machine, machine.queue.popleft())
@@ -364,8 +368,10 @@ class World:
             self.at(self.now + 1.0, partial(self._write, machine, machine.incarnation, ready))
             self._report_saved(machine, ready)
             return
+        if machine.is_syncing:
+            self._fail(f"{machine.name} begins a save before the last one has ended")
         machine.is_syncing = True
-        seconds = self.rng.choice(self.weather.disk)
+        seconds = self.rng.choice(self.weather.disk) + max(machine.stalls_until - self.now, 0.0)
         if self.rng.random() < 0.3:  # it may be on disk although nobody was told yet
             self.at(self.now + seconds * 0.9, partial(self._write, machine, machine.incarnation, ready))
         self.at(self.now + seconds, partial(self._synced, machine, machine.incarnation, ready))
@@ -392,7 +398,7 @@ class World:
         machine.queue.appendleft(partial(self._saved, machine, ready))
 
     def _schedule(self, machine: Machine) -> None:
-        is_able = machine.node is not None and not machine.is_syncing and machine.frozen_until <= self.now
+        is_able = machine.node is not None and machine.frozen_until <= self.now
         if machine.node is None or not is_able or machine.node.deadline == math.inf:
             return
         moment = max(machine.real(machine.node.deadline), self.now)
@@ -415,6 +421,8 @@ class World:
         assert machine.node is not None
         for outgoing in messages:
             self._check_sent(machine, outgoing.message)
+            if self._syncs:
+                self._check_saved(machine, outgoing.message)
             self._send(machine.node.process, outgoing.to, outgoing.message)
 
     def _send(self, sender: Process, to: str, message: Message) -> None:
@@ -504,6 +512,10 @@ class World:
 
     def _pause(self, machine: Machine) -> None:
         self._freeze(machine, self.rng.choice((0.02, 0.1, 0.16, 0.2, 0.5)) * self.rng.uniform(0.5, 1.5))
+
+    def _stall_disk(self, machine: Machine) -> None:
+        machine.stalls_until = min(self.now + self.rng.uniform(0.1, 1.5), self.weather.seconds)
+        self._note(machine, "saves nothing until %.3f s", machine.stalls_until)
 
     def _crash_quickly(self, machine: Machine) -> None:
         self._crash(machine)
@@ -692,6 +704,22 @@ class World:
             before = self._entries.setdefault((entry.term, entry.index), seen)
             if before[0] != seen[0] or (None not in (before[1], seen[1]) and before[1] != seen[1]):
                 self._fail(f"entry {entry.term}.{entry.index} is {seen} at {machine.name}, and {before} elsewhere")
+
+    def _check_saved(self, machine: Machine, message: Message) -> None:
+        """A member vouches only for what is on its disk, unless a later term is there."""
+        disk = machine.disk
+        last_index = disk.snapshot.index + len(disk.entries)
+        match message:
+            case VoteResponse(is_granted=True):
+                is_saved = disk.hard_state.term == message.term and disk.hard_state.vote is not None
+            case VoteRequest():
+                is_saved = last_index >= message.last_index
+            case AppendResponse() if message.matched:
+                is_saved = disk.hard_state.term == message.term and last_index >= message.matched
+            case _:
+                return
+        if not is_saved and disk.hard_state.term <= message.term:
+            self._fail(f"{machine.name} says {message} before it is saved")
 
     def _check_sent(self, machine: Machine, message: Message) -> None:
         """A new term begins for a reason only."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import logging
 import socket
-from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncGenerator, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager
 from queue import SimpleQueue
 from random import Random
 from threading import Event as ThreadEvent  # noqa: TID251  a disk that takes as long as the test says
@@ -78,16 +78,24 @@ class FakeDisk:
 class Rig:
     """A driver of n1 of three, free to vote, with everything that it does in `events`."""
 
-    def __init__(self, *, error: Exception | None = None, members: tuple[str, ...] = ("n1", "n2", "n3")) -> None:
+    def __init__(
+        self,
+        *,
+        error: Exception | None = None,
+        members: tuple[str, ...] = ("n1", "n2", "n3"),
+        name: str = "n1",
+        saved: HardState | None = None,
+    ) -> None:
         self.events: list[object] = []
         self.sent: list[object] = []
+        self.in_flight: list[Outgoing] = []
         self.clock, self.disk = FakeClock(), FakeDisk(self.events, error=error)
         self.state: SoftState | None = None
         self.node = Node(
-            process=Process(name="n1", incarnation=1),
+            process=Process(name=name, incarnation=1),
             members=members,
             timing=Timing(),
-            saved=Saved(),
+            saved=Saved(hard_state=saved or HardState()),
             rng=Random(1),
             now=self.clock.time,
         )
@@ -95,6 +103,7 @@ class Rig:
         self.driver = Driver(self.node, clock=self.clock, disk=self.disk, send=self.send, changed=self.changed)
 
     def send(self, messages: Sequence[Outgoing]) -> None:
+        self.in_flight += messages
         self.sent += [outgoing.message for outgoing in messages]
         self.events += [type(outgoing.message).__name__ for outgoing in messages]
 
@@ -157,71 +166,74 @@ async def test_entries_are_saved_before_they_are_answered_for() -> None:
     assert rig.node._log.saved == 1
 
 
-async def test_driver_queues_messages_while_the_disk_works() -> None:
+async def test_follower_answers_heartbeats_while_its_disk_hangs() -> None:
+    """It vouches for no entry meanwhile, and only the newest of the answers that do is kept."""
     rig = Rig()
     async with rig.running():
-        rig.receive(VOTE)
-        rig.receive(HEARTBEAT)
-        with fail_after(10):
-            while not rig.disk.at_work.is_set():
-                await sleep(0.001)
-        assert rig.events == []
-        assert rig.node.state.leader is None
+        rig.receive(evolve(HEARTBEAT, entries=(Entry(term=5, index=1, command=NoOp()),)))
+        for number in range(2, 100):
+            rig.receive(evolve(HEARTBEAT, round=number, previous_index=1, previous_term=5))
+        assert rig.sent == [AppendResponse(term=5, round=number, matched=0) for number in range(2, 100)]
         rig.disk.turns.put(None)
-        await rig.until(3)
-    assert rig.events[1:] == ["VoteResponse", "AppendResponse"]
-    assert rig.state is not None
-    assert rig.state.leader == "n2"
+        await rig.until(101)
+    assert rig.sent[98:] == [AppendResponse(term=5, round=number, matched=1) for number in (1, 99)]
 
 
-async def test_disk_that_hangs_fills_no_memory() -> None:
-    """Of what arrives meanwhile, the newest of each sender and kind waits, and no more."""
-    rig = Rig()
+async def test_only_a_longer_promise_waits_for_the_disk() -> None:
+    rig = Rig(saved=HardState(promise_seconds=0.18))
     async with rig.running():
         rig.receive(VOTE)
-        for number in range(1000):
-            rig.receive(evolve(HEARTBEAT, round=number))
-            rig.receive(evolve(VOTE, term=4))
+        rig.receive(ASK)
+        rig.receive(evolve(ASK, round=2, seconds=1.0))
+        assert rig.driver.reply(N2, evolve(ASK, round=3, seconds=1.0)) is None
         rig.disk.turns.put(None)
-        await rig.until(4)
-        await wait_all_tasks_blocked()
-    assert rig.events[1:] == ["VoteResponse", "AppendResponse", "VoteResponse"]
-    (answer,) = [message for message in rig.sent if isinstance(message, AppendResponse)]
-    assert answer.round == 999
-
-
-@pytest.mark.parametrize("is_slow", [True, False])
-async def test_driver_lets_others_run_only_if_catching_up_is_slow(
-    is_slow: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kubevip_election_raft._machine.driver.CATCH_UP_SECONDS", 0 if is_slow else 60)
-    rig, taken, seen = Rig(), list[int](), list[int]()
-
-    def take(number: int) -> Callable[[Node, float], Ready]:
-        def action(node: Node, now: float) -> Ready:
-            taken.append(number)
-            if number == 1:  # happens while the others wait: takes its turn after them
-                rig.driver.do(10, take(10))
-            return Ready()
-
-        return action
-
-    async with rig.running():
-        rig.receive(VOTE)
-        for number in range(10):
-            rig.driver.do(number, take(number))
         rig.disk.turns.put(None)
-        with fail_after(10):
-            while len(taken) < 11:
-                seen.append(len(taken))
-                await checkpoint()
-    assert taken == list(range(11))
-    assert any(0 < count < 11 for count in seen) == is_slow
+        await rig.until(5)
+    short, long = (HardState(term=5, vote="n2", promise_seconds=seconds) for seconds in (0.18, 1.0))
+    assert rig.events == ["PromiseResponse", short, "VoteResponse", long, "PromiseResponse"]
+
+
+async def test_members_keep_their_groups_while_all_disks_hang() -> None:
+    """Three drivers; a fourth group makes each of them write, and is held when the disks go on."""
+    rigs, is_free = {name: Rig(name=name) for name in ("n1", "n2", "n3")}, ThreadEvent()
+
+    def offer(groups: str) -> None:
+        for rig in rigs.values():
+            rig.driver.do("offer", lambda node, now: node.offer([Offer(group=group) for group in groups], now))
+
+    async def play(seconds: float) -> list[dict]:
+        for _ in range(round(seconds / 0.01)):
+            for rig in rigs.values():
+                rig.clock.time += 0.01
+                rig.driver.do("tick", Node.tick)
+                while is_free.is_set() and rig.driver.is_busy:
+                    await sleep(0.001)
+                while rig.in_flight:
+                    to, message = rig.in_flight.pop(0)
+                    rigs[to].driver.receive_messages(rig.node.process, [message])
+            await checkpoint()
+        return [dict(rig.node.state.holdings) for rig in rigs.values()]
+
+    async with AsyncExitStack() as stack:
+        for rig in rigs.values():
+            rig.disk.save = lambda ready: 0.001 * is_free.wait(30)
+            await stack.enter_async_context(rig.running())
+        stack.callback(is_free.set)
+        is_free.set()
+        offer("abc")
+        held, term = await play(1.0), rigs["n1"].node.term
+        assert [*map(len, held)] == [1, 1, 1]
+        is_free.clear()
+        offer("abcd")
+        assert await play(2.0) == held  # the same tenures: no lease has lapsed
+        assert all(rig.driver.is_busy for rig in rigs.values())
+        is_free.set()
+        assert sum(map(len, await play(0.2))) == 4
+        assert rigs["n1"].node.term == term
 
 
 async def test_answer_that_needs_no_disk_leaves_at_once() -> None:
-    rig = Rig()
-    rig.node._voter.hard_state = rig.node._persisted = HardState(term=5, vote="n2", promise_seconds=0.18)
+    rig = Rig(saved=HardState(term=5, vote="n2", promise_seconds=0.18))
     rig.receive(HEARTBEAT)
     rig.receive(ASK)
     assert rig.events == ["AppendResponse", "PromiseResponse"]
@@ -292,7 +304,7 @@ async def test_late_loop_reads_before_it_stands() -> None:
         process=Process(name="n1", incarnation=1),
         members=("n1", "n2", "n3"),
         timing=Timing(),
-        saved=Saved(hard_state=HardState(term=5)),
+        saved=Saved(hard_state=HardState(term=5, promise_seconds=0.18)),
         rng=Random(1),
         now=Clock().now() - 1.0,
     )
@@ -314,7 +326,6 @@ async def test_late_loop_reads_before_it_stands() -> None:
         heard.set()
 
     with ours, theirs:
-        node._voter.hard_state = node._persisted = HardState(term=5, promise_seconds=0.18)
         node._election_timer.at = Clock().now() + 0.4
         async with create_task_group() as tg:
             tg.start_soon(read)

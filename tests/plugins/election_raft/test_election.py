@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
+from collections.abc import AsyncGenerator, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from ipaddress import ip_address
@@ -38,7 +38,7 @@ from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
 from kubevip_election_raft._machine.clock import Clock
-from kubevip_election_raft._machine.driver import Action, Driver
+from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_keys
@@ -753,28 +753,6 @@ async def test_members_form_no_group_when_their_files_differ(tmp_path: Path, cap
         assert [record.getMessage() for record in caplog.records].count(str(one.status()["warnings"][0])) == 1
         await sleep(TIMING.promise)
         assert membership_of(one) is membership_of(two) is Membership.ASKS
-
-
-async def test_fitness_change_keeps_a_relief_that_waits_for_the_disk(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(_election, "RELIEF_ANSWER_SECONDS", 0.01)
-    waiting: dict[Hashable, Action] = {}
-
-    def wait(key: Hashable, action: Action) -> None:
-        waiting[key] = action
-
-    rig = Rig(tmp_path)
-    async with rig.running():
-        await rig.holder()
-        election = rig.elections["n1"]
-        assert election._driver is not None
-        monkeypatch.setattr(election._driver, "do", wait)
-        await election.relieve()
-        relief = tuple(waiting.values())
-        election._offer()
-        assert all(action in waiting.values() for action in relief)
-        monkeypatch.undo()
 
 
 async def test_relief_without_a_leader_returns_soon(tmp_path: Path) -> None:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 from functools import partial
 
+import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus import replicator
-from kubevip_election_raft._consensus.choices.placement import GROUPS_PER_PART, PART_SECONDS
+from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, NEW_GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -130,6 +131,14 @@ def count_held(group: Group) -> list[int]:
     return [len(group[name].state.holdings) for name in group.names]
 
 
+def test_leader_places_new_groups_in_parts() -> None:
+    group, counts = Group(groups=tuple(f"g{number}" for number in range(300))), set()
+    while group.now < 0.5:
+        group.advance(PART_SECONDS / 2)
+        counts.add(sum(count_held(group)))
+    assert counts == {0, NEW_GROUPS_PER_PART, 2 * NEW_GROUPS_PER_PART, 300}
+
+
 def test_groups_leave_a_holder_that_answers_in_parts() -> None:
     group = hold_150_each()
     group.offer("n1", is_leaving=True)
@@ -169,4 +178,40 @@ def test_restarted_member_learns_the_offers_of_its_peers() -> None:
 
 def test_member_compacts_few_entries_that_place_many_groups(monkeypatch) -> None:
     monkeypatch.setattr(replicator, "MOST_COMMITTED_GROUPS", 450)
-    assert [member.disk.entries for member in hold_150_each().members.values()] == [(), (), ()]
+    group = hold_150_each()
+    group.advance(0.6)
+    assert [member.disk.entries for member in group.members.values()] == [(), (), ()]
+
+
+def test_late_leader_takes_no_groups_from_its_followers() -> None:
+    group = Group(groups=("a", "b", "c"))
+    group.advance(0.5)
+    group.advance(group["n1"].deadline - group.now)
+    agreed = group["n1"].state.agreed
+    group.members["n1"].is_up = False
+    group.advance(0.17)
+    group.members["n1"].is_up = True
+    group.advance(0.5)
+    assert group["n1"].state.agreed is agreed
+
+
+def test_leader_that_is_always_late_replaces_a_dead_holder() -> None:
+    group = Group(groups=("a", "b", "c"))
+    group.advance(0.5)
+    group.crash("n3")
+    for _ in range(30):
+        group.now += 0.09
+        group.advance(0.0)
+    assert sum(count_held(group)[:2]) == 3
+
+
+@pytest.mark.parametrize("name", ["n1", "n2"])
+def test_groups_move_while_the_disk_of_one_member_hangs(name: str) -> None:
+    world = SlowNode(3, weather=evolve(CALM, groups=6))
+    world.begin()
+    world._play(1.0)
+    world.machines[name].stalls_until, term = 60.0, world.node(name).term
+    world._do(world.machines["n3"], lambda node, now: node.offer((), now))
+    world._play(3.0)
+    assert world.machines[name].is_syncing
+    assert (world.holders(), world.node(name).term) == ({"n1": 3, "n2": 3}, term)

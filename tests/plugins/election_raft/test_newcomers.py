@@ -76,13 +76,13 @@ def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved:
         seeds=records,
         asks=True,
     )
-    node.offer((Offer(group="g"),), 0.0)
+    save(node, node.offer((Offer(group="g"),), 0.0), 0.0)
     return node
 
 
 def ask_for_vote(node: Node, sender: str, term: int, now: float) -> VoteResponse:
     ready = node.receive_messages(process(sender), (VoteRequest(term=term, last_index=9, last_term=9),), now)
-    (outgoing,) = ready.messages
+    (outgoing,) = save(node, ready, now).messages
     assert isinstance(outgoing.message, VoteResponse)
     return outgoing.message
 
@@ -112,7 +112,7 @@ def test_majority_of_new_members_forms_a_group_after_its_silence() -> None:
     node = newcomer()
     assert not node.meet(process("n2"), FRESH, 0.01).needs_disk
     assert node.deadline == node._voter.silent_until
-    founded = node.tick(P)
+    founded = save(node, node.tick(P), P)
     assert members_of(after(node, founded)) == (*born("n1", "n2"), THREE[2])
     assert node.membership is Membership.MEMBER
     assert not node.introduction.members[2].birth
@@ -160,7 +160,7 @@ def test_peer_that_lost_its_state_counts_as_new() -> None:
     node = newcomer()
     node.meet(process("n3"), Introduction(members=THREE), 0.01)
     node.meet(process("n3", birth=99), FRESH, 0.02)
-    founded = node.tick(P)
+    founded = save(node, node.tick(P), P)
     assert members_of(after(node, founded)) == (*born("n1"), THREE[1], evolve(THREE[2], birth=99))
 
 
@@ -210,13 +210,13 @@ def test_unelected_founder_introduces_itself_again() -> None:
     for name in ("n2", "n3"):
         founder.meet(process(name), fresh, 0.01)
     other.meet(process("n1"), fresh, 0.01)
-    founder.tick(P)
+    save(founder, founder.tick(P), P)
     founder.tick(founder.deadline)
     assert founder.state.role is Role.PRE_CANDIDATE
     failed = founder.tick(founder._give_up_at)
     told = [outgoing.message for outgoing in failed.early if outgoing.to == "n2"]
     assert not ask_for_vote(other, "n1", 1, 1.0).is_granted
-    other.receive_messages(process("n1"), told, 1.1)
+    save(other, other.receive_messages(process("n1"), told, 1.1), 1.1)
     assert ask_for_vote(other, "n1", 1, 1.2).is_granted
 
 
@@ -252,7 +252,7 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
             seconds=P,
             entries=(entry,),
         )
-        return node.receive_messages(process("n1"), (message,), 0.02)
+        return save(node, node.receive_messages(process("n1"), (message,), 0.02), 0.02)
 
     first = append(1, (*born("n1", "n2"), THREE[2]))
     assert (node.membership, ask_for_vote(node, "n1", 2, P).is_granted) == (Membership.DISK_UNKNOWN, False)
@@ -448,10 +448,11 @@ def member(name: str) -> Node:
     return newcomer(name, saved=Saved(hard_state=HardState(term=3, birth=BIRTHS[name]), entries=filling))
 
 
-def save(node: Node, ready: Ready, now: float) -> None:
-    """Let a node's disk do what it has to."""
-    while ready.needs_disk:
-        ready = node.saved(ready, now)
+def save(node: Node, ready: Ready, now: float) -> Ready:
+    """Let a node's disk do what it has to; return `ready`."""
+    if ready.needs_disk:
+        save(node, node.saved(ready, now), now)
+    return ready
 
 
 def lead(node: Node, *voters: str) -> float:

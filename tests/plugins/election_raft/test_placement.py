@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART
 from kubevip_election_raft._consensus.choices.placement import Placer, Stand
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
@@ -58,4 +59,4 @@ def test_many_new_groups_wait_longer_for_a_slow_member() -> None:
     waits = placer()
     assert decide(waits, {"n1": there["n1"]}, 1.0) == decide(waits, {"n1": there["n1"]}, 1.3) == []
     assert waits.look_at < 1.4
-    assert decide(waits, there, 1.3).count("n3") == 100
+    assert decide(waits, there, 1.3).count("n3") == NEW_GROUPS_PER_PART // 3

@@ -146,6 +146,20 @@ class _Forgetful(Promises):
     longest_parked_seconds = 0.0
 
 
+def promises_others_more_than_its_disk_knows(node: Node) -> None:
+    give = node._give_promise
+    node._give_promise = lambda to, response, seconds, now: give(to, response, seconds * (to == node.process), now)
+
+
+def promises_itself_more_than_its_disk_knows(node: Node) -> None:
+    give = node._give_promise
+    node._give_promise = lambda to, response, seconds, now: give(to, response, seconds * (to != node.process), now)
+
+
+def answers_before_its_disk_does(node: Node) -> None:
+    node._send = lambda to, message: node._send_early((to,), message)
+
+
 def lets_others_be_released_with_its_own(node: Node) -> None:
     """As if a parked request were answered whatever else stands in its way."""
     promises = node._voter.promises
@@ -382,6 +396,7 @@ LOST_DISK = Weather(
 
 RECKLESS = Weather(is_reckless=True, faults_per_second=8.0, groups=1)
 CRASHES = evolve(RECKLESS, harms=("crash_quickly", "crash_quickly", "cut_off", "mute", "stand", "move", "mend"))
+STALLS = evolve(CRASHES, faults_per_second=16.0, promises=(0.0, 1.0), harms=(*CRASHES.harms, *["stall_disk"] * 3))
 LATE_ANSWERS = evolve(RECKLESS, slow=0.5, slowest=0.3, harms=("mute", "mute", "move", "stand", "mend"))
 LATE_RELEASES = evolve(
     RECKLESS, duplication=0.5, slow=0.3, slowest=1.0, harms=("move", "move", "stand", "pause", "mend")
@@ -426,17 +441,24 @@ WITNESSED = Weather(
     harms=("cut_off", "crash", "mend", "move", "pause"),
 )
 
-#: Where the search for a rare finding begins: a little before the first schedule that showed it.
+#: Where the search for a rare finding begins: at the first schedule that showed it.
 FIRST_SEEDS: Mapping[Callable[[Node], None], int] = {
-    forgets_its_promises_at_a_restart: 15,
-    keeps_silent_for_its_own_promise_only: 40,
-    forgets_long_promises_before_they_are_over: 70,
-    forgets_the_length_of_what_waits: 20,
-    does_not_bind_itself: 80,
-    believes_a_goodbye_for_every_run: 325,
-    does_so_and_counts_voters_that_know_newer_members: 70,
-    holds_by_members_that_nobody_agreed_to: 65,
-    founds_a_group_without_asking: 25,
+    counts_a_refusal: 15,
+    forgets_its_promises_at_a_restart: 18,
+    keeps_silent_for_its_own_promise_only: 48,
+    forgets_long_promises_before_they_are_over: 94,
+    forgets_the_length_of_what_waits: 88,
+    promises_others_more_than_its_disk_knows: 289,
+    promises_itself_more_than_its_disk_knows: 652,
+    does_not_bind_itself: 143,
+    promises_for_its_own_time: 16,
+    lets_anybody_release: 7,
+    believes_a_goodbye_for_every_run: 432,
+    changes_members_twice_within_a_promise: 60,
+    does_so_and_counts_voters_that_know_newer_members: 85,
+    holds_by_members_that_nobody_agreed_to: 205,
+    founds_a_group_without_asking: 114,
+    leads_on_without_answers: 12,
 }
 
 TWO_HOLDERS = "before the lease of"
@@ -453,6 +475,9 @@ LOG_DIFFERS = "leads without the committed|as committed, and others|and .* elsew
         (keeps_silent_for_its_own_promise_only, evolve(CRASHES, mixed_timing=True), TWO_HOLDERS),
         (forgets_long_promises_before_they_are_over, evolve(CRASHES, promises=(0.0, 1.0)), TWO_HOLDERS),
         (forgets_the_length_of_what_waits, evolve(CRASHES, promises=(0.0, 1.0)), TWO_HOLDERS),
+        (promises_others_more_than_its_disk_knows, STALLS, TWO_HOLDERS),
+        (promises_itself_more_than_its_disk_knows, STALLS, TWO_HOLDERS),
+        (answers_before_its_disk_does, STALLS, "before it is saved"),
         (lets_others_be_released_with_its_own, LATE_RELEASES, TWO_HOLDERS),
         (does_not_bind_itself, None, TWO_HOLDERS),
         (promises_for_its_own_time, evolve(RECKLESS, mixed_timing=True), TWO_HOLDERS),
@@ -481,7 +506,7 @@ def test_simulator_finds_a_node_that(broken: Callable[[Node], None], weather: We
 
 def test_simulator_finds_a_lease_as_long_as_the_promise(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holder_side, "CLOCK_RATIO", 1.0)  # with clocks 8.3 % off on each side
-    found = next(iter(failures(range(50, 350))), None)
+    found = next(iter(failures(range(84, 384))), None)
     assert found is not None
     assert "before the lease of" in str(found)
 

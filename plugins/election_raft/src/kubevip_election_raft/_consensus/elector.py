@@ -95,6 +95,9 @@ class Elector(Newcomer):
         """Begin a round of pre-votes."""
         if not self._election_timer.is_voter:
             return
+        if self._outbox.is_saving:  # a member whose disk hangs would begin term after term, and win none
+            self._election_timer.at = now + self.timing.ask_seconds
+            return
         if self._election_timer.is_candidate and self.other_voters and self._election_timer.defers(now):
             return
         self._role, self._stood_at = Role.PRE_CANDIDATE, now
@@ -146,7 +149,11 @@ class Elector(Newcomer):
                 last_term=log.last_term,
                 is_succession=self._is_succession,
             )
-            self._send_early(due, request)
+            if log.saved == log.last_index:
+                self._send_early(due, request)
+            else:  # after a crash it could stand in the same term with a shorter log, and count the votes for this one
+                for name in due:
+                    self._send(name, request)
         if len(self._ballot.granted) >= self._quorum and self.process.name in self._ballot.granted:
             self._election_timer.lead()
             self._become_leader(now)

@@ -4,9 +4,9 @@ It reads no clock, opens no socket, draws chance from the `rng` that it is given
 
 1. calls `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name, always
    with the `now` of one clock that goes on while the machine sleeps (CLOCK_BOOTTIME), read right before the call;
-2. may send `Ready.early` at once; writes what a Ready wants to persist to stable storage, one Ready after the other and
-   nothing else in between, then sends `Ready.messages`, then calls `saved` if there was anything to persist. Messages
-   go in any order, each at most once; any of them may be lost;
+2. may send `Ready.early` at once; writes what a Ready wants to persist to stable storage, then sends `Ready.messages`,
+   then calls `saved` if there was anything to persist. It goes on with 1 meanwhile: no other Ready needs the disk
+   before `saved`. Messages go in any order, each at most once; any of them may be lost;
 3. looks at `state` after each Ready: it holds each of `holdings` while its `until` lies ahead;
 4. withdraws what is in `leaving`, and calls `release` only when nothing of it is up any more.
 """
@@ -106,6 +106,8 @@ class Node(Receiver):
                 self._stand(now)
             elif now >= self._leader_lost_at:
                 self._follow(None, now)
+        elif now >= self._give_up_at and self._role is Role.CANDIDATE and self._outbox.is_saving:
+            self._give_up_at = now + self.timing.heartbeat_seconds  # its own vote may be the only one that it lacks
         elif now >= self._give_up_at:
             self._fail(now)
         else:
@@ -152,7 +154,8 @@ class Node(Receiver):
             return None
         if (peer.process is not sender and peer.process != sender) or self._is_back(sender):
             return None
-        if not peer.promise_seconds == request.seconds <= self._voter.hard_state.promise_seconds:
+        longest = min(self._voter.hard_state.promise_seconds, self._outbox.safe_promise_seconds)
+        if not peer.promise_seconds == request.seconds <= longest:
             return None
         response = self._voter.promise(sender, request, self._agreed.placements, now)
         if response is None or response.refused:
@@ -172,10 +175,10 @@ class Node(Receiver):
     def saved(self, ready: Ready, now: float) -> Ready:
         """Take note that what `ready` wanted to persist is on disk: only now it counts for a majority."""
         self._expire_leases(now)
-        if ready.entries:
-            self._log.note_saved(ready.entries[-1].index, ready.entries[-1].term)
-        elif ready.snapshot is not None:
-            self._log.note_saved(ready.snapshot.index, ready.snapshot.term)
+        self._outbox.note_saved(ready)
+        own, self._own_answer = self._own_answer, None
+        if own is not None:
+            self._answer([(self.process, own)], now)
         self._count_own(ready, now)
         if self._leader is not None:
             self._advance(self._leader, now)
@@ -231,8 +234,7 @@ class Node(Receiver):
         if new != self.offers:
             self.offers = evolve(new, version=self.offers.version + 1)
             if len(marked) > OFFERS_PER_VOTE or self.is_guest:  # the next leader has to know them
-                for name in [name for name in self.other_voters if name != self._leader_name]:
-                    self._send(name, self.offers)
+                self._send_early([name for name in self.other_voters if name != self._leader_name], self.offers)
         was_candidate = self._election_timer.is_candidate
         self._election_timer.fitness = self._own_fitness
         if self._leader is not None:
@@ -240,12 +242,12 @@ class Node(Receiver):
         elif was_candidate and not self._election_timer.is_candidate and self._role is not Role.FOLLOWER:
             self._fail(now)
         if self._leader_name is not None and self._leader is None:
-            self._send(self._leader_name, evolve(self.offers, request=request))
+            self._send_early((self._leader_name,), evolve(self.offers, request=request))
         return self._finish_step(now)
 
     def request(self, to: str, request: MoveRequest | MembersRequest, now: float) -> Ready:
         """Pass a request to `to`, which is believed to lead."""
-        self._send(to, request)
+        self._send_early((to,), request)
         return self._finish_step(now)
 
     def release(self, groups: Iterable[str], now: float) -> Ready:
@@ -291,6 +293,8 @@ class Node(Receiver):
         self._holder.notice(now)
         if now >= self._voter.settles_at:
             self._voter.settle(now)
+        if self._leader is not None and now > self._leader.beat_at + self.timing.ask_seconds:
+            self._excuse_followers(self._leader, now)
         if self._leader is not None and now >= self._leader.ends_at:
             if self._leader.has_quorum:
                 self._follow(None, now)
@@ -303,16 +307,15 @@ class Node(Receiver):
         if not is_heartbeat:
             self._rests_until = -math.inf
         if self._cadence.ask_at(self._holder.beat_at) <= now and (request := self._holder.ask(now)) is not None:
-            if self.guests:
-                self._plan_renewal(now)
+            self._plan_renewal(now)
             self._send_early(self.other_voters, request)
             own = self._voter.promise(self.process, request, self._agreed.placements, now)
             if own is not None:
-                self._holder.answer(self.process.name, own, now)
+                self._give_promise(self.process, own, request.seconds, now)
         if self._voter.promises.free_at <= now:
             self._answer(self._voter.promises.answer_due_requests(self._agreed.placements, now), now)
         self._deadline = None
-        return self._ready()
+        return self._outbox.hand_out(self._voter.hard_state)
 
     def _plan_renewal(self, now: float) -> None:
         due, heartbeat_seconds = self._holder.beat_at, self.timing.heartbeat_seconds

@@ -138,6 +138,18 @@ class Placing(Replicator):
             return silent_at
         return min(silent_at, max(peer.heard_at, peer.placed_at) + patience)
 
+    def _excuse_followers(self, leader: Leader, now: float) -> None:
+        """Leave the time by which this leader's heartbeat is late out of its followers' silence: it has not asked them.
+
+        Otherwise a busy leader would take their groups, and be busier still.
+        """
+        since = max(leader.beat_at, leader.excused_until)
+        for name in self.peers.keys() - self._gone(since):
+            peer = self.peers[name]
+            peer.alive_at = min(peer.alive_at + now - since, now)
+            peer.placed_at = min(max(peer.placed_at, peer.heard_at) + now - since, now)
+        leader.excused_until, self._silence_at = now, None
+
     def _gone(self, now: float) -> frozenset[str]:
         """Return the members that are not there."""
         return frozenset(
@@ -165,7 +177,7 @@ class Placing(Replicator):
     def _on_offers(self, sender: Process, offers: Offers, now: float) -> None:
         peer = self.peers[sender.name]
         if peer.offers is None and sender.name in self.members and len(self.offers.offers) > OFFERS_PER_VOTE:
-            self._send(sender.name, self.offers)  # it has just started, and needs them if it comes to lead
+            self._send_early((sender.name,), self.offers)  # it has just started, and needs them if it comes to lead
         is_new = peer.learn(offers)
         if self._leader is None:
             return
@@ -174,4 +186,4 @@ class Placing(Replicator):
         if offers.request:
             assert self._placer is not None
             kept = self._placer.count_kept(sender.name)
-            self._send(sender.name, OffersResponse(request=offers.request, kept=kept))
+            self._send_early((sender.name,), OffersResponse(request=offers.request, kept=kept))

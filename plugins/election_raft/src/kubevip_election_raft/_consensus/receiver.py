@@ -119,7 +119,7 @@ class Receiver(SelfOrganizing):
             case Offers():
                 self._on_offers(sender, message, now)
             case MoveRequest() | MembersRequest():
-                self._send(sender.name, self.decide(message, now))
+                self._send_early((sender.name,), self.decide(message, now))
             case OffersResponse() | MoveResponse() | MembersResponse():
                 pass  # for the caller, who asked
             case _:
@@ -143,7 +143,7 @@ class Receiver(SelfOrganizing):
         peer.promise_seconds = request.seconds
         peer.promised = None if response is None or response.refused else request.claims
         if response is not None:
-            self._send(sender.name, response)
+            self._give_promise(sender, response, request.seconds, now)
 
     def _on_release(self, sender: Process, message: Release, now: float) -> None:
         self._holder.note_let_go([claim.group for claim in message.claims], now)

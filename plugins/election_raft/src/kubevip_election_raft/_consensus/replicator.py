@@ -6,6 +6,8 @@ import math
 from collections.abc import Iterable
 from itertools import groupby
 
+from attrs import evolve
+
 from kubevip_election_raft._consensus.elector import Elector
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.values.entries import (
@@ -260,7 +262,7 @@ class Replicator(Elector):
             self._restore(message, now)
             matched: int | None = message.snapshot.index
         else:
-            if self.guests and not message.entries and message.commit == self._log.commit:
+            if not message.entries and message.commit == self._log.commit:
                 self._cadence.note_heartbeat(now)
                 if self._holder.claims and not self.is_guest:  # its request leaves with its answer
                     self._holder.beat_at = now
@@ -269,21 +271,22 @@ class Replicator(Elector):
             if not message.entries:  # at rest
                 self._compact()
             if self.process.name in message.unknown:
-                self._send(sender.name, self.offers)
+                self._send_early((sender.name,), self.offers)
         longest_promise = self._voter.longest_seconds
         hint = (0, 0) if matched is not None or isinstance(message, InstallSnapshot) else self._hint(message)
-        self._send(
-            sender.name,
-            AppendResponse(
-                term=self.term,
-                round=message.round,
-                matched=matched,
-                hint_index=hint[0],
-                hint_term=hint[1],
-                offers_version=self.offers.version,
-                promise_seconds=longest_promise if longest_promise > message.seconds else 0.0,
-            ),
+        response = AppendResponse(
+            term=self.term,
+            round=message.round,
+            matched=matched,
+            hint_index=hint[0],
+            hint_term=hint[1],
+            offers_version=self.offers.version,
+            promise_seconds=longest_promise if longest_promise > message.seconds else 0.0,
         )
+        self._send(sender.name, response)
+        if self._outbox.is_saving and isinstance(message, AppendEntries):
+            # That answer waits for the disk. This one vouches for no entry, and only says that this member lives.
+            self._send_early((sender.name,), response if matched is None else evolve(response, matched=0))
 
     def _hint(self, message: AppendEntries) -> tuple[int, int]:
         return self._log.hint(message.previous_index)

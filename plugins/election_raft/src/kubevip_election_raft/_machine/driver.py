@@ -2,12 +2,8 @@
 
 It decides nothing.
 
-Each event goes to the node at once, in the task in which it happened, unless the disk is at work: then it
-waits its turn. So an answer to a heartbeat leaves before the task that read it goes back to sleep.
-
-The queue is bounded, however long the disk takes: of one key only the newest is kept, in the place of the older, as any
-message may be lost and a newer one says more. Afterwards it is put to the node one by one, and the other tasks run in
-between if that takes long.
+Each event goes to the node at once, in the task in which it happened, also while the disk is at work: the node holds
+back what has to wait for it. So an answer to a heartbeat leaves before the task that read it goes back to sleep.
 """
 
 from __future__ import annotations
@@ -18,11 +14,10 @@ from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import Protocol
 
-import anyio.lowlevel
 from anyio import CapacityLimiter, Event, create_task_group, to_thread
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.messages import AppendEntries, Message, Process, PromiseRequest, Release
+from kubevip_election_raft._consensus.values.messages import Message, Process, PromiseRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 
@@ -40,10 +35,6 @@ LATE_PART = 0.2
 
 #: A late loop also reads late: the missed heartbeat may have arrived meanwhile, and reading it takes so many turns.
 TURNS_TO_READ = 2
-
-#: Events that waited for the disk are handled for so long before other tasks run. With one event in each turn of a busy
-#: loop, new ones would come faster than old ones go, and every heartbeat would wait in line.
-CATCH_UP_SECONDS = 0.02
 
 Action = Callable[[Node, float], Ready]
 
@@ -88,44 +79,33 @@ class Driver:
         self.node = node
         self._clock, self._disk, self._send, self._changed = clock, disk, send, changed
         self._state: SoftState | None = None
-        self._inbox: dict[Hashable, Action] = {}
         self._unsaved: Ready | None = None
-        self._catches_up = False  # with what waited for the disk
         self._save_wanted = Event()
         self._alarm = Alarm(self._ring)
         self._rings_at = math.inf
         self._turns_left = 0  # before a late alarm counts
 
     def do(self, key: Hashable, action: Action) -> None:
-        """Put something to the node: now, or when the disk has done its work.
-
-        :param key: the action's subject; the action replaces a waiting one with the same key. There are few: the sender
-            and kind of a message, or the name of what happened here.
-        """
-        if self.is_busy:
-            self._inbox[key] = action
-        else:
-            self._attend_to(key, action)
+        """Put something to the node, now."""
+        if self._clock.has_slept():
+            logger.warning("the machine was suspended: this member gives up leadership and all groups")
+            self._perform(_suspended)
+        self._perform(action)
 
     def receive_messages(self, sender: Process, messages: Sequence[Message]) -> None:
-        """Put a member's batch of messages to the node, as `do` does; the node's replies leave together."""
-        if self.is_busy:
-            self._inbox.update(
-                (_about(sender, message), partial(_deliver_messages, sender, (message,))) for message in messages
-            )
-        else:
-            self._attend_to(sender, partial(_deliver_messages, sender, messages))
+        """Put a member's batch of messages to the node; the node's replies leave together."""
+        self.do("messages", partial(_deliver_messages, sender, messages))
 
     def reply(self, sender: Process, message: Message) -> Message | None:
         """Return the answer to a message that only prolongs promises; None: it has to be heard as any other."""
-        if not isinstance(message, PromiseRequest) or self.is_busy:
+        if not isinstance(message, PromiseRequest):
             return None
         return self.node.renew(sender, message, self._clock.now())
 
     @property
     def is_busy(self) -> bool:
-        """Whether the disk is at work, or what waited for it is not done yet."""
-        return self._unsaved is not None or self._catches_up
+        """Whether the disk is at work."""
+        return self._unsaved is not None
 
     async def run(self) -> None:
         """Keep time and disk until cancelled.
@@ -137,15 +117,6 @@ class Driver:
             tg.start_soon(self._save, limiter)
             self._set_alarm(self.node.deadline)
             await self._alarm.run()
-
-    def _attend_to(self, key: Hashable, action: Action) -> None:
-        if self._clock.has_slept():
-            logger.warning("the machine was suspended: this member gives up leadership and all groups")
-            self._perform(_suspended)
-            if self._unsaved is not None:
-                self._inbox[key] = action
-                return
-        self._perform(action)
 
     def _perform(self, action: Action) -> None:
         now = self._clock.now()
@@ -185,8 +156,7 @@ class Driver:
             self._alarm.set(0)
             return
         self._rings_at = math.inf
-        if self._unsaved is None:  # or else what is due is done when the disk has done its work
-            self.do("tick", _tick)
+        self.do("tick", _tick)
 
     async def _save(self, limiter: CapacityLimiter) -> None:
         while True:
@@ -199,18 +169,10 @@ class Driver:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3
                 )
-            self._unsaved, self._catches_up = None, True
+            self._unsaved = None
             if ready.messages:
                 self._send(ready.messages)
-            self._perform(partial(_saved, ready))
-            pause_at = self._clock.now() + CATCH_UP_SECONDS
-            while self._inbox and self._unsaved is None:
-                if self._clock.now() >= pause_at:
-                    await anyio.lowlevel.checkpoint()
-                    pause_at = self._clock.now() + CATCH_UP_SECONDS
-                key = next(iter(self._inbox))
-                self._attend_to(key, self._inbox.pop(key))
-            self._catches_up = False
+            self.do("saved", partial(_saved, ready))
 
 
 def _tick(node: Node, now: float) -> Ready:
@@ -227,14 +189,3 @@ def _saved(ready: Ready, node: Node, now: float) -> Ready:
 
 def _deliver_messages(sender: Process, messages: Iterable[Message], node: Node, now: float) -> Ready:
     return node.receive_messages(sender, messages, now)
-
-
-def _about(sender: Process, message: Message) -> Hashable:
-    """Return what tells whether a newer message replaces this one, while it waits.
-
-    Of one kind the newest says everything, but for a release, which speaks of its claims only. A heartbeat does
-    not replace entries either, or a member that is busy would never catch up with the log.
-    """
-    if isinstance(message, AppendEntries):
-        return sender.name, AppendEntries, bool(message.entries)
-    return sender.name, type(message), message.claims if isinstance(message, Release) else ()

@@ -14,6 +14,7 @@ from itertools import groupby, islice
 
 from attrs import define, field, frozen
 
+from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, NEW_GROUPS_PER_PART, Parts
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
@@ -29,10 +30,6 @@ GROUPS_PER_ENTRY = 256
 #: So many are placed at once among a few members, in a few milliseconds; the others follow when messages were taken
 #: that came meanwhile. Among many members they are fewer, as each of these is looked at for each group.
 MOST_AT_ONCE, FEW_MEMBERS = 1024, 3
-
-#: While the old holder still answers for its groups, so many of them move at a time, with such a pause: an address is
-#: then silent only for the time that its own part takes.
-GROUPS_PER_PART, PART_SECONDS = 64, 0.035
 
 #: Members need different times to start many groups, and the fastest would get all. So more than a few new groups wait
 #: for the other members, so much longer for each.
@@ -91,8 +88,8 @@ class Placer:
     #: when the groups move that had to wait last
     next_part_at: float = -math.inf
     _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
-    _part_size: int = 0
-    _part_ends_at: float = -math.inf
+    _moves: Parts = field(factory=lambda: Parts(GROUPS_PER_PART))
+    _firsts: Parts = field(factory=lambda: Parts(NEW_GROUPS_PER_PART))
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
     _stands: Mapping[str, Stand] = field(factory=dict[str, Stand])  # that were looked at last
     _offered_at: dict[str, float] = field(factory=dict[str, float])
@@ -123,22 +120,19 @@ class Placer:
         self._note_offers(stands)
         orphans, served = self._find_doubtful(stands, gone)
         self._postponed = []
-        if not orphans and not served:
+        if not (orphans or served or self._unplaced):
             return ()
         load = dict(self.load(stands))
         most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(stands), FEW_MEMBERS), 1)
         urgent = tuple(islice(self._decide_each(orphans.items(), stands, load, now), most))
-        if now >= self._part_ends_at or not self._part_size:
-            self._part_size, self._part_ends_at = 0, now + PART_SECONDS
-        waiting = iter(served.items())
-        part = tuple(islice(self._decide_each(waiting, stands, load, now), GROUPS_PER_PART - self._part_size))
-        self._part_size += len(part)
+        waiting, new = iter(served.items()), ((group, "first") for group in self._unplaced)
+        moves = self._moves.admit(self._decide_each(waiting, stands, load, now), now)
+        firsts = self._firsts.admit(self._decide_each(new, stands, load, now), now)
         self._postponed = [group for group, _ in waiting]
-        if len(urgent) == most:
-            self.look_at = now
-        elif self._postponed:
-            self.look_at, self.next_part_at = min(self.look_at, self._part_ends_at), self._part_ends_at
-        return urgent + part
+        if self._postponed:
+            self.next_part_at = self._moves.next_at
+        self.look_at = now if len(urgent) == most else min(self.look_at, self._moves.next_at, self._firsts.next_at)
+        return urgent + moves + firsts
 
     def count_kept(self, name: str) -> int:
         """Return how many groups stay with a leaving member after the last part, because nobody else takes them."""
@@ -149,7 +143,7 @@ class Placer:
         return self.held[name] - len(own) + len(kept)
 
     def _find_doubtful(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the groups that nobody answers for, and those that may have to leave a holder that still does.
+        """Return the groups that have lost their holder, and those that may have to leave a holder that still does.
 
         Each comes with the reason to move it; "" where its holder could keep it.
         """
@@ -168,7 +162,7 @@ class Placer:
                     served[group] = stopped
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer:
                     served[group] = ""
-        return orphans | dict.fromkeys(self._unplaced, "first"), served
+        return orphans, served
 
     def _decide_each(
         self, groups: Iterable[tuple[str, str]], stands: Mapping[str, Stand], load: dict[str, int], now: float

@@ -13,13 +13,8 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.placement import (
-    GROUPS_PER_PART,
-    PART_SECONDS,
-    WHOLE_FITNESS,
-    Placer,
-    Stand,
-)
+from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, PART_SECONDS
+from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, Placer, Stand
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 
 #: A member that has been there for so long is likely to stay.

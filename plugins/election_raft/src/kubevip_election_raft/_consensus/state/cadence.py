@@ -1,4 +1,4 @@
-"""Has followers renew their promises in step with the leader's heartbeats, in a group with guests.
+"""Has followers renew their promises in step with the leader's heartbeats.
 
 Waking up costs a voter more than answering does. Requests that are in step arrive together, while it is awake anyway.
 Holders ask as often as otherwise, and for promises of the same length, so safety and takeovers do not depend on this.

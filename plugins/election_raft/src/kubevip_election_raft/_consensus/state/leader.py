@@ -67,6 +67,7 @@ class Leader:
         self.longest_promise_seconds = 0.0
         self.repeatable: AppendEntries | None = None  # the last heartbeat, if all followers got the same one
         self.beat_at = now
+        self.excused_until = now  # its lateness until then is left out of the silence of followers
         self.ends_at = self._when_it_ends()
 
     def set_followers(self, voters: Iterable[str], guests: Collection[str] = ()) -> None:

@@ -166,8 +166,9 @@ class Log:
             del self._entries[: snapshot.index - self.snapshot.index]
         else:
             self._entries.clear()
+        self.saved = min(self.saved, self.commit)  # later entries on the disk may be others than the snapshot's
         self.snapshot, self.commit = snapshot, snapshot.index
-        self.saved, self._handed_out = min(self.saved, snapshot.index), min(self._handed_out, self.last_index)
+        self._handed_out = min(self._handed_out, self.last_index)
         self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
         return True
 

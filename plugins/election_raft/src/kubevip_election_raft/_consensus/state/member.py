@@ -23,6 +23,7 @@ from kubevip_election_raft._consensus.state.election_timer import ElectionTimer
 from kubevip_election_raft._consensus.state.introductions import Introductions, Membership
 from kubevip_election_raft._consensus.state.leader import Leader
 from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.overload import Overload
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
 from kubevip_election_raft._consensus.state.voter import Voter
@@ -35,8 +36,16 @@ from kubevip_election_raft._consensus.values.entries import (
     Saved,
     groups_of,
 )
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Claim, Introduction, Message, Offers, Release
-from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready, Rise, Role, SoftState
+from kubevip_election_raft._consensus.values.messages import (
+    NOT_STANDING,
+    Claim,
+    Introduction,
+    Message,
+    Offers,
+    PromiseResponse,
+    Release,
+)
+from kubevip_election_raft._consensus.values.ready import Outgoing, Rise, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
 
 
@@ -87,10 +96,9 @@ class Member:
         self.offers = Offers(version=0)
         self._quorum = len(self.members) // 2 + 1
         hard_state = evolve(saved.hard_state, birth=process.birth)
-        self._persisted = saved.hard_state  # a new birth is on the disk before anybody hears of it
-        self._early: list[Outgoing] = []
-        self._outgoing: list[Outgoing] = []
         self._log = Log(saved.snapshot, saved.entries)
+        self._outbox = Outbox(saved.hard_state, self._log)  # a new birth is saved with the first step
+        self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
         self._agreed = saved.snapshot.state
         self._voter = Voter(hard_state=hard_state, log=self._log, promise_seconds=timing.promise_seconds, now=now)
         self._holder, self._cadence = Holder(process, timing), Cadence()
@@ -360,33 +368,30 @@ class Member:
     def _answer(self, answers: Iterable[Answer], now: float) -> None:
         """Tell those whose requests waited."""
         for process, response in answers:
-            if process == self.process:
-                self._holder.answer(self.process.name, response, now)
-            else:
-                self._send(process.name, response)
+            self._give_promise(process, response, self._voter.hard_state.promise_seconds, now)
+
+    def _give_promise(self, to: Process, response: PromiseResponse, seconds: float, now: float) -> None:
+        """Pass on a promise of at most `seconds`; one that is longer than the disk knows of waits for the disk."""
+        is_safe, is_own = seconds <= self._outbox.safe_promise_seconds, to.name == self.process.name
+        if is_own and is_safe:
+            self._holder.answer(to.name, response, now)
+        elif is_own:
+            self._own_answer = response
+        elif is_safe:
+            self._send_early((to.name,), response)
+        else:
+            self._send(to.name, response)
 
     # Small things
 
     def _send(self, to: str, message: Message) -> None:
         """Send when everything that this member decided is on its disk."""
-        self._outgoing.append(Outgoing(to, message))
+        self._outbox.after_save.append(Outgoing(to, message))
 
     def _send_early(self, names: Iterable[str], message: Message) -> None:
         """Send what does not depend on this member's disk."""
         for name in names:
-            self._early.append(Outgoing(name, message))
-
-    def _ready(self) -> Ready:
-        hard_state, changed = self._voter.hard_state, None
-        if hard_state is not self._persisted:
-            changed = hard_state if hard_state != self._persisted else None
-            self._persisted = hard_state
-        snapshot, entries = self._log.hand_out_unsaved()
-        if not (self._early or self._outgoing or entries) and changed is None and snapshot is None:
-            return NOTHING_TO_DO
-        early, self._early = tuple(self._early), []
-        messages, self._outgoing = tuple(self._outgoing), []
-        return Ready(early, changed, snapshot, entries, messages)
+            self._outbox.early.append(Outgoing(name, message))
 
 
 def position_of(name: str, members: Sequence[str]) -> int:

@@ -1,0 +1,51 @@
+"""Hands out what a member has to save and to send, so that it can go on while its disk works.
+
+One save is under way at a time; all changes that come meanwhile go into the next one. A message that vouches for the
+disk, such as a vote, waits until everything that was decided before it is saved. All others leave at once.
+"""
+
+from __future__ import annotations
+
+from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.values.entries import HardState
+from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready
+
+
+class Outbox:
+    """The messages of one member that have not left yet, and how far its disk is.
+
+    `safe_promise_seconds`: if the member crashed now, its next run would keep silent at least for so long. Promises up
+    to that length need not wait for the disk.
+    """
+
+    def __init__(self, saved: HardState, log: Log) -> None:
+        self._handed_out, self._log = saved, log
+        self.early: list[Outgoing] = []
+        self.after_save: list[Outgoing] = []
+        self.is_saving = False
+        self.safe_promise_seconds = saved.promise_seconds
+
+    def hand_out(self, hard_state: HardState) -> Ready:
+        """Return what the caller can do now, once."""
+        early, self.early = tuple(self.early), []
+        if self.is_saving:
+            # A disk that hangs fills no memory: any message may be lost, and the newest of a kind says most.
+            self.after_save = [*{(it.to, type(it.message)): it for it in self.after_save}.values()]
+            return Ready(early)
+        changed = None
+        if hard_state is not self._handed_out:
+            changed = hard_state if hard_state != self._handed_out else None
+            self._handed_out = hard_state
+            self.safe_promise_seconds = min(self.safe_promise_seconds, hard_state.promise_seconds)
+        snapshot, entries = self._log.hand_out_unsaved()
+        self.is_saving = changed is not None or snapshot is not None or bool(entries)
+        if not (early or self.after_save or self.is_saving):
+            return NOTHING_TO_DO
+        messages, self.after_save = tuple(self.after_save), []
+        return Ready(early, changed, snapshot, entries, messages)
+
+    def note_saved(self, ready: Ready) -> None:
+        """Note that the save that was under way is on the disk."""
+        self.is_saving, self.safe_promise_seconds = False, self._handed_out.promise_seconds
+        if (last := ready.entries[-1] if ready.entries else ready.snapshot) is not None:
+            self._log.note_saved(last.index, last.term)
