@@ -11,7 +11,7 @@ import pytest
 
 from kubevip_announce_arp._netlink.route_socket import MESSAGES_AT_ONCE
 from kubevip_announce_arp._upkeep import kernel
-from kubevip_announce_arp._upkeep.kernel import RENEWED_AT_ONCE, Kernel, Place, Work, due
+from kubevip_announce_arp._upkeep.kernel import Kernel, Place, Work
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -94,13 +94,3 @@ def test_address_lives_for_its_lifetime_after_a_renewal(slow: Slow, tmp_path: Pa
     slow.error = 0
     kernel.carry_out(Work(lower=(place,)))
     assert kernel.lives_until(place) == float("-inf")
-
-
-def test_thousands_are_renewed_some_at_a_time() -> None:
-    places = tuple(
-        Place(address=ip_address("10.9.8.0") + number, group="api", index=4, device="e0") for number in range(1000)
-    )
-    ends = {place: 10.0 + number for number, place in enumerate(reversed(places))}
-    assert due(places[:10], ends.__getitem__, 0.0) == tuple(reversed(places[:10]))
-    assert due(places, ends.__getitem__, 0.0) == tuple(reversed(places))[:RENEWED_AT_ONCE]
-    assert len(due(places, ends.__getitem__, 510.0)) == 500  # of which none would live to see another turn

@@ -37,8 +37,8 @@ _FEW = 4
 _Raising = tuple["VirtualIP", "Tenure", "Device", Place]
 
 #: The thread that puts addresses up also renews the fence, after each so many. The kernel goes through all addresses
-#: of a device for each new one, so a crowded device gets half as many.
-_RAISED_AT_ONCE, _CROWDED = 250, 1500
+#: of a device for each new one: beside three thousand that takes 10 ms.
+_RAISED_AT_ONCE = 128
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -235,9 +235,8 @@ class AddressAnnouncer:
         raised: set[str] = set()
         while free:
             async with self._raising:
-                count = _RAISED_AT_ONCE if len(self._upkeep.held) < _CROWDED else _RAISED_AT_ONCE // 2
-                raised.update(await self._raise_free(free[:count]))
-                del free[:count]
+                raised.update(await self._raise_free(free[:_RAISED_AT_ONCE]))
+                del free[:_RAISED_AT_ONCE]
         return raised
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
@@ -345,7 +344,7 @@ class AddressAnnouncer:
             if not held.lowered.is_set():
                 await held.lowered.wait()
             is_fenced = is_fenced and not self._upkeep.fence.problem  # as it was when it was to close
-            dies_at = self._kernel.lives_until(held.place) - self._upkeep.offset
+            dies_at = self._upkeep.lives_until(held)
             if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
                 held.problem = ""  # by itself
                 self._belongings.remove([held.place.address], self._upkeep.held)

@@ -23,7 +23,7 @@ from kubevip_announce_arp._netlink.route_socket import MESSAGES_AT_ONCE, encode_
 from kubevip_announce_arp._upkeep import records
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip_announce_arp._fence.fence import Fence
     from kubevip_announce_arp._netlink.devices import Device
@@ -66,7 +66,7 @@ class Place:
 #: Why an address is not put up that may be the next time, if it is still to be: it took too long.
 OVER, SHUT = "the leadership ended meanwhile", "the fence did not open in time"
 #: So many addresses have their lifetime renewed at a time, where a fence keeps silent what nobody renews.
-RENEWED_AT_ONCE = 300
+RENEWED_AT_ONCE = 100
 #: How often to look whether the fence is there, and to try again what failed.
 CHECK_SECONDS = 0.5
 #: An address as the fence knows it: its group and its key.
@@ -90,7 +90,7 @@ class Work:
     owned: frozenset[records.Ownership] | None = None
     """The ownerships to record before an address is put up; None: nothing new."""
     until: Mapping[str, float] = field(factory=dict[str, float])
-    """Until when each group that is held may pass, whether it is to be renewed now or not."""
+    """Until when each opener may pass, and each held group that this work is about."""
     renew: frozenset[str] = frozenset()
     """Groups, or openers, to renew in the fence now."""
     openers: Mapping[str, str] = field(factory=dict[str, str])
@@ -176,7 +176,7 @@ class Kernel:
             except OSError as error:
                 opened = frozenset[str]()
                 fence_errors.append(f"the fence cannot be renewed: {error.strerror}")
-        failed |= self._put([place for place in work.put if place.address not in failed], work.until, opened)
+        failed |= self._put([] if failed else list(work.put), work.until, opened)
         failed |= self._refresh(work)
         return Outcome(
             failed=failed,
@@ -294,7 +294,8 @@ class Kernel:
         if not work.unguard and not work.parked:
             return
         up = {place.guarded for place in self._known.values()}
-        self._discard(fence, [guarded for guarded in (*work.unguard, *fence.members(work.parked)) if guarded not in up])
+        unwanted = (*work.unguard, *(fence.members(work.parked) if work.parked else ()))
+        self._discard(fence, [guarded for guarded in unwanted if guarded not in up])
 
     def _discard(self, fence: Fence, members: Iterable[Guarded]) -> None:
         """Take addresses out of the fence that nobody needs there: this node does not stand by, and nobody has them."""
@@ -416,18 +417,6 @@ class Kernel:
         for place in places:
             if place.key in self._known:
                 self._lives_until[place.key] = end
-
-
-def due(places: Sequence[Place], ends_at: Callable[[Place], float], soon: float) -> tuple[Place, ...]:
-    """Return the places whose lifetime is due for renewal, where a fence silences abandoned addresses.
-
-    Of thousands some each time, those first that end soonest: each renewal is work for the kernel, and news for
-    everybody who listens to it.
-
-    :param soon: a lifetime that ends before that is renewed in any case.
-    """
-    by_end = sorted(places, key=ends_at)
-    return tuple(place for rank, place in enumerate(by_end) if rank < RENEWED_AT_ONCE or ends_at(place) < soon)
 
 
 def _remedy(error: int) -> str:

@@ -1,7 +1,8 @@
 """The tenures that held addresses hang on, and until when the fence is open for the group of each.
 
 A group is opened by itself, or, where its election renews one lease for many groups, by the opener of that lease: a
-renewal then costs the same however many groups there are.
+renewal then costs the same however many groups there are. So does a plan: a group that its gate has opened *rests*,
+and no plan looks at it until something happens to it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ class Opener:
     """The opener of the fence: a group for itself, or a gate for all groups of a lease. Has its name, and until when.
 
     `limit` is the end of the first group that is given away and not closed yet, by time.monotonic(): it stays open no
-    longer, and the others with it. `is_shut` says that the last try to open it came to nothing.
+    longer, and the others with it. `is_shut` says that the last try to open it came to nothing. `is_due` says
+    that its lease was renewed while the thread did not renew it. `resting` counts those of its `groups` that rest.
     """
 
     name: str
@@ -36,8 +38,10 @@ class Opener:
     stop: Callable[[], None]
     limit: float = math.inf
     groups: int = 0
+    resting: int = 0
     open_until: float = -math.inf
     is_shut: bool = False
+    is_due: bool = False
 
     def valid_until(self, limit: float = math.inf) -> float:
         """Return until when it may be open, by time.monotonic(). May be called from any thread."""
@@ -53,6 +57,8 @@ class Leader:
     stop: Callable[[], None]
     users: int = 0
     was_in_the_way: bool = False
+    is_planned: bool = False
+    """Whether a turn has named it: what an earlier turn opened was the tenure before."""
 
     @property
     def is_led(self) -> bool:
@@ -65,7 +71,7 @@ class Turn:
     """The work that is due now.
 
     `until` when each group and opener may pass, which openers to `renew`, which groups and openers to `close`, and the
-    `openers` of groups that share a lease.
+    `openers` of groups that share a lease. It leaves out groups that rest.
     """
 
     until: Mapping[str, float]
@@ -85,6 +91,7 @@ class Leaders:
     def __init__(self, thread: KernelThread, *, is_fenced: bool, offset: float, wake: Callable[[], None]) -> None:
         self._thread, self._is_fenced, self._offset, self._wake = thread, is_fenced, offset, wake
         self._leaders: dict[str, Leader] = {}
+        self._awake: dict[str, Leader] = {}  # those of them that do not rest
         self._shared: dict[Lease, Opener] = {}
         self._moved: set[str] = set()
         self._given: set[str] = set()  # groups that are given away although their lease goes on
@@ -93,20 +100,23 @@ class Leaders:
 
     def join(self, tenure: Tenure) -> None:
         """Follow a tenure, for one more address."""
-        leader = self._leaders.get(tenure.group)
+        leader = self._leaders.get(group := tenure.group)
         if leader is None or leader.tenure is not tenure:
             if leader is not None:
+                self._rouse((group,))
                 self._forget(leader)
-            leader = self._leaders[tenure.group] = self._follow(tenure)
-            self.inherited.discard(tenure.group)
-            if leader.is_led and tenure.ends_at < math.inf:
-                self._end(tenure.group)
+            leader = self._leaders[group] = self._awake[group] = self._follow(tenure)
+            self.inherited.discard(group)
+            if tenure.ends_at < math.inf and leader.is_led:
+                self._end(group)
         leader.users += 1
 
     def leave(self, tenure: Tenure) -> None:
         """Follow a tenure for one address less."""
         if (leader := self._of(tenure)) is not None:
             leader.users -= 1
+            if not leader.users:
+                self._rouse((tenure.group,))
 
     def lower(self, tenure: Tenure) -> None:
         """Have the group closed, unless other addresses need it open: one of them is to be taken off."""
@@ -119,30 +129,45 @@ class Leaders:
             if not leader.is_led:
                 leader.opener.open_until = -math.inf
 
-    def plan(self, now: float, wanted: Iterable[str]) -> Turn:
-        """Return what is to be done; `wanted` are groups to renew in any case, if they are led."""
-        live = {name: one for name, one in self._leaders.items() if one.users and one.tenure.valid_until > now}
+    def plan(self, now: float, wanted: Collection[str], named: Iterable[str] = ()) -> Turn:
+        """Return what is to be done.
+
+        :param wanted: groups to renew in any case, if they are led.
+        :param named: groups that the turn names even if they rest.
+        """
+        self._rouse((*self._moved, *wanted))
+        ends = {name: one.tenure.valid_until for name, one in self._awake.items() if one.users}
+        live = {name: self._awake[name] for name, end in ends.items() if end > now}
         for name in self._in_the_way(live, now):
             live.pop(name).was_in_the_way = True
+        for leader in live.values():
+            leader.is_planned = True
         moved, self._moved = self._moved, set()
         moved |= self._given - live.keys()  # they end before anybody said so, and their gate is open still
         self._given = {name for name, leader in live.items() if leader.tenure.ends_at < math.inf and leader.is_led}
         openers = {one.opener.name: one.opener for one in live.values()}
+        openers |= {gate.name: gate for lease, gate in self._shared.items() if gate.resting and lease.valid_until > now}
         for opener in openers.values():
             opener.limit = math.inf
         for leader in map(live.__getitem__, self._given):
             leader.opener.limit = min(leader.opener.limit, leader.tenure.ends_at + self._offset)
         renew = {live[name].opener.name for name in (moved | set(wanted)) & live.keys()}
-        renew.update(name for name, opener in openers.items() if self._needs_renewal(opener, now))
+        renew.update(name for name, opener in openers.items() if opener.is_due or self._needs_renewal(opener, now))
+        for name in renew:
+            openers[name].is_due = False
         close = moved - live.keys()
-        for name in [name for name in self._leaders if not self._leaders[name].users]:
+        for name in self._awake.keys() - ends.keys():
             leader = self._leaders.pop(name)
+            del self._awake[name]
             self._forget(leader)
             close.add(name)  # its addresses may still wait to be taken off
             if leader.opener.name not in openers:
                 close.add(leader.opener.name)
+        for name in named:
+            if name not in self._awake and (one := self._leaders.get(name)) and one.opener.name in openers:
+                live[name], ends[name] = one, one.tenure.valid_until
         return Turn(
-            until={name: self._until(leader.tenure) for name, leader in live.items()}
+            until={name: ends[name] + self._offset for name in live}
             | {name: opener.valid_until() for name, opener in openers.items()},
             renew=renew,
             close=frozenset(close),
@@ -164,7 +189,7 @@ class Leaders:
         return [
             name
             for name, one in live.items()
-            if (name in ending and one.opener in needed)
+            if (name in ending and (one.opener.resting or one.opener in needed))
             or (one.was_in_the_way and one.tenure.ends_at < one.tenure.lease.valid_until)
         ]
 
@@ -178,6 +203,11 @@ class Leaders:
             opener = openers[name]
             opener.is_shut = name not in opened
             opener.open_until = -math.inf if opener.is_shut else min(until[name] - self._offset, now + LONGEST_SECONDS)
+        for name in (self._awake.keys() & opened) - self._moved:
+            leader = self._awake[name]
+            if leader.is_planned and leader.users and leader.tenure.ends_at == math.inf and leader.is_led:
+                del self._awake[name]
+                leader.opener.resting += 1
         self._renew_what_is_open(now)
 
     @property
@@ -211,7 +241,15 @@ class Leaders:
         return leader if leader is not None and leader.tenure is tenure else None
 
     def _openers(self) -> dict[str, Opener]:
-        return {leader.opener.name: leader.opener for leader in self._leaders.values()}
+        gates = {gate.name: gate for gate in self._shared.values()}
+        return gates | {leader.opener.name: leader.opener for leader in self._awake.values()}
+
+    def _rouse(self, groups: Iterable[str]) -> None:
+        """Have plans look at these groups again."""
+        for name in groups:
+            if name not in self._awake and (leader := self._leaders.get(name)) is not None:
+                self._awake[name] = leader
+                leader.opener.resting -= 1
 
     def _follow(self, tenure: Tenure) -> Leader:
         opener = self._shared.get(tenure.lease) or (self._share(tenure.lease) if tenure.shares_lease else None)
@@ -231,7 +269,7 @@ class Leaders:
             return None
         self._thread.stop_renewing(name)
         opener = self._shared[lease] = Opener(
-            name, lambda: lease.valid_until + self._offset, lease.follow(partial(self._renewed, name))
+            name, lambda: lease.valid_until + self._offset, lease.follow(partial(self._renewed, lease))
         )
         return opener
 
@@ -252,15 +290,18 @@ class Leaders:
         self._moved.add(group)
         self._wake()
 
-    def _renewed(self, opener: str, valid_until: float) -> None:
+    def _renewed(self, lease: Lease, valid_until: float) -> None:
         """Renew all groups of a lease."""
-        if valid_until > current_time() and self._thread.renews(opener):
+        gate, goes_on = self._shared[lease], valid_until > current_time()
+        if goes_on and self._thread.renews(gate.name):
             self._thread.renew()
             if self._given:  # they limit the gate, and may be in the way by now
                 self._wake()
             return
-        self._thread.stop_renewing(opener)
-        self._moved.update(name for name, leader in self._leaders.items() if leader.opener.name == opener)
+        self._thread.stop_renewing(gate.name)
+        gate.is_due = True
+        if not goes_on:
+            self._moved.update(name for name, leader in self._leaders.items() if leader.opener is gate)
         self._wake()
 
     def _end(self, group: str) -> None:
@@ -281,7 +322,8 @@ class Leaders:
         return self._is_fenced and opener.open_until < min(valid_until, now + LONGEST_SECONDS / 2)
 
     def _renew_what_is_open(self, now: float) -> None:
-        used = {leader.opener.name: leader.opener for leader in self._leaders.values() if leader.users}
+        used = {leader.opener.name: leader.opener for leader in self._awake.values() if leader.users}
+        used |= {gate.name: gate for gate in self._shared.values() if gate.resting}
         for name in self._given & self._moved & self._leaders.keys():  # their ends are in no `limit` yet
             used.pop(self._leaders[name].opener.name, None)
         # The thread keeps today's limit: a plan lifts it before the groups are closed that it is for.

@@ -17,9 +17,10 @@ from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.route import AddressEvent
 from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
 from kubevip_announce_arp._upkeep.held import CarrierFilter, Held
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Place, Work, due
+from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Place, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
 from kubevip_announce_arp._upkeep.leaders import Leaders
+from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Iterable
@@ -35,7 +36,7 @@ _logger = logging.getLogger("kubevip.address")
 #: For so long addresses are collected for the fence. The kernel checks all of it at each change, so a large one waits.
 _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
 #: While the fence has to be renewed, its thread takes so many addresses in at a time, and so many off their devices.
-_FENCED_AT_ONCE, _LOWERED_AT_ONCE = 500, 100
+_FENCED_AT_ONCE, _LOWERED_AT_ONCE = 250, 50
 
 
 class Upkeep:
@@ -57,8 +58,7 @@ class Upkeep:
         unfenced: str,
         renew_seconds: float,
     ) -> None:
-        self._devices, self.belongings, self._renew_seconds = devices, belongings, renew_seconds
-        self._kernel = kernel
+        self._devices, self.belongings, self._kernel = devices, belongings, kernel
         self.fence = FenceState(table, unfenced)
         self.offset = time.monotonic() - current_time()  # trio's clock has another origin
         self.held: dict[IPAddress, Held] = {}
@@ -76,7 +76,12 @@ class Upkeep:
         self._idle.set()
         self._wake, self._guarding = Event(), Event()
         self.is_over = False
-        self._next_refresh, self._is_check_due = 0.0, True
+        self._is_check_due, self._sleeps_until = True, math.inf
+        self._lifetimes = Lifetimes(renew_seconds, None if unfenced else self.lives_until)
+
+    def lives_until(self, held: Held) -> float:
+        """Return when an address is gone by itself, unless it is renewed; in the event loop's time."""
+        return self._kernel.lives_until(held.place) - self.offset
 
     async def run(self) -> None:
         """Have done in the kernel what is asked for, and repair it, until cancelled."""
@@ -87,7 +92,8 @@ class Upkeep:
                 tg.start_soon(self._guard)
                 tg.start_soon(self._check)
                 while True:
-                    with move_on_at(self._due_at()):
+                    self._sleeps_until = self._due_at()
+                    with move_on_at(self._sleeps_until):
                         await self._wake.wait()
                     self._wake = Event()
                     await self._idle.wait()
@@ -246,9 +252,9 @@ class Upkeep:
         if self._is_working:
             return
         now = current_time()
-        over = {tenure for tenure in {held.tenure for held in self.unclaimed} if tenure.valid_until <= now}
-        for held in [held for held in self.unclaimed if held.tenure in over] if over else ():
-            self.lower_unclaimed(held)
+        if self._is_check_due or self.fence.problem:  # until then the fence keeps them silent
+            for held in [held for held in self.unclaimed if held.tenure.valid_until <= now]:
+                self.lower_unclaimed(held)
         turns, self._turns = self._turns, []
         before = self._troubles()
         for index, carrier in self.carriers.items():
@@ -276,6 +282,8 @@ class Upkeep:
                 turn.set()
             if self.putting or self.lowering or self._turns:
                 self.work()
+            elif self._due_at() < self._sleeps_until:
+                self._wake.set()
 
         self._thread.carry_out(work, done)
 
@@ -306,23 +314,19 @@ class Upkeep:
     def _plan(self, now: float, putting: list[Held], lowering: list[Held]) -> Work:
         for held in lowering:
             self.leaders.lower(held.tenure)
-        turn = self.leaders.plan(now, (held.place.group for held in putting))
+        refresh = [held for held in self._lifetimes.take_due(now, self.held.values()) if self._is_held(held)]
+        named = {held.place.group for held in (*refresh, *self.missing)}
+        turn = self.leaders.plan(now, {held.place.group for held in putting}, named)
         check, self._is_check_due = self._is_check_due, False
         if check:
             groups = {held.place.group for held in self.missing} & turn.until.keys()
             turn.renew.update(turn.openers.get(group, group) for group in groups)
         putting += [
             held
-            for held in self.missing
-            if held not in putting and turn.openers.get(held.place.group, held.place.group) in turn.renew
+            for held in self.missing.difference(putting)
+            if turn.openers.get(held.place.group, held.place.group) in turn.renew
         ]
         self._leave_out_downed(putting)
-        refresh: tuple[Place, ...] = ()
-        if now >= self._next_refresh:
-            self._next_refresh = now + self._renew_seconds
-            refresh = tuple(held.place for held in self.held.values() if not held.problem)
-            if not self.fence.unfenced:
-                refresh = due(refresh, self._kernel.lives_until, now + self.offset + 2 * self._renew_seconds)
         guard, unguard = self.guards.next_changes(_FENCED_AT_ONCE if self.held else None)
         return Work(
             guard=guard,
@@ -335,7 +339,7 @@ class Upkeep:
             renew=frozenset(turn.renew),
             openers=turn.openers,
             put=tuple(held.place for held in putting),
-            refresh=refresh,
+            refresh=tuple(held.place for held in refresh),
             check=check and not self.fence.unfenced,
         )
 
@@ -384,7 +388,7 @@ class Upkeep:
 
     def _due_at(self) -> float:
         """Return when there is something to do although nothing was asked for."""
-        refresh = self._next_refresh if self.held else math.inf
+        refresh = self._lifetimes.due_at if self.held else math.inf
         return min(refresh, *(carrier.due_at for carrier in self.carriers.values()), math.inf)
 
     def _see(self, event: AddressEvent | LinkEvent | None) -> None:
