@@ -22,7 +22,7 @@ from contextlib import contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, Event, create_task_group, sleep, to_thread
+from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, sleep, to_thread
 
 from kubevip import in_turns
 from kubevip_announce_arp._address.questions import Question, ask
@@ -81,7 +81,7 @@ class Inquiry:
         self._wondering: dict[IPAddress, tuple[str, Device]] = {}
         self._asked: dict[IPAddress, Question] = {}
         self._changed, self._wonders, self._limiter = Event(), Event(), CapacityLimiter(1)
-        self._is_recorded = True
+        self._is_recorded, self._sending = True, Lock(fast_acquire=True)
 
     def record_announcement(self, address: IPAddress) -> None:
         """Take note that a member of the group has announced an address."""
@@ -146,9 +146,9 @@ class Inquiry:
         try:
             async with create_task_group() as tg:
                 if new:
-                    tg.start_soon(partial(ask, new, self._segments, pauses=pauses))
+                    tg.start_soon(partial(ask, new, self._segments, self._sending, pauses=pauses))
                 if known:
-                    tg.start_soon(partial(ask, known, self._segments, pauses=self._quick_pauses))
+                    tg.start_soon(partial(ask, known, self._segments, self._sending, pauses=self._quick_pauses))
         finally:
             for address, each in asked.items():
                 if self._asked.get(address) is each:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import errno
+from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from anyio import Event, current_time, move_on_at, sleep
-from attrs import define, field
+from anyio import current_time, move_on_at, sleep
+from attrs import define
 
+from kubevip import Latest
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._arp.frames import show
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Callable, Collection
+
+    from anyio import Lock
 
     from kubevip import Tenure, VirtualIP
     from kubevip_announce_arp._arp.frames import Claim
@@ -27,7 +31,7 @@ _ASKED_PER_TURN = 64
 class Question:
     """Whether a machine has the address of a virtual IP, as a frame for the network of a device.
 
-    `refusal` says why this node cannot have it, once that is known.
+    `refusal` says why this node cannot have it, once that is known; `refused` is called then.
     """
 
     vip: VirtualIP
@@ -35,7 +39,7 @@ class Question:
     device: Device
     frame: bytes
     refusal: AnnounceError | None = None
-    settled: Event = field(factory=Event)
+    refused: Callable[[], None] | None = None
 
     def answer(self, claim: Claim) -> None:
         """Take note that a machine has the address, or wants it at the same time."""
@@ -54,45 +58,61 @@ class Question:
         self._refuse("the leadership ended meanwhile")
 
     def _refuse(self, why: str) -> None:
-        self.refusal = self.refusal or AnnounceError(f"virtual IP {self.vip.name}: {why}")
-        self.settled.set()
+        if self.refusal is None:
+            self.refusal = AnnounceError(f"virtual IP {self.vip.name}: {why}")
+            if self.refused is not None:
+                self.refused()
 
 
-async def ask(questions: Collection[Question], segments: Segments, *, pauses: Collection[float]) -> None:
-    """Ask all of them before each of `pauses`, in seconds; return after the last, or when none is open any more."""
-    asked: dict[Question, Segment] = {}
+async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
+    """Ask all of them before each of `pauses`, in seconds; return after the last, or when none is open any more.
+
+    :param turn: held while sending. A dozen that send side by side would make each turn of the event loop long.
+    """
+    asked: list[tuple[Segment, list[Question]]] = []
+    by_device: defaultdict[Device, list[Question]] = defaultdict(list)
+    still_open = Latest(sum(each.refusal is None for each in questions))
+
+    def count_refusal() -> None:
+        still_open.set(still_open.value - 1)
+
+    for each in questions:
+        each.refused = count_refusal
+        by_device[each.device].append(each)
     try:
-        for each in questions:
+        for device, some in by_device.items():
             try:
-                segment = segments.opened(each.device)
-                segment.watch(each.vip.address)
+                segment = segments.opened(device)
+                segment.watch(*(each.vip.address for each in some))
             except OSError as error:
-                each.fail(error)
+                for each in some:
+                    each.fail(error)
             else:
-                asked[each] = segment
+                asked.append((segment, some))
         for number, seconds in enumerate(pauses, start=1):
-            began = current_time()
-            await _send(asked)
+            async with turn:
+                began = current_time()
+                for segment, some in asked:
+                    await _send(segment, [each for each in some if each.refusal is None])
             # Sending thousands is a part of the pause between two questions for one address; not of the last wait.
             with move_on_at((began if number < len(pauses) else current_time()) + seconds):
-                for each in questions:
-                    await each.settled.wait()
-        for segment in set(asked.values()):
+                await still_open.wait_until(lambda count: count == 0)
+        for segment, _ in asked:
             await segment.catch_up()
     finally:
-        for each, segment in asked.items():
-            segment.unwatch(each.vip.address)
+        for segment, some in asked:
+            segment.unwatch(*(each.vip.address for each in some))
 
 
-async def _send(asked: Mapping[Question, Segment]) -> None:
-    for number, (each, segment) in enumerate(asked.items()):
-        if each.tenure.remaining_seconds <= 0:
-            each.give_up()
-        if each.refusal is not None:
-            continue
-        if (delay := segment.delay(1)) > 0 or number % _ASKED_PER_TURN == 0:
-            await sleep(delay)
-        try:
-            segment.send(each.vip.address, each.frame)
-        except OSError as error:
-            each.fail(error)
+async def _send(segment: Segment, questions: list[Question]) -> None:
+    for start in range(0, len(questions), _ASKED_PER_TURN):
+        some = questions[start : start + _ASKED_PER_TURN]
+        await sleep(segment.delay(len(some)))
+        for each in some:
+            try:
+                if each.tenure.remaining_seconds <= 0:
+                    each.give_up()
+                elif each.refusal is None:
+                    segment.send(each.vip.address, each.frame)
+            except OSError as error:
+                each.fail(error)

@@ -24,7 +24,7 @@ from kubevip_announce_arp._arp.schedule import TokenBucket
 from kubevip_announce_arp._netlink.route import on_link
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from anyio.abc import TaskGroup
 
@@ -36,10 +36,10 @@ _logger = logging.getLogger("kubevip.arp")
 
 #: So many frames may leave at once, or a tenth of a second's: two for each of a thousand addresses at the default rate.
 _BURST_FRAMES, _BURST_SECONDS = 256, 0.1
-_READS = 64  # frames in a row before others get a turn
+_READS = 32  # frames in a row before others get a turn
 #: More frames than _READS within this time are another node that takes many addresses over. They are left to wait for
 #: as long, since this node may have its own share to raise.
-_PATIENCE_SECONDS = 0.15
+_PATIENCE_SECONDS = 0.4
 _PAUSE_SECONDS = 0.002  # between two turns of them: in real time nothing else would get this processor
 _ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
 _MOST_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
@@ -98,32 +98,37 @@ class Segment:
         """Have `run` end, and close the sockets."""
         self._scope.cancel()
 
-    def watch(self, address: IPAddress) -> None:
-        """Hear claims of `address` from now on, until it was unwatched as often as it was watched.
+    def watch(self, *addresses: IPAddress) -> None:
+        """Hear claims of addresses from now on, until each was unwatched as often as it was watched.
 
-        :raises OSError: when the kernel refuses.
+        :raises OSError: when the kernel refuses; none of them is watched then.
         """
-        watched = self._watched[ethertype_of(address)]
-        watched[address] += 1
-        if watched[address] > 1:
-            return
         try:
-            self._filter(ethertype_of(address))
+            for ethertype in self._count(addresses, 1):
+                self._filter(ethertype)
         except OSError:
-            del watched[address]
+            self._count(addresses, -1)
             raise
 
-    def unwatch(self, address: IPAddress) -> None:
-        """Stop hearing claims of `address`, unless it was watched more often."""
-        watched = self._watched[ethertype_of(address)]
-        watched[address] -= 1
-        if watched[address] > 0:
-            return
-        del watched[address]
+    def unwatch(self, *addresses: IPAddress) -> None:
+        """Stop hearing claims of addresses, unless they were watched more often."""
         try:
-            self._filter(ethertype_of(address))
-        except OSError as error:  # it is heard in vain then
+            for ethertype in self._count(addresses, -1):
+                self._filter(ethertype)
+        except OSError as error:  # they are heard in vain then
             _logger.debug("device=%s: the filter cannot be changed: %s", self.device.name, error)
+
+    def _count(self, addresses: Iterable[IPAddress], step: int) -> set[int]:
+        """Count one watcher more or less for each address; return the ethertypes of those that came or went."""
+        changed: set[int] = set()
+        for address in addresses:
+            watched = self._watched[ethertype := ethertype_of(address)]
+            before = watched.pop(address, 0)
+            if before + step > 0:
+                watched[address] = before + step
+            if min(before, before + step) == 0:
+                changed.add(ethertype)
+        return changed
 
     def delay(self, frames: int) -> float:
         """Reserve a turn for so many frames; return the seconds until it comes."""

@@ -75,12 +75,12 @@ def placed(vip: VirtualIP, device: Device) -> VirtualIP:
     return vip if address is vip.address else evolve(vip, address=address)
 
 
-_READS = 64  # messages in a row before others get a turn
+_READS = 32  # messages in a row before others get a turn
 #: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
 #: News of a link ends that patience.
 _PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.4
-_MOST_TURNS = 200  # before listeners are told, if events never stop coming
+_MOST_TURNS = 400  # before listeners are told, if events never stop coming
 _MOST_WAITING = 50_000  # messages: more than a socket holds
 
 _MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
