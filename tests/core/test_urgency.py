@@ -107,6 +107,23 @@ async with Urgency().held(1):
 
 
 @needs_permission
+def test_busy_thread_gives_way_to_its_equals() -> None:
+    """On one processor; so the thread that renews the fence has its turn while the event loop works."""
+    said = run("""
+realtime.BURST_SECONDS = 2.0
+os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
+asked, done = threading.Event(), []
+threading.Thread(target=lambda: done.append(asked.wait())).start()
+async with Urgency().held(1):
+    asked.set()
+    while not done:
+        pass
+    print(is_real_time(0))
+""")
+    assert said == "True\n"
+
+
+@needs_permission
 def test_process_is_ordinary_after_the_end() -> None:
     said = run("""
 realtime.LOOK_SECONDS = 0.01

@@ -2,15 +2,17 @@
 
 An election whose heartbeat waits behind other people's work loses what it holds although nothing is wrong. So one that
 counts in milliseconds has the control process scheduled in real time, at the lowest priority that is before everything
-ordinary, where the machine permits it. Three things are not as they seem:
+ordinary, where the machine permits it. Four things are not as they seem:
 
 - All threads count, as they share the interpreter's lock: one that has it and waits for a processor holds up the rest.
   A thread inherits nothing of what is reset on fork, so those that are there get it, and are looked for again.
   One that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
 - Nothing that this process starts inherits it (SCHED_RESET_ON_FORK).
+- A thread keeps its processor from its equals until it waits: from the one that renews the fence, from the one that
+  saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel is to tell (RLIMIT_RTTIME) when
+  a thread was at work for SLICE_SECONDS without waiting for anything; then the main thread waits for a moment.
 - A real-time process could take a machine of one processor away from everybody: reading 5,000 Services is seconds of
-  work. So the kernel is to tell (RLIMIT_RTTIME) when a thread was at work for BURST_SECONDS without waiting for
-  anything; then the process is ordinary until the next look. SCHED_RR would not help: it shares with its equals.
+  work. So after BURST_SECONDS without any other waiting the process is ordinary until the next look.
 """
 
 from __future__ import annotations
@@ -19,10 +21,14 @@ import logging
 import os
 import signal
 import sys
+import time
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group, sleep
+
+if sys.platform == "linux":
+    import resource
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Generator
@@ -32,6 +38,9 @@ logger = logging.getLogger("kubevip.app")
 
 #: A control process needs some milliseconds for a heartbeat, however many addresses it holds.
 BURST_SECONDS = 0.1
+
+#: The kernel counts a slice in ticks, and rounds up. A shorter pause may be over before the thread has left.
+SLICE_SECONDS, _GIVE_WAY_SECONDS = 0.008, 0.0001
 
 #: How often to look for new threads, and to be urgent again after too much work.
 LOOK_SECONDS = 2.0
@@ -47,6 +56,7 @@ class Urgency:
         self._priorities: list[int] = []
         self._is_over = False
         self._is_resting = self._is_postponed = False
+        self._waits, self._burst_began = -1, 0.0  # `_count_waits()` after the last slice; in the thread's time
 
     @asynccontextmanager
     async def held(self, priority: int) -> AsyncGenerator[bool]:
@@ -110,7 +120,8 @@ class Urgency:
 
     def _be_real_time(self) -> bool:
         try:
-            self._limit_bursts()
+            signal.signal(signal.SIGXCPU, self._end_slice)  # first: its default action ends the process
+            _limit_slices()
             for thread in _threads():
                 _schedule(thread, priority=max(self._priorities))
         except (OSError, ValueError) as error:
@@ -118,23 +129,36 @@ class Urgency:
             return False
         return _is_real_time()
 
-    def _limit_bursts(self) -> None:
-        """Have the kernel tell of too long a burst; it adds a second to the limit when it does.
+    def _end_slice(self, number: int, frame: FrameType | None) -> None:
+        """Let others run, between two instructions of whatever takes so long."""
+        if _count_waits() != self._waits:
+            self._burst_began = time.thread_time() - SLICE_SECONDS
+        if time.thread_time() - self._burst_began >= BURST_SECONDS:
+            self.pause()
+            return
+        time.sleep(_GIVE_WAY_SECONDS)  # noqa: TID251 -- the thread has to leave its processor
+        self._waits = _count_waits()
+        with suppress(OSError, ValueError):  # whatever was interrupted must not see an error
+            _limit_slices()
 
-        :raises ValueError: when the limit is refused.
-        """
-        if sys.platform == "linux":
-            import resource
 
-            signal.signal(signal.SIGXCPU, self._rest)  # first: its default action ends the process
-            _, hard = resource.getrlimit(resource.RLIMIT_RTTIME)
-            burst = int(BURST_SECONDS * 1e6)
-            soft = burst if hard == resource.RLIM_INFINITY else min(burst, hard)
-            resource.setrlimit(resource.RLIMIT_RTTIME, (soft, hard))
+def _limit_slices() -> None:
+    """Have the kernel tell of the end of a slice; it adds a second to the limit when it does.
 
-    def _rest(self, number: int, frame: FrameType | None) -> None:
-        """Do that between two instructions of whatever takes so long."""
-        self.pause()
+    :raises ValueError: when the limit is refused.
+    """
+    if sys.platform == "linux":
+        _, hard = resource.getrlimit(resource.RLIMIT_RTTIME)
+        soft = int(SLICE_SECONDS * 1e6)
+        resource.setrlimit(resource.RLIMIT_RTTIME, (soft if hard == resource.RLIM_INFINITY else min(soft, hard), hard))
+
+
+def _count_waits() -> int:
+    """Return how often this thread has waited for something."""
+    if sys.platform == "linux":
+        return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
+    else:
+        return 0
 
 
 def _is_real_time() -> bool:
