@@ -23,11 +23,11 @@ RESOLVED = Resolved(
     vips=(VIP, WEB),
     load_balancers=(BOUND, EVERYWHERE),
 )
-RUNNING = units(RESOLVED)
+RUNNING = dict(units(RESOLVED))
 
 
 def change(resolved: Resolved) -> Plan:
-    return plan(units(resolved), RUNNING)
+    return plan(dict(units(resolved)), RUNNING)
 
 
 def test_plan_starts_items_before_candidacies() -> None:
@@ -97,5 +97,5 @@ def test_plan_keeps_a_candidacy_when_its_check_changes() -> None:
 
     slow, fast = NodeCheck(check="api"), NodeCheck(check="api", interval_seconds=1)
     assert change(checked(slow)) == Plan(start=(("check", "api"),))
-    assert plan(units(checked(fast)), units(checked(slow))) == Plan(restart=(("check", "api"),))
-    assert plan(units(RESOLVED), units(checked(slow))) == Plan(stop=(("check", "api"),))
+    assert plan(dict(units(checked(fast))), dict(units(checked(slow)))) == Plan(restart=(("check", "api"),))
+    assert plan(dict(units(RESOLVED)), dict(units(checked(slow)))) == Plan(stop=(("check", "api"),))

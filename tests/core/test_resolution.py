@@ -189,8 +189,7 @@ async def test_change_costs_the_same_however_many_parts_there_are(count: int, mo
     monkeypatch.setattr(resolution, "resolve_frame", of_frames)
     for number in (3, 7):
         desired = evolve(desired, parts=desired.parts.with_item(f"p{number}", part(number, port=81)))
-        touched = list(units.apply_resolved(await kept.update({"k8s": desired})))
-        (keys,) = touched
+        keys = list(units.apply_resolved(await kept.update({"k8s": desired})))
         assert ("vip", f"vip{number}") in keys
         assert len(keys) == 5  # with the instances and the group that it shares with all
     assert (of_parts.calls, of_frames.calls) == (2, 0)

@@ -20,6 +20,13 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
     return virtual_time
 
 
+def log_of(addresses) -> VacancyLog:
+    async def look():
+        return addresses
+
+    return VacancyLog(look)
+
+
 def alone() -> str:
     return "only 1 of 3 members is heard, 2 are needed"
 
@@ -36,7 +43,7 @@ def told(caplog: pytest.LogCaptureFixture) -> list[str]:
 
 async def test_holder_says_what_it_gave_up_and_why(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
-    log = VacancyLog(lambda: ADDRESSES)
+    log = log_of(ADDRESSES)
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         log.follow("api", "n1", well)
@@ -51,7 +58,7 @@ async def test_holder_says_what_it_gave_up_and_why(caplog: pytest.LogCaptureFixt
 
 
 async def test_holder_says_who_has_it_when_another_was_faster(caplog: pytest.LogCaptureFixture) -> None:
-    log = VacancyLog(lambda: ADDRESSES)
+    log = log_of(ADDRESSES)
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         log.follow("web", None, well, is_lost=True)
@@ -65,7 +72,7 @@ async def test_holder_says_who_has_it_when_another_was_faster(caplog: pytest.Log
 
 
 async def test_takeover_elsewhere_is_no_vacancy(caplog: pytest.LogCaptureFixture) -> None:
-    log = VacancyLog(lambda: ADDRESSES)
+    log = log_of(ADDRESSES)
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         log.follow("api", None, well)
@@ -77,7 +84,7 @@ async def test_takeover_elsewhere_is_no_vacancy(caplog: pytest.LogCaptureFixture
 
 
 async def test_follower_says_when_no_holder_is_known(caplog: pytest.LogCaptureFixture) -> None:
-    log = VacancyLog(lambda: ADDRESSES)
+    log = log_of(ADDRESSES)
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         log.follow("api", None, alone)
@@ -93,7 +100,7 @@ async def test_follower_says_when_no_holder_is_known(caplog: pytest.LogCaptureFi
 async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     groups = [f"g{number:03}" for number in range(1000)]
-    log = VacancyLog(lambda: {group: [f"10.0.{int(group[1:]) // 250}.{int(group[1:]) % 250}"] for group in groups})
+    log = log_of({group: [f"10.0.{int(group[1:]) // 250}.{int(group[1:]) % 250}"] for group in groups})
     async with create_task_group() as tg:
         tg.start_soon(log.run)
         for group in groups:

@@ -245,8 +245,9 @@ class SupportsRelief(Protocol):
     async def relieve(self) -> None:
         """Have every group that is held here placed elsewhere, and stand for none that others can hold.
 
-        Return when nothing is held here any more, or nobody can take it, or cannot be asked; within 1.2 s in any case.
-        Candidacies go on until they are cancelled: the remaining groups are withdrawn and released then.
+        Return when nothing is held here any more, or nobody can take it, or cannot be asked; within 1.2 s, or a
+        millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining groups are
+        withdrawn and released then.
         """
 
 

@@ -30,7 +30,7 @@ from kubevip._daemon.handover import read_handed_over, rehearsal
 from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
-from kubevip._daemon.scheduling.garbage import GarbageCollection
+from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
 from kubevip._daemon.scheduling.large_start import MANY_ADDRESSES, ease_large_start
 from kubevip._daemon.scheduling.realtime import Urgency
 from kubevip._daemon.status import status_of
@@ -47,6 +47,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.loading import Loaded
     from kubevip._config.options import Options
+    from kubevip._contract.snapshot import Snapshot
     from kubevip._plugins.registry import PluginRegistry
 
 logger = logging.getLogger("kubevip.app")
@@ -71,8 +72,9 @@ def run(options: Options) -> int:
 
     :raises KubevipError: when the node cannot start; the message is for people.
     """
-    registry = load_plugins(options)
-    loaded = anyio.run(load, options, registry)
+    with without_collection():
+        registry = load_plugins(options)
+        loaded = anyio.run(load, options, registry)
     sys.setswitchinterval(SWITCH_SECONDS)
     link = KeeperLink.from_environment() or NoKeeper()
     try:
@@ -228,17 +230,15 @@ class _Node:
                     logger.info("task id=%d parent=%s name=%s", task.id, task.parent_id, task.name)
 
     def _status(self) -> Mapping[str, object]:
-        return self._prepare_status()()
+        return self._prepare_status(self._board.snapshot())()
 
     async def _status_from_thread(self) -> Mapping[str, object]:
-        return await in_background(self._prepare_status(), self._status_thread)
+        return await in_background(self._prepare_status(await self._board.take_snapshot()), self._status_thread)
 
-    def _prepare_status(self) -> Callable[[], Mapping[str, object]]:
+    def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
         """Note everything as it is now; return what makes the status of it, in any thread."""
         services = {(kind.value, name): task.status() for kind, name, task in self._reconciler.services()}
-        return partial(
-            status_of, self._board.snapshot(), services, since=self._sources.since, refused=self._sources.refused
-        )
+        return partial(status_of, snapshot, services, since=self._sources.since, refused=self._sources.refused)
 
     def _step_back(self) -> None:
         """Leave the processors to a node that takes over on this machine: the rest of the stop can wait."""

@@ -13,7 +13,10 @@ T = TypeVar("T")
 
 def supports(service: object, protocol: Callable[..., T]) -> TypeGuard[T]:
     """Return `isinstance(service, protocol)`, for which Python 3.11 lists the protocol's members anew each time."""
-    return all(getattr(service, name, None) is not None for name in _members(protocol))
+    for name in _members(protocol):  # noqa: SIM110 -- a generator takes three times as long
+        if getattr(service, name, None) is None:
+            return False
+    return True
 
 
 @cache

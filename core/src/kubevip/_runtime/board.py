@@ -18,6 +18,7 @@ from kubevip._contract.calls import Event
 from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._contract.toolbox.turns import in_turns
 from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.vacancies import VacancyLog
 
@@ -38,6 +39,7 @@ SETTLE_SECONDS = 0.01
 
 #: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.
 SECONDS_PER_GROUP = 0.0003
+ROWS_PER_TURN = 100
 
 
 class Rows(Generic[K, V]):
@@ -89,7 +91,14 @@ class Board:
 
     def snapshot(self) -> Snapshot:
         """Return everything as it is now."""
-        groups = tuple(status() for status in self.groups.values())
+        return self._snapshot_with(tuple(status() for status in self.groups.values()))
+
+    async def take_snapshot(self) -> Snapshot:
+        """Do the same; other tasks have their turns while it looks at many groups."""
+        looks = in_turns(tuple(self.groups.values()), ROWS_PER_TURN)
+        return self._snapshot_with(tuple([status() async for status in looks]))
+
+    def _snapshot_with(self, groups: tuple[GroupStatus, ...]) -> Snapshot:
         agents = tuple(status for (kind, _), status in self.services.items() if kind == "agent")
         return Snapshot(
             node=self.node,
@@ -107,10 +116,10 @@ class Board:
         """Return how many addresses, groups and listeners there are."""
         return len(self.vips.now) + len(self.groups) + len(self.listeners.now)
 
-    def addresses(self) -> Mapping[str, Collection[str]]:
+    async def addresses(self) -> Mapping[str, Collection[str]]:
         """Return the addresses of each group."""
         found: defaultdict[str, list[str]] = defaultdict(list)
-        for vip in self.vips.now.values():
+        async for vip in in_turns(self.vips.now.values(), ROWS_PER_TURN):
             found[vip.group].append(str(vip.address))
         return found
 
@@ -121,7 +130,7 @@ class Board:
             await self._touched.wait_for_change(seen)
             await sleep(max(SETTLE_SECONDS, SECONDS_PER_GROUP * len(self.groups)))
             seen = self._touched.value
-            self.published.set(self.snapshot())
+            self.published.set(await self.take_snapshot())
             await sleep(PUBLISH_SECONDS)
 
 

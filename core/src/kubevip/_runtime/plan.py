@@ -20,7 +20,7 @@ from kubevip._contract.desired import AgentItem, Group, Kind, LoadBalancer, Node
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip._config.resolved import PartName, ResolvedInstance
 
@@ -99,32 +99,30 @@ _START_ORDER = {"service": 0, "agent": 1, "check": 1, "listener": 1, "vip": 1, "
 _STOP_ORDER = {"vip": 0, "listener": 0, "agent": 0, "group": 1, "check": 1, "service": 2}
 
 
-def units(resolved: Resolved) -> dict[Key, Unit]:
-    """Return everything that is to run."""
-    wanted: dict[Key, Unit] = {}
+def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
+    """Yield everything that is to run."""
     for instance in resolved.instances:
-        wanted["service", instance.kind.value, instance.name] = ServiceUnit(instance=instance)
+        yield service_key(instance.kind, instance.name), ServiceUnit(instance=instance)
     announcers: dict[str | None, set[str]] = {agent.group: set() for agent in resolved.agents}
     for vip in resolved.vips:
         announcers.setdefault(vip.group, set()).update(vip.announcers)
     for group in resolved.groups:
         if group.name in announcers:
-            unchecked = evolve(group, health_check=None)
-            wanted["group", group.name] = GroupUnit(group=unchecked, announcers=frozenset(announcers[group.name]))
+            unchecked = group if group.health_check is None else evolve(group, health_check=None)
+            yield ("group", group.name), GroupUnit(group=unchecked, announcers=frozenset(announcers[group.name]))
             if group.health_check is not None:
-                wanted["check", group.name] = CheckUnit(group=group.name, check=group.health_check)
+                yield ("check", group.name), CheckUnit(group=group.name, check=group.health_check)
     bound: dict[str, list[LoadBalancer]] = {}
     for balancer in resolved.load_balancers:
         for name in dict.fromkeys(balancer.bind_to):
             bound.setdefault(name, []).append(balancer)
     for vip in resolved.vips:
-        wanted["vip", vip.name] = VipUnit(vip=vip, balancers=tuple(bound.get(vip.name, ())))
+        yield ("vip", vip.name), VipUnit(vip=vip, balancers=tuple(bound.get(vip.name, ())))
     for balancer in resolved.load_balancers:
         if not balancer.bind_to:
-            wanted["listener", balancer.name] = ListenerUnit(balancer=balancer)
+            yield ("listener", balancer.name), ListenerUnit(balancer=balancer)
     for agent in resolved.agents:
-        wanted["agent", agent.name] = AgentUnit(agent=agent)
-    return wanted
+        yield ("agent", agent.name), AgentUnit(agent=agent)
 
 
 def plan(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> Plan:
@@ -187,42 +185,45 @@ class Units:
         self._needed: Counter[Key] = Counter()
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
 
-    def apply_resolved(self, resolved: Resolved) -> Iterator[tuple[Key, ...]]:
-        """Make `wanted` what `resolved` needs; yield the keys that each part of it touched, some perhaps for nothing.
+    def apply_resolved(self, resolved: Resolved) -> Iterator[Key]:
+        """Make `wanted` what `resolved` needs; yield the keys that this touches, some perhaps for nothing.
 
         The caller takes all of it, and may let others have their turn in between.
         """
         before, self._seen = self._seen, resolved
         if _frame(resolved) != _frame(before):
-            yield self._replace(None, units(resolved))
+            yield from self._replace(None, units(resolved))
         for name in resolved.parts.changed_since(before.parts):
             part = resolved.parts.get(name)
-            yield self._replace(name, units(part) if part is not None else {})
+            yield from self._replace(name, units(part) if part is not None else ())
 
-    def _replace(self, name: PartName | None, new: dict[Key, Unit]) -> tuple[Key, ...]:
-        old = self._of.pop(name, {})
+    def _replace(self, name: PartName | None, needed: Iterable[tuple[Key, Unit]]) -> Iterator[Key]:
+        old, new = self._of.pop(name, {}), dict[Key, Unit]()
+        for key, unit in needed:
+            self._exchange(key, new.get(key) or old.pop(key, None), unit)
+            new[key] = unit
+            yield key
+        for key, unit in old.items():
+            self._exchange(key, unit, None)
+            yield key
         if new:
             self._of[name] = new
-        for key, unit in new.items():
-            self._needed[key] += 1
-            if isinstance(unit, GroupUnit):
-                self._announcers[key].update(unit.announcers)
-        for key, unit in old.items():
-            self._needed[key] -= 1
-            if isinstance(unit, GroupUnit):
-                self._announcers[key].subtract(unit.announcers)
-        touched = tuple({**old, **new})
-        for key in touched:
-            if not self._needed[key]:
-                del self._needed[key], self.wanted[key]
-                self._announcers.pop(key, None)
-                continue
-            unit = new[key] if key in new else self.wanted[key]
-            if isinstance(unit, GroupUnit):
-                announcers = frozenset(name for name, count in self._announcers[key].items() if count)
-                unit = evolve(unit, announcers=announcers)
-            self.wanted[key] = unit
-        return touched
+
+    def _exchange(self, key: Key, old: Unit | None, new: Unit | None) -> None:
+        """Take note that one part needs `new` in the place of `old`."""
+        self._needed[key] += (new is not None) - (old is not None)
+        if not self._needed[key]:
+            del self._needed[key], self.wanted[key]
+            self._announcers.pop(key, None)
+            return
+        unit = new or self.wanted[key]
+        if isinstance(unit, GroupUnit):
+            counts = self._announcers[key]
+            for each, step in ((new, 1), (old, -1)):
+                for name in each.announcers if isinstance(each, GroupUnit) else ():
+                    counts[name] += step
+            unit = GroupUnit(group=unit.group, announcers=frozenset(name for name in counts if counts[name]))
+        self.wanted[key] = unit
 
 
 def _frame(resolved: Resolved) -> Resolved:

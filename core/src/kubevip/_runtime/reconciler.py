@@ -60,14 +60,15 @@ REPLACE_SECONDS = 3.0
 #: and each millisecond of tidying up would be one without an answer.
 QUIET_SECONDS = 0.05
 
-#: How long others may take to take over, when everything stops, before it is withdrawn all the same.
-RELIEF_SECONDS = 1.5
+#: How long others may take to take over, when everything stops, before it is withdrawn all the same. Many groups go in
+#: parts, and have longer.
+RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP = 1.5, 0.001
 
 #: How long connections of unbound listeners may drain when everything stops: within the time that the keeper gives a
 #: stop, or they would be cut all the same and the stop count as failed.
 STOP_DRAIN_SECONDS = 5.0
 
-COMPARED_PER_TURN, STARTED_PER_TURN, STOPPED_PER_TURN = 500, 10, 8
+COMPARED_PER_TURN, STARTED_PER_TURN, STOPPED_PER_TURN = 200, 10, 8
 
 #: Where more units start at once, each stage has so long to get ready before the next one starts.
 MANY_UNITS, STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 200, 1.0, 0.002
@@ -168,10 +169,7 @@ class Reconciler:
 
     async def _find_touched(self, resolved: Resolved) -> dict[Key, None]:
         """Take over what is wanted; return the keys of what may have changed: all else runs as it should."""
-        touched: dict[Key, None] = {}
-        async for keys in in_turns(self._units.apply_resolved(resolved)):
-            touched |= dict.fromkeys(keys)
-        return touched
+        return {key: None async for key in in_turns(self._units.apply_resolved(resolved), COMPARED_PER_TURN)}
 
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
         wanted, running = dict["Key", "Unit"](), dict["Key", "Unit"]()
@@ -252,7 +250,7 @@ class Reconciler:
     async def relieve(self) -> None:
         """Let others take over what is held here before it is withdrawn, where the elections can; bounded."""
         was_leading = self.leads
-        with move_on_after(RELIEF_SECONDS):
+        with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * len(self._standings))):
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
                     election = self._slots[key].content.value

@@ -9,7 +9,6 @@ each has done its first step, the election that has to renew the lease included.
 
 from __future__ import annotations
 
-from collections import deque
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from anyio import CancelScope, Event, sleep
@@ -38,7 +37,7 @@ class Slot(Generic[T]):
         self.content: Latest[T | None] = Latest(None)
         self._using: dict[CancelScope, None] = {}  # guarded bodies that have not unwound yet
         self._waiting: dict[Event, None] = {}  # for a thing that is another than the one of now
-        self._to_tell: deque[Callable[[], object]] = deque()  # that the thing is gone or there, in the order of coming
+        self._to_tell: list[Callable[[], object]] = []  # that the thing is gone or there, in the order of coming
         # there only while somebody waits for them: thousands of slots have nobody who does
         self._unused: Event | None = None
 
@@ -47,11 +46,12 @@ class Slot(Generic[T]):
 
         :param tell_now: whether those first ones are.
         """
-        self._to_tell.extend(scope.cancel for scope in self._using)
-        if thing is not None:
-            self._to_tell.extend(turn.set for turn in self._waiting)
+        if self._using:
+            self._to_tell += [scope.cancel for scope in self._using]
+        if thing is not None and self._waiting:
+            self._to_tell += [turn.set for turn in self._waiting]
             self._waiting.clear()
-        if tell_now:
+        if tell_now and self._to_tell:
             self.tell_some()  # before those who merely look on: they go on in the order in which they are told
         self.content.set(thing)
 
@@ -115,7 +115,8 @@ class Slot(Generic[T]):
 
     async def _wait_for_thing(self, test: Callable[[T], bool]) -> T:
         """Return the thing as soon as there is one that passes; it is still there when the caller goes on."""
-        await checkpoint()
+        if self.content.value is not None:  # else waiting is one
+            await checkpoint()
         while (thing := self.content.value) is None or not test(thing):
             turn = Event()
             self._waiting[turn] = None
@@ -127,5 +128,7 @@ class Slot(Generic[T]):
 
     def tell_some(self) -> None:
         """Tell as many users as one turn of the event loop has time for."""
-        for _ in range(min(USERS_PER_TURN, len(self._to_tell))):
-            self._to_tell.popleft()()
+        some = self._to_tell[:USERS_PER_TURN]
+        del self._to_tell[:USERS_PER_TURN]
+        for tell in some:
+            tell()

@@ -37,7 +37,7 @@ logger = logging.getLogger("kubevip.takeover")
 FEW = 4
 
 #: So many addresses go from one announcer to the next at a time: while the first are announced, more are put up.
-ADDRESSES_AT_ONCE = 250
+ADDRESSES_AT_ONCE = 128
 
 #: For so long addresses that get ready one after the other are collected.
 COLLECT_SECONDS = 0.02
@@ -52,6 +52,7 @@ SECONDS_PER_ADDRESS, SECONDS_PER_GROUP = 0.00015, 0.0003
 #: The rest of the work takes half a millisecond for each address, and nobody waits for it. Turns are so far apart that
 #: others have the processor most of the time, first of all the election, which has to renew.
 PAUSE_SECONDS = 0.03
+NEWS_PER_TURN = 250
 
 
 @define(kw_only=True, eq=False)
@@ -107,6 +108,7 @@ class Takeovers:
         self._late: list[tuple[ReadyAddress, _Attempt]] = []
         self._has_begun, self._has_ended, self._has_late = Event(), Event(), Event()
         self._turns: deque[Callable[[], None]] = deque()  # each begins the rest of the work for a group or address
+        self._news: deque[Callable[[], None]] = deque()  # each tells of a group's leadership
         self._has_turns = Event()
         self._raising = 0  # how many batches are being raised
         self._raised_at = self._quiet_until = -math.inf
@@ -156,6 +158,8 @@ class Takeovers:
                 self._ended.pop(0)[1](False)
             for attempt in (*self._begun, *(attempt for _, attempt in self._late)):
                 attempt.finish()
+            while self._news:
+                self._news.popleft()()
             while self._turns:
                 self._turns.pop()()
 
@@ -163,6 +167,14 @@ class Takeovers:
         """Call each when there is time for work that the network does not wait for. Only while `run` runs."""
         self._turns.extend(calls)
         self._has_turns.set()
+
+    def tell_people(self, tell: Callable[[], None]) -> None:
+        """Call `tell()`, after all that came before; of many groups the network hears first."""
+        if self._news or self.has_many_groups:
+            self._news.append(tell)
+            self._has_turns.set()
+        else:
+            tell()
 
     async def wait_for_turn(self) -> None:
         """Return when there is time for work that the network does not wait for."""
@@ -251,9 +263,10 @@ class Takeovers:
             await self._has_turns.wait()
             is_between_parts = len(self._turns) > USERS_PER_TURN and current_time() < self._raised_at + PAUSE_SECONDS
             if not (self.has_many and (self._raising or is_between_parts or self.quiet_seconds)):
-                for _ in range(min(USERS_PER_TURN, len(self._turns))):
-                    self._turns.popleft()()
-            if self._turns:
+                calls, most = (self._news, NEWS_PER_TURN) if self._news else (self._turns, USERS_PER_TURN)
+                for _ in range(min(most, len(calls))):
+                    calls.popleft()()
+            if self._turns or self._news:
                 await sleep(PAUSE_SECONDS)
             else:
                 self._has_turns = Event()

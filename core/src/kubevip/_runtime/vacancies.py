@@ -15,7 +15,7 @@ from anyio import Event, current_time, move_on_after, sleep
 from attrs import define, field, frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+    from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 
 logger = logging.getLogger("kubevip.leadership")
 
@@ -145,7 +145,7 @@ def _listed(names: Sequence[str], noun: str) -> str:
 class VacancyLog:
     """Writes the log of vacancies; `addresses_of` returns the addresses of each group."""
 
-    addresses_of: Callable[[], Mapping[str, Collection[str]]]
+    addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]]
     _vacancies: Vacancies = field(factory=Vacancies, init=False)
     _changed: Event = field(factory=Event, init=False)
 
@@ -167,7 +167,7 @@ class VacancyLog:
             await sleep(GATHER_SECONDS)
             self._changed = Event()
             if told := tuple(self._vacancies.due(current_time())):
-                addresses = self.addresses_of()
+                addresses = await self.addresses_of()
                 for fate, groups in told:
                     level = logging.INFO if fate.seconds is not None else logging.WARNING
                     logger.log(level, "%s", describe(fate, groups, addresses))

@@ -10,12 +10,13 @@ from __future__ import annotations
 import gc
 import logging
 import os
+from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from anyio import sleep
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Generator
 
 _logger = logging.getLogger("kubevip.app")
 
@@ -37,6 +38,17 @@ def resident_bytes() -> int:
     """Return how much memory this process uses."""
     with open("/proc/self/statm", "rb") as file:
         return int(file.read().split()[1]) * _PAGE_BYTES
+
+
+@contextmanager
+def without_collection() -> Generator[None]:
+    """Look for no garbage while the body makes objects that live on; only `collect_all` looks at those."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 class GarbageCollection:

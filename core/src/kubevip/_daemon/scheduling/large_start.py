@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-import gc
 import time
 from typing import TYPE_CHECKING
 
 from anyio import Event, move_on_after, sleep
+
+from kubevip._daemon.scheduling.garbage import without_collection
 
 if TYPE_CHECKING:
     from kubevip._daemon.scheduling.realtime import Urgency
@@ -23,16 +24,11 @@ async def ease_large_start(urgency: Urgency, started: Event) -> None:
     In real time that work would starve the node's own new threads; afterwards it has leases to keep. Nearly all that it
     makes lives on.
     """
-    gc.disable()
-    try:
-        with move_on_after(_LONGEST_SECONDS):
-            with urgency.postponed():
-                await started.wait()
-            while True:
-                before = time.process_time()
-                await sleep(_CALM_SECONDS)
-                if time.process_time() - before < _CALM_PART * _CALM_SECONDS:
-                    break
-    finally:
-        gc.freeze()
-        gc.enable()
+    with without_collection(), move_on_after(_LONGEST_SECONDS):
+        with urgency.postponed():
+            await started.wait()
+        while True:
+            before = time.process_time()
+            await sleep(_CALM_SECONDS)
+            if time.process_time() - before < _CALM_PART * _CALM_SECONDS:
+                break

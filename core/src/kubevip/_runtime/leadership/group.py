@@ -62,7 +62,7 @@ class GroupTask:
     ) -> None:
         self._group, self._standing, self._election, self._announcers = group, standing, election, tuple(announcers)
         self._board, self._observers, self._rng = context.board, context.observers, context.rng
-        self._vacancies = context.vacancies
+        self._vacancies, self._takeovers = context.vacancies, context.takeovers
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
@@ -82,10 +82,11 @@ class GroupTask:
             async with create_task_group() as tg:
                 stop_following = fitness.rises.follow(count_rises)
                 count_rises(fitness.rises.value)
-                stop_telling = self._standing.campaign.leadership.follow(self._log_leadership)
+                stop_telling = self._standing.campaign.leadership.follow(self._note_leadership)
                 try:
                     for announcer in self._announcers:  # each has removed what an earlier process left
-                        await announcer.content.wait_until(lambda service: service is not None)
+                        if announcer.content.value is None:
+                            await announcer.content.wait_until(lambda service: service is not None)
                     self._vacancies.follow(self._group.name, None, self._why_nobody_leads)
                     await supervise(
                         f"group {self._group.name}",
@@ -149,6 +150,10 @@ class GroupTask:
             if holding.cancelled_caught:
                 candidacy.cancel()
                 return
+
+    def _note_leadership(self, now: Leadership) -> None:
+        if not self.is_stopping:
+            self._takeovers.tell_people(partial(self._log_leadership, now))
 
     def _log_leadership(self, now: Leadership) -> None:
         """Log each change of leadership once, for people."""
