@@ -14,7 +14,7 @@ from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._machine.driver import Clock
 
 #: So many candidacies are told at a time that they lead, with such a pause.
-TOLD_AT_ONCE, PAUSE_SECONDS = 250, 0.01
+TOLD_AT_ONCE, PAUSE_SECONDS = 128, 0.01
 #: News of other members' groups is told to so many at a time. More of it waits until the takeover is over.
 NEWS_AT_ONCE, TAKEOVER_SECONDS = 50, 0.2
 
@@ -46,6 +46,7 @@ class Candidates:
         """Keep a candidacy informed while the body runs."""
         group = candidacy.group
         seat = self.by_group[group] = Candidate(candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own)
+        seat.offer()  # made now, not for thousands in one turn
         if not candidacy.shares_lease:
             self._renewed_by_report[group] = seat
         try:

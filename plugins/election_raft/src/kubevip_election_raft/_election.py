@@ -16,6 +16,7 @@ from anyio import (
     get_cancelled_exc_class,
     move_on_after,
     sleep,
+    sleep_forever,
 )
 from anyio.abc import TaskGroup
 
@@ -60,6 +61,8 @@ MANY_GROUPS = 100
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
+#: The leader moves many groups in parts, which takes longer.
+FEWEST_IN_A_PART, RELIEF_SECONDS_PER_GROUP = 32, 0.0009
 #: And for another member to vote in its place: two changes of the members, a promise apart.
 VOTE_SECONDS = 1.4
 
@@ -181,8 +184,8 @@ class RaftElection:
     async def relieve(self) -> None:
         """Have everything that is held here placed elsewhere; return when nothing is held here any more.
 
-        Returns early when nobody can take it, and in any case within 1.1 s. From now on this member stands for nothing
-        that others can take. The only voter of a group also passes its vote to a guest, within `VOTE_SECONDS` more.
+        Returns early when nobody can take it, else within 1.1 s (3 s with 3,000 groups). From now on this member stands
+        for nothing that others can take. The only voter also passes its vote to a guest, within `VOTE_SECONDS` more.
         """
         driver = self._driver
         if driver is None:
@@ -204,15 +207,22 @@ class RaftElection:
             with move_on_after(RELIEF_ANSWER_SECONDS):
                 await kept.wait_until(lambda count: count is not None)
             if (left := kept.value) is not None:
-                if held - left > MANY_GROUPS:  # the leader places so many in parts, and has answered after the first
-                    left = 0
-                with move_on_after(RELIEF_SECONDS):
-                    await self._state.wait_until(lambda state: state is not None and self._count(state) <= left)
+                is_in_parts = held - left >= FEWEST_IN_A_PART  # then the leader has answered after the first
+                await self._wait_until_left(0 if is_in_parts else left, held)
         if passes_vote.value:
             with move_on_after(VOTE_SECONDS):
                 await self._state.wait_until(self._has_no_vote)
         elif len(self._candidates.by_group) > MANY_GROUPS and self._tasks is not None:
             self._tasks.start_soon(self._resign_soon, driver)
+
+    async def _wait_until_left(self, left: int, held: int) -> None:
+        """Return when only so many of the `held` groups are `left` here, or when the others have had their time."""
+
+        def is_done(state: SoftState | None) -> bool:
+            return state is not None and len(state.holdings) <= left and self._count(state) <= left
+
+        with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * held)):
+            await self._state.wait_until(is_done)
 
     @staticmethod
     async def _resign_soon(driver: Driver) -> None:
@@ -344,14 +354,12 @@ class RaftElection:
         return max((seat.candidacy.soonest_takeover() for seat in self._candidates.by_group.values()), default=0.0)
 
     async def _follow_fitness(self, candidacy: Candidacy) -> None:
-        seen = -1
-
-        def is_new(fitness: int) -> bool:
-            return fitness != seen
-
-        while True:
-            seen = await candidacy.fitness.wait_until(is_new)
-            self._offers_changed.set()
+        self._offers_changed.set()
+        stop_following = candidacy.fitness.follow(lambda _: self._offers_changed.set())
+        try:
+            await sleep_forever()
+        finally:
+            stop_following()
 
     async def _tell_offers(self) -> None:
         """Tell the node what this member stands for; once for all that changes in the same moment, or soon after."""
