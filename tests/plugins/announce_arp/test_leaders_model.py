@@ -144,6 +144,21 @@ async def test_fence_follows_tenures_in_any_schedule():
             assert tenure.remaining_seconds <= 0 or world.thread.open_until(group) == tenure.valid_until, seed
 
 
+async def test_group_leaves_its_gate_when_it_gets_own_keys():
+    """Both gates are taken by leases that ran out. One of them opens other groups next."""
+    world = World()
+    for groups in ("ab", "c"):
+        for group in groups:
+            world.take(group)
+        world.come_to_rest()
+        await sleep(2 * LEASE_SECONDS)
+        world.renew()
+    world.silence("a")
+    world.take("a")
+    world.come_to_rest()
+    assert ("a" in world.thread.gates, world.thread.open_until("a")) == (False, world.lease.valid_until)
+
+
 async def test_plan_names_only_the_groups_that_changed():
     world = World()
     for number in range(1000):

@@ -94,6 +94,7 @@ class Leaders:
         self._awake: dict[str, Leader] = {}  # those of them that do not rest
         self._shared: dict[Lease, Opener] = {}
         self._moved: set[str] = set()
+        self._untied: set[str] = set()  # groups to close first: their former gate may serve another lease soon
         self._given: set[str] = set()  # groups that are given away although their lease goes on
         self.inherited: set[str] = set()
         """Groups that a process before this one left open, and for which no address was held here yet."""
@@ -102,10 +103,12 @@ class Leaders:
         """Follow a tenure, for one more address."""
         leader = self._leaders.get(group := tenure.group)
         if leader is None or leader.tenure is not tenure:
-            if leader is not None:
+            if (before := leader) is not None:
                 self._rouse((group,))
-                self._forget(leader)
+                self._forget(before)
             leader = self._leaders[group] = self._awake[group] = self._follow(tenure)
+            if before is not None and before.opener.name != leader.opener.name:
+                self._untied.add(group)
             self.inherited.discard(group)
             if tenure.ends_at < math.inf and leader.is_led:
                 self._end(group)
@@ -155,7 +158,7 @@ class Leaders:
         renew.update(name for name, opener in openers.items() if opener.is_due or self._needs_renewal(opener, now))
         for name in renew:
             openers[name].is_due = False
-        close = moved - live.keys()
+        close, self._untied = (moved - live.keys()) | self._untied, set()
         for name in self._awake.keys() - ends.keys():
             leader = self._leaders.pop(name)
             del self._awake[name]
