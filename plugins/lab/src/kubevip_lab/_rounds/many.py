@@ -19,7 +19,7 @@ from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.stress import Stress, run_stress
 from kubevip_lab._subjects.kubevip import Kubevip
-from kubevip_lab._watch.crowd import Crowd, open_crowd
+from kubevip_lab._watch.crowd import WIDE_SAMPLE, Crowd, open_crowd
 from kubevip_lab._watch.usage import usage
 
 if TYPE_CHECKING:
@@ -153,7 +153,8 @@ def move_addresses(lab: Lab, show: Show, crowd: Crowd, fault: str, timeout: floa
         raise KubevipError(f"{mac.hex(':')} answers for most addresses, and is not a node")
     daemon, terms, log_lines = lab.subject.daemons[node], _terms(lab), _log_lines(lab)
     tree, control = daemon.tree(), lab.subject.control_process(node)
-    crowd.watch_over(mac)
+    is_relieved = fault == "term" and isinstance(lab.subject, Kubevip) and lab.subject.count_led(node) > WIDE_SAMPLE
+    crowd.watch_over(mac, may_be_in_parts=is_relieved)
     crowd.pump(_BEFORE_SECONDS)
     crowd.begin(monotonic())
     if fault == "crash":
@@ -174,7 +175,7 @@ def move_addresses(lab: Lab, show: Show, crowd: Crowd, fault: str, timeout: floa
     doubles = crowd.doubles
     return Move(
         fault=fault,
-        moved=len(silences) - missing,
+        moved=len(crowd.places) - missing,
         missing=missing,
         median_ms=round(median(silences) * 1000, 1),
         worst_ms=round(max(silences) * 1000, 1),

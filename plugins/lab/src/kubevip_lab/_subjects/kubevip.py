@@ -72,6 +72,14 @@ class Kubevip:
             newest = max(newest, *(election["term"] or 0 for election in answer["elections"]))
         return newest
 
+    def count_led(self, node: str) -> int:
+        """Return how many groups a node leads.
+
+        :raises KubevipError: its daemon does not answer.
+        """
+        answer: Any = Client(self.state[node]).request("status")  # JSON
+        return sum(group["is_leading"] for group in answer["groups"])
+
     def trouble(self) -> str:
         """Return which node does not follow or lead, or "" when all do and agree on who holds each group."""
         leaders: dict[str, set[str]] = {}

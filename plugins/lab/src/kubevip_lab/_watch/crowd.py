@@ -13,6 +13,9 @@ came from. To ask 3,000 addresses every few milliseconds would take more than a 
   one question are two holders. It also finds an address that was never announced.
 
 So a silence is known to 4 ms; of 1,000 addresses that move together, the last may seem 20 ms longer, of 3,000 60 ms.
+
+A node that stops may give its groups away in parts. Then no address tells when its neighbours fell silent, and only the
+sample counts: `WIDE_SAMPLE` addresses, each asked every 10 ms. Their silences seem up to that much longer.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ if TYPE_CHECKING:
     from kubevip_lab._network.host import Host
 
 TICK_SECONDS = 0.002
-SAMPLE = 10
+SAMPLE, WIDE_SAMPLE = 10, 25
 """So many addresses are asked all the time."""
 
 SAMPLED, SURVEYED = 5, 2
@@ -80,12 +83,12 @@ class Crowd:
         """Addresses that were announced and have not answered since."""
         self.watch_over(_NOWHERE)
 
-    def watch_over(self, holder: bytes) -> None:
+    def watch_over(self, holder: bytes, *, may_be_in_parts: bool = False) -> None:
         """Pay attention to the addresses of one holder from now on: they are expected to move."""
-        self.home = holder
+        self.home, self._may_be_in_parts = holder, may_be_in_parts
         self.places = [place for place, each in enumerate(self.holders) if each == holder]
         """The addresses that this is about."""
-        count = min(len(self.places), SAMPLE)
+        count = min(len(self.places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
         self.sample = [self.places[number * len(self.places) // count] for number in range(count)]
         """Those among them that are asked all the time."""
         self._sampled = cycle(self.sample)
@@ -137,8 +140,10 @@ class Crowd:
     def silences(self) -> list[float]:
         """Return for how long each of the addresses that are to move was silent since `begin`, in seconds.
 
-        One that has not come to another holder is silent until now.
+        One that has not come to another holder is silent until now. If they went in parts: only the sample.
         """
+        if self._may_be_in_parts and not self.due and self._went_in_parts():
+            return [self.gaps[place] for place in self.sample]
         now, found = monotonic(), list[float]()
         sampled = iter([*self.sample, len(self.last)])
         nearest, following = 0, next(sampled)
@@ -155,6 +160,11 @@ class Crowd:
         """Close the sockets."""
         for each in self._sockets:
             each.close()
+
+    def _went_in_parts(self) -> bool:
+        """Return whether the old holder went on answering for one address while another missed two questions."""
+        left = [self.left[place] for place in self.sample]
+        return max(left) - min(left) > 2 * TICK_SECONDS * WIDE_SAMPLE / SAMPLED
 
     def _ask(self) -> None:
         self._tick += 1
