@@ -110,6 +110,35 @@ async def test_addresses_are_raised_in_one_go_before_their_turns(groups: int, ca
         assert [message for message in caplog.messages if "raised" in message] == [f"raised {COUNT} addresses in 10 ms"]
 
 
+async def test_takeover_in_parts_has_two_lines_in_the_log(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, logger="kubevip.takeover")
+    rig = Rig(COUNT)
+    async with rig.running():
+        for part in (rig.groups[:25], rig.groups[25:]):
+            for group in part:
+                rig.election.lead(group, 1000)
+            await sleep(0.04)
+        assert rig.record.words == ["raise 25 of 25"] * 2  # no task had its turn in between
+        for group in rig.groups:
+            rig.election.follow(group)
+        await sleep(1)
+        assert caplog.messages == [
+            "leading 50 groups (g0, g1, g10 ...)",
+            "raised 50 addresses in 50 ms",
+            "no longer leading 50 groups (g0, g1, g10 ...)",
+            "silenced 50 addresses in 0 ms",
+        ]
+
+
+async def test_people_hear_of_many_groups_after_the_network() -> None:
+    rig = Rig(COUNT)
+    async with rig.running():
+        rig.lead()
+        rig.context.takeovers.tell_people(lambda: rig.record("news"))
+        await sleep(1)
+        assert rig.record.words[:2] == [f"raise {COUNT} of {COUNT}", "news"]
+
+
 async def test_announcer_without_batches_raises_each_by_itself() -> None:
     rig = Rig(announcer=FakeAnnouncer)
     async with rig.running():

@@ -9,8 +9,7 @@ tasks follow, some in each turn of the event loop, and find their work done.
 from __future__ import annotations
 
 import logging
-import math
-from collections import defaultdict, deque
+from collections import defaultdict
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
@@ -18,8 +17,9 @@ from anyio import Event, Lock, create_task_group, current_time, sleep
 from attrs import define
 
 from kubevip._contract.toolbox.turns import in_turns
+from kubevip._runtime.chores import Chores
 from kubevip._runtime.leadership.expiries import Expiries
-from kubevip._runtime.slot import USERS_PER_TURN
+from kubevip._runtime.leadership.summary import FEW, Summary
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Sequence
@@ -33,9 +33,6 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.takeover")
 
-#: Of so few addresses, or groups, each is worth lines of its own in the log.
-FEW = 4
-
 #: So many addresses go from one announcer to the next at a time: while the first are announced, more are put up.
 ADDRESSES_AT_ONCE = 128
 
@@ -48,11 +45,6 @@ RESET_SECONDS = 0.05
 
 #: The next holder needs about so much longer for each address, and for each group.
 SECONDS_PER_ADDRESS, SECONDS_PER_GROUP = 0.00015, 0.0003
-
-#: The rest of the work takes half a millisecond for each address, and nobody waits for it. Turns are so far apart that
-#: others have the processor most of the time, first of all the election, which has to renew.
-PAUSE_SECONDS = 0.03
-NEWS_PER_TURN = 250
 
 
 @define(kw_only=True, eq=False)
@@ -107,16 +99,12 @@ class Takeovers:
         self._ended: list[tuple[Tenure, Callable[[bool], None]]] = []
         self._late: list[tuple[ReadyAddress, _Attempt]] = []
         self._has_begun, self._has_ended, self._has_late = Event(), Event(), Event()
-        self._turns: deque[Callable[[], None]] = deque()  # each begins the rest of the work for a group or address
-        self._news: deque[Callable[[], None]] = deque()  # each tells of a group's leadership
-        self._has_turns = Event()
-        self._raising = 0  # how many batches are being raised
-        self._raised_at = self._quiet_until = -math.inf
+        self._chores, self._summary = Chores(lambda: self.has_many), Summary()
 
     @property
     def quiet_seconds(self) -> float:
         """For how long the next holder of the addresses that were silenced here may still be raising them."""
-        return max(self._quiet_until - current_time(), 0.0)
+        return self._chores.quiet_seconds
 
     @property
     def has_many(self) -> bool:
@@ -150,7 +138,8 @@ class Takeovers:
                 self.expiries = Expiries(tg)
                 tg.start_soon(self._keep_raising, tg)
                 tg.start_soon(self._keep_catching_up, tg)
-                tg.start_soon(self._keep_giving_turns)
+                tg.start_soon(self._chores.run)
+                tg.start_soon(self._summary.run)
                 tg.start_soon(self._keep_silencing)
         finally:
             self._is_running, self.expiries = False, None
@@ -158,21 +147,16 @@ class Takeovers:
                 self._ended.pop(0)[1](False)
             for attempt in (*self._begun, *(attempt for _, attempt in self._late)):
                 attempt.finish()
-            while self._news:
-                self._news.popleft()()
-            while self._turns:
-                self._turns.pop()()
+            self._chores.finish()
 
     def call_in_turn(self, calls: Iterable[Callable[[], None]]) -> None:
         """Call each when there is time for work that the network does not wait for. Only while `run` runs."""
-        self._turns.extend(calls)
-        self._has_turns.set()
+        self._chores.add(calls)
 
     def tell_people(self, tell: Callable[[], None]) -> None:
-        """Call `tell()`, after all that came before; of many groups the network hears first."""
-        if self._news or self.has_many_groups:
-            self._news.append(tell)
-            self._has_turns.set()
+        """Call `tell()`: at once, or with many groups when the network has seen the takeover."""
+        if self.has_many_groups:
+            self._chores.add_news(tell)
         else:
             tell()
 
@@ -219,7 +203,7 @@ class Takeovers:
             now = current_time()
             live = [each for each in begun if each.tenure.valid_until > now]
             if live and self.has_many_groups:
-                logger.info("leading %s", _named([each.tenure for each in live]))
+                self._summary.add_groups([each.tenure.group for each in live], is_taking=True)
             led: list[_Led] = []
             for each in live:
                 for address in self._ready.get(each.tenure.group, ()):
@@ -246,30 +230,14 @@ class Takeovers:
         """Raise addresses, then give those who wait their turns. Slow addresses hold up only their own tenures."""
 
         async def raise_slow() -> None:
-            await _raise(slow, len(slow))  # together, as all of them wait for the same
+            await _raise(slow, len(slow), self._summary)  # together, as all of them wait for the same
             self.call_in_turn(each.finish for each in waiting if each.tenure in delayed)
 
-        self._raising += 1
-        slow = await _raise(led, ADDRESSES_AT_ONCE)
-        self._raising -= 1
-        self._raised_at = current_time()
+        with self._chores.put_off():
+            slow = await _raise(led, ADDRESSES_AT_ONCE, self._summary)
         if delayed := {tenure for _, tenure in slow}:
             tasks.start_soon(raise_slow)
         self.call_in_turn(each.finish for each in waiting if each.tenure not in delayed)
-
-    async def _keep_giving_turns(self) -> None:
-        """Let the tasks of addresses go on, some at a time, while no takeover is under way."""
-        while True:
-            await self._has_turns.wait()
-            is_between_parts = len(self._turns) > USERS_PER_TURN and current_time() < self._raised_at + PAUSE_SECONDS
-            if not (self.has_many and (self._raising or is_between_parts or self.quiet_seconds)):
-                calls, most = (self._news, NEWS_PER_TURN) if self._news else (self._turns, USERS_PER_TURN)
-                for _ in range(min(most, len(calls))):
-                    calls.popleft()()
-            if self._turns or self._news:
-                await sleep(PAUSE_SECONDS)
-            else:
-                self._has_turns = Event()
 
     async def _keep_silencing(self) -> None:
         while True:
@@ -279,7 +247,7 @@ class Takeovers:
             tenures = [tenure for tenure, _ in ended]
             try:
                 if self.has_many_groups:
-                    logger.info("no longer leading %s", _named(tenures))
+                    self._summary.add_groups([tenure.group for tenure in tenures], is_taking=False)
                 is_silent = await self._silence(tenures)
             except Exception:  # a mistake in a plugin; then each address is waited for
                 logger.exception("addresses cannot be silenced in one go")
@@ -295,13 +263,13 @@ class Takeovers:
         announcers |= dict.fromkeys(self.heirs)
         is_silent = bool(announcers) and all([await announcer.silence_all(tenures) for announcer in announcers])
         needed = SECONDS_PER_ADDRESS * len(addresses) + SECONDS_PER_GROUP * len(tenures)
-        self._quiet_until = max(self._quiet_until, began + RESET_SECONDS + needed)
-        if is_silent and len(addresses) > FEW:
-            logger.info("silenced %d addresses in %.0f ms", len(addresses), 1000 * (current_time() - began))
+        self._chores.keep_quiet(until=began + RESET_SECONDS + needed)
+        if is_silent and self.has_many:
+            self._summary.add_addresses(len(addresses), began, is_taking=False)
         return is_silent
 
 
-async def _raise(led: Sequence[_Led], at_once: int) -> list[_Led]:
+async def _raise(led: Sequence[_Led], at_once: int, summary: Summary) -> list[_Led]:
     """Raise addresses, so many at once, and have their listeners relay; return those that are not up."""
     began = current_time()
     by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Led]] = defaultdict(list)
@@ -314,8 +282,7 @@ async def _raise(led: Sequence[_Led], at_once: int) -> list[_Led]:
         logger.exception("addresses cannot be raised in one go")
         return []
     missing = [(address, tenure) for address, tenure in led if address.raised_in is not tenure]
-    if (count := len(led) - len(missing)) > FEW:
-        logger.info("raised %d addresses in %.0f ms", count, 1000 * (current_time() - began))
+    summary.add_addresses(len(led) - len(missing), began, is_taking=True)
     # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
     async for address, tenure in in_turns(each for each in led if each[0].listeners.has_any):
         if address.raised_in is tenure:
@@ -343,9 +310,3 @@ async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[
     async with create_task_group() as tg:
         for start in range(0, len(led), at_once):
             tg.start_soon(raise_some, led[start : start + at_once])
-
-
-def _named(tenures: Sequence[Tenure]) -> str:
-    """Name groups: one by its name, more by their number and the first of them."""
-    names = sorted(tenure.group for tenure in tenures)
-    return f"group={names[0]}" if len(names) == 1 else f"{len(names)} groups ({', '.join(names[:3])} ...)"

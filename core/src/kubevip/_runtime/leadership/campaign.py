@@ -18,9 +18,10 @@ from anyio import CancelScope, Event, create_task_group, current_time, sleep, sl
 from kubevip._contract.election import Candidacy, Following, Leading
 from kubevip._contract.tenure import Tenure
 from kubevip._contract.toolbox.latest import Latest
+from kubevip._runtime.chores import PAUSE_SECONDS
 from kubevip._runtime.leadership.expiries import Expiries
 from kubevip._runtime.slot import Slot
-from kubevip._runtime.takeovers import PAUSE_SECONDS, RESET_SECONDS, Takeovers
+from kubevip._runtime.takeovers import RESET_SECONDS, Takeovers
 from kubevip.errors import ElectionError
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from kubevip._contract.snapshot import GroupStatus
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
+from kubevip._runtime.leadership.summary import FEW
 from kubevip._runtime.supervise import describe_error, supervise
-from kubevip._runtime.takeovers import FEW
 from kubevip.abc import SupportsFitness, SupportsReasons
 
 if TYPE_CHECKING:
@@ -67,6 +67,7 @@ class GroupTask:
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
         self._told: Leadership = Following()
+        self._untold: list[Leadership] = []
         self._board.groups[group.name] = self._status
 
     async def run(self) -> None:
@@ -99,6 +100,7 @@ class GroupTask:
                     stop_telling()
                     tg.cancel_scope.cancel()
         finally:
+            self._tell_news()
             self._vacancies.forget(self._group.name)
             self._board.groups.pop(self._group.name, None)
             self._board.touch()
@@ -153,12 +155,17 @@ class GroupTask:
 
     def _note_leadership(self, now: Leadership) -> None:
         if not self.is_stopping:
-            self._takeovers.tell_people(partial(self._log_leadership, now))
+            self._untold.append(now)
+            self._takeovers.tell_people(self._tell_news)
+
+    def _tell_news(self) -> None:
+        while self._untold:
+            self._log_leadership(self._untold.pop(0))
 
     def _log_leadership(self, now: Leadership) -> None:
         """Log each change of leadership once, for people."""
         match now:
-            case _ if now == self._told or self.is_stopping:
+            case _ if now == self._told:
                 return
             case Leading(term=term, cause=cause):
                 logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
