@@ -23,8 +23,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._arp.segment import Segment, Segments
     from kubevip_announce_arp._netlink.devices import Device
 
-#: So many questions are sent before others have their turn: each takes some ten microseconds.
-_ASKED_PER_TURN = 64
+#: So many questions are sent in a row, each in some ten microseconds. Then others have the processor for a moment.
+_ASKED_PER_TURN, _PAUSE_SECONDS = 64, 0.001
 
 
 @define(eq=False)
@@ -107,7 +107,7 @@ async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *
 async def _send(segment: Segment, questions: list[Question]) -> None:
     for start in range(0, len(questions), _ASKED_PER_TURN):
         some = questions[start : start + _ASKED_PER_TURN]
-        await sleep(segment.delay(len(some)))
+        await sleep(max(segment.delay(len(some)), _PAUSE_SECONDS))
         for each in some:
             try:
                 if each.tenure.remaining_seconds <= 0:

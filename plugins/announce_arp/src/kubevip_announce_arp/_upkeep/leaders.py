@@ -30,7 +30,7 @@ class Opener:
 
     `limit` is the end of the first group that is given away and not closed yet, by time.monotonic(): it stays open no
     longer, and the others with it. `is_shut` says that the last try to open it came to nothing. `is_due` says
-    that its lease was renewed while the thread did not renew it. `resting` counts those of its `groups` that rest.
+    that the next turn renews it in any case. `resting` counts those of its `groups` that rest.
     """
 
     name: str
@@ -228,10 +228,11 @@ class Leaders:
     def reopen(self, still_open: Collection[str]) -> None:
         """Have everything renewed with the next turn: some groups are closed, or all are."""
         for name, opener in self._openers().items():
+            opener.is_due = True
             if name not in still_open:
                 opener.open_until = -math.inf
         self._renew_what_is_open(current_time())
-        self._moved.update(self._leaders)
+        self._moved.update(self._awake)
         self._wake()
 
     def stop(self) -> None:
