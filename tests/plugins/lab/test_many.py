@@ -99,6 +99,31 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
     assert seen["doubles"] != []
 
 
+@pytest.mark.netns
+def test_client_takes_no_silence_from_another_part() -> None:
+    """Every other address goes half a second later than its neighbours, and answers until then."""
+
+    def body() -> tuple[list[float], float]:
+        with open_network() as network:
+            client, old, new = (network.add_host(name, SUBNET[place]) for place, name in enumerate("cab", 11))
+            with open_crowd(client, ADDRESSES) as crowd:
+                change("add", old, ADDRESSES)
+                assert crowd.pump(20.0, lambda: not crowd.due)
+                crowd.watch_over(crowd.holders[0], may_be_in_parts=True)
+                for part in (ADDRESSES[::2], ADDRESSES[1::2]):
+                    crowd.pump(0.5)
+                    change("del", old, part)
+                    crowd.pump(0.05)
+                    change("add", new, part)
+                    announce(new, part)
+                assert crowd.pump(20.0, lambda: not crowd.due)
+                return crowd.silences(), max(crowd.gaps[place] for place in crowd.sample)
+
+    silences, longest_measured = call(body)
+    assert min(silences) >= 0.05
+    assert max(silences) == longest_measured
+
+
 def test_files_name_all_addresses_in_one_group_or_many() -> None:
     own = plan(3, backends=0, vips=300)
     one = evolve(own, is_one_group=True)

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from anyio import Event, current_time, sleep
+from anyio.lowlevel import checkpoint
 
 from kubevip._runtime.slot import USERS_PER_TURN
 
@@ -73,6 +74,8 @@ class Chores:
         """Make the calls until cancelled."""
         while True:
             await self._has_any.wait()
+            if self._news:
+                await checkpoint()  # its takeover begins in the same turn
             if not (self._has_many() and self._is_takeover_under_way()):
                 _call_first(self._news, NEWS_PER_TURN)
                 if not self._news:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from functools import lru_cache
 
 from anyio import sleep
 from attrs import define
@@ -107,6 +108,7 @@ class Candidate:
             await sleep(max(0.0, seconds_left))
 
 
+@lru_cache(maxsize=1)  # groups that rise together have the same
 def _cause_of(rise: Rise, offset: float) -> Cause:
     """Return the same in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if rise.silent_since is None else rise.silent_since + offset

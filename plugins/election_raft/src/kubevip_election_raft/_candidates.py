@@ -13,10 +13,12 @@ from kubevip_election_raft._candidate import Candidate
 from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._machine.driver import Clock
 
-#: So many candidacies are told at a time that they lead, with such a pause.
-TOLD_AT_ONCE, PAUSE_SECONDS = 128, 0.01
+#: So many candidacies are told at a time that they lead. Their addresses come up before the next are told: that takes so
+#: many times as long as the telling, on a fast machine as on a slow one.
+TOLD_AT_ONCE, RAISING_PER_TELLING = 128, 4
+SHORTEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.002, 0.02
 #: News of other members' groups is told to so many at a time. More of it waits until the takeover is over.
-NEWS_AT_ONCE, TAKEOVER_SECONDS = 50, 0.2
+NEWS_AT_ONCE, PAUSE_SECONDS, TAKEOVER_SECONDS = 50, 0.01, 0.2
 
 
 class Candidates:
@@ -159,8 +161,10 @@ class Backlog:
             await self._has_rising.wait()
             self._has_rising = Event()
             while self._rising:
+                began = current_time()
                 self._tell_some(self._rising, TOLD_AT_ONCE)
-                await sleep(PAUSE_SECONDS)
+                seconds = RAISING_PER_TELLING * (current_time() - began)
+                await sleep(min(max(seconds, SHORTEST_PAUSE_SECONDS), LONGEST_PAUSE_SECONDS))
 
     async def tell_others(self) -> None:
         """Tell the rest while no candidacy waits to lead, until cancelled."""
