@@ -13,7 +13,7 @@ import os
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from anyio import sleep
+from anyio import move_on_after, sleep
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -28,6 +28,8 @@ _MIDDLE, _NEVER = 1, 1_000_000_000
 #: When more lots have survived, even counting their objects takes too long.
 _FEW_LOTS = 5
 _SETTLE_SECONDS = 60.0
+#: With many items a takeover replaces more than a lot in a second.
+_MANY_ITEMS, _LOOK_SECONDS = 500, 0.5
 _GROWTH, _SPARE_BYTES = 2, 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
 _ITEM_BYTES = 40_000
@@ -82,10 +84,18 @@ class GarbageCollection:
             else:
                 gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
 
+    def collect_overdue(self) -> None:
+        """Look through the young objects if they are many. Python subtracts the old ones that died, and would wait."""
+        if gc.isenabled() and len(gc.get_objects(0)) > _YOUNG:
+            gc.collect(1)
+
     async def keep_settling(self) -> None:
-        """Do so again and again, until cancelled."""
+        """Do both again and again, until cancelled."""
         while True:
-            await sleep(_SETTLE_SECONDS)
+            with move_on_after(_SETTLE_SECONDS):
+                while True:
+                    await sleep(_LOOK_SECONDS if self._items() > _MANY_ITEMS else _SETTLE_SECONDS / 10)
+                    self.collect_overdue()
             self.settle()
 
     def _next_limit(self) -> int:
