@@ -51,6 +51,17 @@ def test_collector_finds_young_garbage() -> None:
     assert node() is None
 
 
+def test_collector_sees_young_objects_that_replace_old_ones() -> None:
+    garbage, kept = GarbageCollection(), [[] for _ in range(30_000)]
+    garbage.collect_all()
+    node = weakref.ref(Node())
+    for place in range(len(kept)):
+        kept[place] = []
+    assert node() is not None
+    garbage.collect_overdue()
+    assert node() is None
+
+
 def test_collector_finds_a_survivor_that_dies_later() -> None:
     garbage = GarbageCollection(Memory())
     garbage.collect_all()

@@ -110,7 +110,6 @@ async with Urgency().held(1):
 def test_busy_thread_gives_way_to_its_equals() -> None:
     """On one processor; so the thread that renews the fence has its turn while the event loop works."""
     said = run("""
-realtime.BURST_SECONDS = 2.0
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 asked, done = threading.Event(), []
 threading.Thread(target=lambda: done.append(asked.wait())).start()

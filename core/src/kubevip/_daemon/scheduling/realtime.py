@@ -12,7 +12,8 @@ ordinary, where the machine permits it. Four things are not as they seem:
   saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel is to tell (RLIMIT_RTTIME) when
   a thread was at work for SLICE_SECONDS without waiting for anything; then the main thread waits for a moment.
 - A real-time process could take a machine of one processor away from everybody: reading 5,000 Services is seconds of
-  work. So after BURST_SECONDS without any other waiting the process is ordinary until the next look.
+  work. So after BURST_SECONDS without any other waiting those moments grow to a quarter of the time, and after
+  LONGEST_SECONDS the process is ordinary until the next look.
 """
 
 from __future__ import annotations
@@ -36,11 +37,12 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-#: A control process needs some milliseconds for a heartbeat, however many addresses it holds.
-BURST_SECONDS = 0.1
+#: A control process needs some milliseconds for a heartbeat, however many addresses it holds. A takeover of thousands
+#: is longer work, in which it must not be ordinary: on a busy machine it would lose them again.
+BURST_SECONDS, LONGEST_SECONDS = 0.1, 1.0
 
 #: The kernel counts a slice in ticks, and rounds up. A shorter pause may be over before the thread has left.
-SLICE_SECONDS, _GIVE_WAY_SECONDS = 0.008, 0.0001
+SLICE_SECONDS, _SHORT_PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.008, 0.0001, 0.004
 
 #: How often to look for new threads, and to be urgent again after too much work.
 LOOK_SECONDS = 2.0
@@ -113,7 +115,7 @@ class Urgency:
             if self._is_over:
                 return
             if self._is_resting:
-                logger.debug("was at work for %g s without a pause, and ordinary since", BURST_SECONDS)
+                logger.debug("was at work for %g s without a pause, and ordinary since", LONGEST_SECONDS)
                 self._is_resting = False
             if not self._is_postponed:
                 be_urgent()
@@ -133,10 +135,11 @@ class Urgency:
         """Let others run, between two instructions of whatever takes so long."""
         if _count_waits() != self._waits:
             self._burst_began = time.thread_time() - SLICE_SECONDS
-        if time.thread_time() - self._burst_began >= BURST_SECONDS:
+        if (worked := time.thread_time() - self._burst_began) >= LONGEST_SECONDS:
             self.pause()
             return
-        time.sleep(_GIVE_WAY_SECONDS)  # noqa: TID251 -- the thread has to leave its processor
+        pause = _SHORT_PAUSE_SECONDS if worked < BURST_SECONDS else _LONG_PAUSE_SECONDS
+        time.sleep(pause)  # noqa: TID251 -- the thread has to leave its processor
         self._waits = _count_waits()
         with suppress(OSError, ValueError):  # whatever was interrupted must not see an error
             _limit_slices()
