@@ -193,7 +193,8 @@ class AddressAnnouncer:
                 await self._raise(held)
                 if held.problem and self._upkeep.carriers[held.place.index].told != held.problem:
                     raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
-                _logger.info(
+                _logger.log(
+                    self._log_level,
                     "raised vip=%s address=%s device=%s group=%s",
                     vip.name,
                     vip.address,
@@ -292,6 +293,10 @@ class AddressAnnouncer:
             return refusal
         return (await self._inquiry.ask([(vip, tenure, device)])).get(vip.address)
 
+    @property
+    def _log_level(self) -> int:
+        return logging.DEBUG if len(self._prepared) > _FEW else logging.INFO
+
     def _is_free(self, vip: VirtualIP) -> bool:
         """Return whether nothing on this machine has an address."""
         if vip.address in self._upkeep.held:
@@ -325,9 +330,12 @@ class AddressAnnouncer:
         if held.problem:  # fenced, and with a lifetime that nobody renews
             _logger.error("not withdrawn vip=%s address=%s: %s", held.vip.name, held.vip.address, held.problem)
         elif held.is_entered:
-            level = logging.DEBUG if len(self._prepared) > _FEW else logging.INFO
             _logger.log(
-                level, "withdrawn vip=%s address=%s device=%s", held.vip.name, held.vip.address, held.place.device
+                self._log_level,
+                "withdrawn vip=%s address=%s device=%s",
+                held.vip.name,
+                held.vip.address,
+                held.place.device,
             )
 
     async def _lower(self, held: Held) -> None:

@@ -176,6 +176,7 @@ class Inquiry:
         while True:
             await self._wonders.wait()
             await sleep(_STANDBY_DELAY_SECONDS)
+            asked = 0
             while self._wondering:
                 address, (group, device) = self._wondering.popitem()
                 if address not in self._followed or address in self._certain or device.trouble:
@@ -185,7 +186,7 @@ class Inquiry:
                     self._segments.opened(device).send(address, frame)
                 except OSError as error:  # then the claim takes longer
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
-                if len(self._wondering) % _STANDBY_AT_ONCE == 0:
+                if (asked := asked + 1) % _STANDBY_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._wondering else _UNHEARD_SECONDS)
             self._wonders = Event()
 

@@ -233,7 +233,9 @@ class ArpAnnouncer:
                 announced.schedule.sent(announced_at)
             else:
                 await self._send(announced)
-                _logger.info("announced vip=%s address=%s device=%s", vip.name, vip.address, device.name)
+                _logger.log(
+                    self._log_level, "announced vip=%s address=%s device=%s", vip.name, vip.address, device.name
+                )
             self._timetable.set(announced, announced.due_at())
             self._changed.set()
             self._report_health(announced)
@@ -251,6 +253,10 @@ class ArpAnnouncer:
             raise AnnounceError(f"virtual IP {vip.name}: {problem}; set its `interface`, or do not announce it by arp")
         return device, placed(vip, device)
 
+    @property
+    def _log_level(self) -> int:
+        return logging.DEBUG if len(self._prepared) > _FEW else logging.INFO
+
     def _look_at(self, announced: _Announced) -> None:
         """Have `run` see at once what there is to do about an address."""
         self._timetable.set(announced, current_time())
@@ -263,7 +269,7 @@ class ArpAnnouncer:
         if now >= announced.tell_gone_at:
             announced.tell_gone_at = math.inf
             _logger.log(
-                logging.INFO if len(self._prepared) <= _FEW else logging.DEBUG,
+                self._log_level,
                 "gone vip=%s: %s has left its device; it is announced again when it is back",
                 announced.vip.name,
                 announced.vip.address,

@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, create_task_group, current_time, sleep, to_thread, wait_readable
+from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep, to_thread, wait_readable
 
 from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, read_claim
 from kubevip_announce_arp._arp.packet_socket import (
@@ -40,7 +40,8 @@ _READS = 32  # frames in a row before others get a turn
 #: More frames than _READS within this time are another node that takes many addresses over. They are left to wait for
 #: as long, since this node may have its own share to raise.
 _PATIENCE_SECONDS = 0.4
-_PAUSE_SECONDS = 0.002  # between two turns of them: in real time nothing else would get this processor
+#: Between two turns of them, as in real time nothing else would get this processor; longer if nobody waits for them.
+_PAUSE_SECONDS, _LEISURE_SECONDS = 0.001, 0.006
 _ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
 _MOST_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
 _FEW = 64  # addresses that the kernel's filter is compiled for at once
@@ -76,6 +77,7 @@ class Segment:
         self._unsettled: set[int] = set()  # ethertypes of which more is heard than is watched
         self._behind: set[socket.socket] = set()  # in which frames were left to wait
         self._changed = Event()
+        self._catching_up = Lock(fast_acquire=True)
         self._scope = CancelScope()
 
     @property
@@ -167,10 +169,14 @@ class Segment:
     async def catch_up(self) -> None:
         """Hear the claims that were left to wait."""
         for opened in tuple(self._behind):
-            for _ in range(_MOST_WAITING // _READS):
-                if not self.is_open or self._hear_some(opened) < _READS:
-                    break
-                await sleep(_PAUSE_SECONDS)
+            async with self._catching_up:  # twenty side by side would make each turn of the event loop long
+                await self._hear_all(opened, _PAUSE_SECONDS)
+
+    async def _hear_all(self, opened: socket.socket, pause_seconds: float) -> None:
+        for _ in range(_MOST_WAITING // _READS):
+            if not self.is_open or self._hear_some(opened) < _READS:
+                break
+            await sleep(pause_seconds)
 
     async def _listen(self, opened: socket.socket) -> None:
         has_room = opened.getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) >= _ROOMY_BYTES
@@ -183,7 +189,7 @@ class Segment:
             if count >= _READS:
                 self._behind.add(opened)
                 await sleep(_PATIENCE_SECONDS if has_room else 0)
-                await self.catch_up()
+                await self._hear_all(opened, _LEISURE_SECONDS if has_room else _PAUSE_SECONDS)
                 self._behind.discard(opened)
 
     def _hear_some(self, opened: socket.socket) -> int:
