@@ -111,7 +111,7 @@ class Rig:
         self.state = state
 
     def receive(self, message: Any) -> None:
-        self.driver.do((N2.name, type(message)), lambda node, now: node.receive_messages(N2, (message,), now))
+        self.driver.do(lambda node, now: node.receive_messages(N2, (message,), now))
 
     @asynccontextmanager
     async def running(self) -> AsyncGenerator[None]:
@@ -146,8 +146,8 @@ async def test_driver_sends_early_messages_while_the_disk_works() -> None:
         return node.tick(now)
 
     async with rig.running():
-        rig.driver.do("offer", lambda node, now: node.offer((Offer(group="g"),), now))
-        rig.driver.do("stand", stand)
+        rig.driver.do(lambda node, now: node.offer((Offer(group="g"),), now))
+        rig.driver.do(stand)
         assert rig.events == ["VoteRequest", "VoteRequest"]
         rig.disk.turns.put(None)
         await rig.until(3)
@@ -199,13 +199,13 @@ async def test_members_keep_their_groups_while_all_disks_hang() -> None:
 
     def offer(groups: str) -> None:
         for rig in rigs.values():
-            rig.driver.do("offer", lambda node, now: node.offer([Offer(group=group) for group in groups], now))
+            rig.driver.do(lambda node, now: node.offer([Offer(group=group) for group in groups], now))
 
     async def play(seconds: float) -> list[dict]:
         for _ in range(round(seconds / 0.01)):
             for rig in rigs.values():
                 rig.clock.time += 0.01
-                rig.driver.do("tick", Node.tick)
+                rig.driver.do(Node.tick)
                 while is_free.is_set() and rig.driver.is_busy:
                     await sleep(0.001)
                 while rig.in_flight:
@@ -270,13 +270,13 @@ async def test_leader_whose_machine_slept_leads_no_more() -> None:
     async with rig.running():
         rig.disk.turns.put(None)
         rig.disk.turns.put(None)
-        rig.driver.do("fitness", lambda node, now: node.offer((Offer(group="g"),), now))
-        rig.driver.do("tick", lambda node, now: node.tick(now))
+        rig.driver.do(lambda node, now: node.offer((Offer(group="g"),), now))
+        rig.driver.do(lambda node, now: node.tick(now))
         with fail_after(10):
             while rig.state is None or "g" not in rig.state.holdings:
                 await sleep(0.001)
         rig.clock.slept = True
-        rig.driver.do("fitness", lambda node, now: node.offer((Offer(group="g"),), now))
+        rig.driver.do(lambda node, now: node.offer((Offer(group="g"),), now))
         assert rig.node.state.role is Role.FOLLOWER
         assert rig.node.state.holdings == {}
 
@@ -284,7 +284,7 @@ async def test_leader_whose_machine_slept_leads_no_more() -> None:
 async def test_heartbeats_put_the_alarm_off_before_it_rings_in_vain() -> None:
     rig = Rig()
     async with rig.running():
-        rig.driver.do("fitness", lambda node, now: node.offer((Offer(group="g"),), now))
+        rig.driver.do(lambda node, now: node.offer((Offer(group="g"),), now))
         rig.disk.turns.put(None)
         rig.receive(HEARTBEAT)
         await rig.until(2)
@@ -322,14 +322,14 @@ async def test_late_loop_reads_before_it_stands() -> None:
     async def read() -> None:
         await wait_readable(ours)
         ours.recv(1)
-        driver.do("heartbeat", lambda node, now: node.receive_messages(N2, (HEARTBEAT,), now))
+        driver.do(lambda node, now: node.receive_messages(N2, (HEARTBEAT,), now))
         heard.set()
 
     with ours, theirs:
         node._election_timer.at = Clock().now() + 0.4
         async with create_task_group() as tg:
             tg.start_soon(read)
-            driver.do("fitness", lambda node, now: node.offer((Offer(group="g"),), now))
+            driver.do(lambda node, now: node.offer((Offer(group="g"),), now))
             tg.start_soon(driver.run)
             await wait_all_tasks_blocked()
             theirs.send(b"x")

@@ -66,6 +66,8 @@ def host(folder: Path, name: str, **options: Any) -> Host:
 class Stand:
     """A candidacy of the core: what was reported, and work that has to be withdrawn."""
 
+    grace_seconds = 2.0
+
     def __init__(self, group: str = "api", *, fitness: int = 100) -> None:
         self.group, self.fitness = group, Latest(fitness)
         self.reports: list[Leadership] = []
@@ -79,7 +81,7 @@ class Stand:
             report=self.reports.append,
             fitness=self.fitness,
             placement=self.placement,
-            grace_seconds=2.0,
+            grace_seconds=self.grace_seconds,
             withdrawn=self._withdrawn,
         )
         with self.scope:
@@ -753,6 +755,15 @@ async def test_members_form_no_group_when_their_files_differ(tmp_path: Path, cap
         assert [record.getMessage() for record in caplog.records].count(str(one.status()["warnings"][0])) == 1
         await sleep(TIMING.promise)
         assert membership_of(one) is membership_of(two) is Membership.ASKS
+
+
+async def test_leader_awaits_no_successor_when_all_stop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Stand, "grace_seconds", 20.0)
+    rig = Rig(tmp_path)
+    async with rig.running():
+        await rig.holder()
+        stopped_at = current_time()
+    assert current_time() - stopped_at < Stand.grace_seconds
 
 
 async def test_relief_without_a_leader_returns_soon(tmp_path: Path) -> None:

@@ -92,6 +92,15 @@ def test_overloaded_node_gets_no_more_groups() -> None:
     assert {name for name in group.groups if group.holders_of(name) == ["n3"]} == set(group.groups) - kept
 
 
+def test_member_forgets_the_lateness_of_its_start() -> None:
+    group = Group(fitness=None)
+    for late in range(LATE_TICKS):
+        group["n2"]._note_lateness(0.1, group.now + late)
+    assert group["n2"].offers.is_overloaded
+    group.offer("n2")
+    assert (group["n2"].offers.is_overloaded, group["n2"].timing) == (False, DEFAULT)
+
+
 def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
     overload = Overload(DEFAULT)
     assert not any(overload.record_delay(0.1, now) for now in range(LATE_TICKS - 1))

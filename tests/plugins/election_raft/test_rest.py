@@ -101,3 +101,14 @@ def test_holder_takes_over_at_once_and_renews_in_step(holder, interval):
     asked = [at for name, line, at in said if name == holder and line.startswith("-> n1: PromiseRequest")]
     assert len(asked) == pytest.approx(2.3 / interval, abs=1)
     assert {*asked} <= {at for name, line, at in said if line.startswith("-> n3: AppendEntries")}
+
+
+def test_followers_ask_with_their_answer_to_the_heartbeat():
+    group, said = Group(groups=("a", "b", "c")), []
+    group.advance(1.0)
+    group["n1"]._leader.beat_at += 0.013
+    group.advance(0.2)
+    group._told = lambda name, line: said.append((line, group.now))
+    group.advance(1.0)
+    assert len({at for _, at in said}) == 20
+    assert sum("PromiseRequest" in line for line, _ in said) == 20 * 3 * 2

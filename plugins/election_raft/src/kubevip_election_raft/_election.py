@@ -62,9 +62,12 @@ MANY_GROUPS = 100
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
 #: The leader moves many groups in parts, which takes longer.
-FEWEST_IN_A_PART, RELIEF_SECONDS_PER_GROUP = 32, 0.0009
+RELIEF_SECONDS_PER_GROUP = 0.0009
 #: And for another member to vote in its place: two changes of the members, a promise apart.
 VOTE_SECONDS = 1.4
+
+#: A leader that stops stays and votes until its successor leads, for so many promises at most.
+SUCCESSOR_PROMISES = 2
 
 
 class RaftElection:
@@ -203,11 +206,11 @@ class RaftElection:
             return ready
 
         with self._leader_requests.asked(lambda answer: kept.set(getattr(answer, "kept", None))) as request:
-            driver.do("relief", leave)  # not "offers": while the disk works those may be told anew
+            driver.do(leave)
             with move_on_after(RELIEF_ANSWER_SECONDS):
                 await kept.wait_until(lambda count: count is not None)
             if (left := kept.value) is not None:
-                is_in_parts = held - left >= FEWEST_IN_A_PART  # then the leader has answered after the first
+                is_in_parts = held - left > MANY_GROUPS  # a leader of an earlier release counts only the first
                 await self._wait_until_left(0 if is_in_parts else left, held)
         if passes_vote.value:
             with move_on_after(VOTE_SECONDS):
@@ -227,7 +230,7 @@ class RaftElection:
     @staticmethod
     async def _resign_soon(driver: Driver) -> None:
         await sleep(TAKEOVER_SECONDS)
-        driver.do("resign soon", lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
+        driver.do(lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
 
     def _has_no_vote(self, state: SoftState | None) -> bool:
         return state is not None and all(record.name != self._process.name for record in state.agreed.members)
@@ -311,12 +314,12 @@ class RaftElection:
     def met(self, sender: Process, introduction: Introduction, source: str) -> None:
         """Take how a member, or somebody who wants to be one, introduced itself."""
         assert self._driver is not None  # as above
-        self._driver.do((sender.name, "met"), lambda node, now: node.meet(sender, introduction, now, source))
+        self._driver.do(lambda node, now: node.meet(sender, introduction, now, source))
 
     def lost(self, peer: str) -> None:
         """Take the hint that a connection from or to a peer ended."""
         assert self._driver is not None  # as above
-        self._driver.do((peer, "lost"), lambda node, now: node.disconnected(peer, now))
+        self._driver.do(lambda node, now: node.disconnected(peer, now))
 
     def _tell_contact(self) -> None:
         self._candidates.set_contact(is_there=self._contact.is_there)
@@ -378,7 +381,6 @@ class RaftElection:
         if self._driver is not None:
             offers, is_leaving = self._offers(), self._is_leaving
             self._driver.do(
-                "offers",
                 lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=self._promise_seconds),
             )
 
@@ -399,17 +401,14 @@ class RaftElection:
             self._offers_changed.set()
             return
         self._offer()
-        has_successor = Latest(False)
-
-        def resign(node: Node, now: float) -> Ready:
-            has_successor.set(node.has_successor(now))
-            return node.resign(now)
-
-        self._driver.do("resign", resign)
-        if has_successor.value:  # stay and vote until it leads
-            await self._state.wait_until(
-                lambda state: state is not None and state.leader not in (None, self._process.name)
-            )
+        node = self._driver.node
+        has_successor = node.has_successor(self._clock.now())
+        self._driver.do(Node.resign)
+        until = current_time() + SUCCESSOR_PROMISES * node.timing.promise_seconds
+        while has_successor and node.has_standing_peer and current_time() < until:  # all may stop together
+            with move_on_after(GATHER_SECONDS):
+                await self._state.wait_until(lambda it: it is not None and it.leader not in (None, self._process.name))
+                return
 
     def _count(self, state: SoftState) -> int:
         """Return how many groups are held here, or are to be."""

@@ -17,7 +17,7 @@ from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.messages import Offer
-from kubevip_election_raft._consensus.values.ready import Ready, SoftState
+from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 from kubevip_election_raft._machine.driver import Clock, Driver
 from kubevip_election_raft._plain import parse, to_plain
@@ -77,11 +77,6 @@ async def handing_over(
     :param ask_for: notes how long promises are to be for the handover; returns how long they are to be, all in all.
     :raises ElectionError: when the voters do not promise that in time.
     """
-    has_successor = Latest(False)
-
-    def resign(node: Node, now: float) -> Ready:
-        has_successor.set(node.has_successor(now))
-        return node.resign(now) if has_successor.value else node.tick(now)
 
     def lasts(state: SoftState | None) -> bool:
         """Return whether nothing is on its way to another member, and nobody else can hold what is held here."""
@@ -94,11 +89,11 @@ async def handing_over(
             raise ElectionError("a group is on its way to another member; try again")
         return Handover(state={"member": to_plain(driver.node.continuation(clock.now())), "secret": secret.hex()})
 
-    driver.do("resign", resign)
-    if has_successor.value:
+    if driver.node.has_successor(clock.now()):
+        driver.do(Node.resign)
         with move_on_after(LEADER_SECONDS):
             await state.wait_until(lambda it: it is not None and it.leader not in (None, driver.node.process.name))
-    driver.do("lengthen", lambda node, now: node.lengthen(ask_for(CLOCK_RATIO * seconds + 1.0), now))
+    driver.do(lambda node, now: node.lengthen(ask_for(CLOCK_RATIO * seconds + 1.0), now))
     try:
         with move_on_after(PROMISE_SECONDS) as limit:
             await state.wait_until(lasts)
@@ -106,7 +101,7 @@ async def handing_over(
             raise ElectionError(f"too few members promise what this node holds for {seconds:.0f} s; try again")
         yield describe
     finally:
-        driver.do("lengthen", lambda node, now: node.lengthen(ask_for(0.0), now))
+        driver.do(lambda node, now: node.lengthen(ask_for(0.0), now))
 
 
 class Inheritance:

@@ -221,10 +221,10 @@ class LeaderRequests:
 
         with self.asked(found.set) as number:
             if leader == self._own:
-                driver.do(type(request).__name__, decide)
+                driver.do(decide)
             else:
                 numbered = evolve(request, request=number)
-                driver.do((leader, type(request).__name__), lambda node, now: node.request(leader, numbered, now))
+                driver.do(lambda node, now: node.request(leader, numbered, now))
             with move_on_after(ANSWER_SECONDS):
                 await found.wait_until(lambda answer: answer is not None)
         return found.value

@@ -15,7 +15,7 @@ import types
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache, partial
-from itertools import groupby
+from itertools import groupby, repeat
 from json.encoder import encode_basestring_ascii as _quote
 from operator import attrgetter
 from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
@@ -92,10 +92,23 @@ def _parse_runs(cls: type[Any], key: str, value: Any) -> tuple[Any, ...]:
         if key not in parse_dict(run, cls.__name__):
             raise ShapeError(f"{cls.__name__}: {key} is missing")
         fields = parse_others({**run, key: ""})
-        for name in _check_list(run[key], LONGEST_LIST - len(items)) if type(run[key]) is list else (run[key],):
-            fields[key] = parse_name(name)
-            items.append(build(cls, fields))
+        if type(run[key]) is list:
+            names = [*map(parse_name, _check_list(run[key], LONGEST_LIST - len(items)))]
+            items += _copy_for_each(build(cls, fields), key, names)
+        else:
+            items.append(build(cls, {**fields, key: parse_name(run[key])}))
     return tuple(_check_list(items))
+
+
+def _copy_for_each(model: Any, key: str, names: list[str]) -> list[Any]:
+    """Return a copy of a frozen value for each name. Filling their slots skips the checks that `model` has passed."""
+    cls = model.__class__
+    copies: list[Any] = [object.__new__(cls) for _ in names]
+    for field, _ in writers(cls):
+        values = names if field == key else repeat(getattr(model, field))
+        fill: Callable[[object, object], None] = getattr(cls, field).__set__
+        deque(map(fill, copies, values), maxlen=0)  # runs the map, and keeps nothing
+    return copies
 
 
 def _remembering(parse_item: Parser) -> Parser:

@@ -66,7 +66,7 @@ class Releases:
         while True:
             await self._has_withdrawn.wait()
             self._has_withdrawn = Event()
-            driver.do("withdrawn", self._release_withdrawn)
+            driver.do(self._release_withdrawn)
 
     def _release_withdrawn(self, node: Node, now: float) -> Ready:
         groups, self._withdrawn = self._withdrawn, []
@@ -85,5 +85,5 @@ class Releases:
         finally:
             self._unwanted = None
             if self._driver is not None:
-                self._driver.do(("release", *groups), lambda node, now: node.release(groups, now))
+                self._driver.do(lambda node, now: node.release(groups, now))
             is_released.set()

@@ -87,6 +87,11 @@ class Node(Receiver):
         """Return whether this member leads and somebody can succeed it."""
         return self._leader is not None and bool(self._successors(now))
 
+    @property
+    def has_standing_peer(self) -> bool:
+        """Whether another voter would lead, by its last offers."""
+        return bool(self.peers.order_successors(self._possible_heirs, -math.inf, for_others=self._leads_for_others))
+
     def promised_to(self, group: str, now: float) -> str | None:
         """Return the member to which this one has promised `group`."""
         process = self._voter.promises.holder(group, now)
@@ -229,6 +234,9 @@ class Node(Receiver):
         marked = tuple(
             [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
         )
+        if marked and not self.offers.offers:  # starting its groups kept it busy, which says nothing of holding them
+            self.overload.forget()
+            self._note_lateness(0.0, now)
         new = evolve(self.offers, offers=marked, is_leaving=is_leaving)
         self._holder.ask_for_at_least(promise_seconds, now)
         if new != self.offers:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Hashable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -85,7 +85,7 @@ class Driver:
         self._rings_at = math.inf
         self._turns_left = 0  # before a late alarm counts
 
-    def do(self, key: Hashable, action: Action) -> None:
+    def do(self, action: Action) -> None:
         """Put something to the node, now."""
         if self._clock.has_slept():
             logger.warning("the machine was suspended: this member gives up leadership and all groups")
@@ -94,7 +94,7 @@ class Driver:
 
     def receive_messages(self, sender: Process, messages: Sequence[Message]) -> None:
         """Put a member's batch of messages to the node; the node's replies leave together."""
-        self.do("messages", partial(_deliver_messages, sender, messages))
+        self.do(partial(_deliver_messages, sender, messages))
 
     def reply(self, sender: Process, message: Message) -> Message | None:
         """Return the answer to a message that only prolongs promises; None: it has to be heard as any other."""
@@ -156,7 +156,7 @@ class Driver:
             self._alarm.set(0)
             return
         self._rings_at = math.inf
-        self.do("tick", _tick)
+        self.do(_tick)
 
     async def _save(self, limiter: CapacityLimiter) -> None:
         while True:
@@ -165,14 +165,14 @@ class Driver:
             ready = self._unsaved
             assert ready is not None
             seconds = await to_thread.run_sync(partial(self._disk.save, ready), limiter=limiter)
-            if seconds > LATE_SAVE * self.node.timing.promise_seconds:
+            if ready.hard_state is not None and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3
                 )
             self._unsaved = None
             if ready.messages:
                 self._send(ready.messages)
-            self.do("saved", partial(_saved, ready))
+            self.do(partial(_saved, ready))
 
 
 def _tick(node: Node, now: float) -> Ready:

@@ -38,6 +38,11 @@ class Overload:
         """By how much it was late at most, of the last times."""
         return max((seconds for _, seconds in self._late), default=0.0)
 
+    def forget(self) -> None:
+        """Forget all lateness so far; the next deadline that is kept brings the usual time spans back."""
+        self._late.clear()
+        self._late_at = -math.inf
+
     def record_delay(self, seconds: float, now: float) -> bool:
         """Note that something was done that was due `seconds` ago; return whether the time spans changed."""
         before = self.timing
