@@ -712,8 +712,8 @@ class World:
         match message:
             case VoteResponse(is_granted=True):
                 is_saved = disk.hard_state.term == message.term and disk.hard_state.vote is not None
-            case VoteRequest():
-                is_saved = last_index >= message.last_index
+            case VoteRequest():  # with the term on its disk, no later run of it stands in that term
+                is_saved = disk.hard_state.term == message.term or last_index >= message.last_index
             case AppendResponse() if message.matched:
                 is_saved = disk.hard_state.term == message.term and last_index >= message.matched
             case _:
