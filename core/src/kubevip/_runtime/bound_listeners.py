@@ -85,7 +85,7 @@ class BoundListeners:
 
     def listen_at_once(self, tenure: Tenure) -> bool:
         """Have all listen, if none needs longer than that; return whether they do."""
-        if not self.wanted.value and not self.has_any:
+        if self._tenure is tenure or not (self.wanted.value or self.has_any):
             self._tenure = tenure
             return True
         tasks = [task for _, task in self._running.values()]

@@ -61,6 +61,10 @@ class ReadyAddress:
     attempt: _Attempt | None = None
     """The last request by which it was to be raised together with others."""
 
+    def listen_at_once(self, tenure: Tenure) -> bool:
+        """Have its listeners listen, unless a newer tenure asks for it; return whether they do."""
+        return self.attempt is not None and self.attempt.tenure is tenure and self.listeners.listen_at_once(tenure)
+
 
 #: An address that is ready, and the tenure in which it is to be raised.
 _Led = tuple[ReadyAddress, "Tenure"]
@@ -209,8 +213,7 @@ class Takeovers:
                 for address in self._ready.get(each.tenure.group, ()):
                     if address.attempt is None or address.attempt.tenure is not each.tenure:
                         address.attempt = each
-                        if address.listeners.listen_at_once(each.tenure):
-                            led.append((address, each.tenure))
+                        led.append((address, each.tenure))
             await self._raise_for(begun, led, tasks)
 
     async def _keep_catching_up(self, tasks: TaskGroup) -> None:
@@ -219,11 +222,7 @@ class Takeovers:
             await sleep(COLLECT_SECONDS)
             self._has_late = Event()
             late, self._late = self._late, []
-            led = [
-                (address, each.tenure)
-                for address, each in late
-                if each.tenure.remaining_seconds > 0 and address.listeners.listen_at_once(each.tenure)
-            ]
+            led = [(address, each.tenure) for address, each in late]
             await self._raise_for([each for _, each in late], led, tasks)
 
     async def _raise_for(self, waiting: Sequence[_Attempt], led: Sequence[_Led], tasks: TaskGroup) -> None:
@@ -291,22 +290,31 @@ async def _raise(led: Sequence[_Led], at_once: int, summary: Summary) -> list[_L
 
 
 async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[_Led], at_once: int) -> None:
-    """Have addresses raised by one announcer after the other, and note it in each.
+    """Have listeners listen, then addresses raised by one announcer after the other, and note it in each.
 
     While the first addresses are with the second announcer, the next ones are with the first.
     """
     stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
 
-    async def raise_some(some: Sequence[_Led]) -> None:
-        times: list[float] = []
-        for announcer, turn in stages:
+    async def pass_stages(some: Sequence[_Led], times: list[float], end: int) -> Sequence[_Led]:
+        for announcer, turn in stages[len(times) : end]:
             async with turn:
                 names = await announcer.raise_all([(address.vip, tenure) for address, tenure in some])
             times.append(current_time())
             some = [(address, tenure) for address, tenure in some if address.vip.name in names]
-        for address, tenure in some:
+        return some
+
+    async def finish(some: Sequence[_Led], times: list[float]) -> None:
+        for address, tenure in await pass_stages(some, times, len(stages)):
             address.raised_in, address.raised_at = tenure, times
 
     async with create_task_group() as tg:
-        for start in range(0, len(led), at_once):
-            tg.start_soon(raise_some, led[start : start + at_once])
+        async for start in in_turns(range(0, len(led), at_once), 1):
+            now, times = current_time(), list[float]()
+            listening = [
+                (address, tenure)
+                for address, tenure in led[start : start + at_once]
+                if tenure.valid_until > now and address.listen_at_once(tenure)
+            ]
+            if listening:
+                tg.start_soon(finish, await pass_stages(listening, times, 1), times)
