@@ -21,6 +21,7 @@ from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, 
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
 from kubevip_announce_arp._upkeep.leaders import Leaders
 from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
+from kubevip_announce_arp._upkeep.reports import Reports, Troubles
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Iterable
@@ -77,6 +78,7 @@ class Upkeep:
         self._wake, self._guarding = Event(), Event()
         self.is_over = False
         self._is_check_due, self._sleeps_until = True, math.inf
+        self._reports = Reports(self.report)
         self._lifetimes = Lifetimes(renew_seconds, None if unfenced else self.lives_until)
 
     def lives_until(self, held: Held) -> float:
@@ -91,6 +93,7 @@ class Upkeep:
                 tg.start_soon(self._thread.run)
                 tg.start_soon(self._guard)
                 tg.start_soon(self._check)
+                tg.start_soon(self._reports.run)
                 while True:
                     self._sleeps_until = self._due_at()
                     with move_on_at(self._sleeps_until):
@@ -300,16 +303,19 @@ class Upkeep:
                 lowering.append(held)
         return lowering
 
-    def _troubles(self) -> tuple[dict[int, str], str, frozenset[str]]:
+    def _troubles(self) -> Troubles:
         carriers = {index: carrier.told for index, carrier in self.carriers.items()}
-        return carriers, self.fence.problem, self.leaders.shut
+        return Troubles(carriers, self.fence.problem, self.leaders.shut)
 
-    def _report_health(self, before: tuple[dict[int, str], str, frozenset[str]], put: Iterable[Held]) -> None:
+    def _report_health(self, before: Troubles, put: Iterable[Held]) -> None:
         """Report how those do that were put up; all, if that may have changed: renewals change nothing."""
-        if shut := self.leaders.shut - before[2]:
+        now = self._troubles()
+        if shut := now.shut - before.shut:
             _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
-        for held in put if self._troubles() == before else self.held.values():
+        for held in put:
             self.report(held)
+        if now != before:
+            self._reports.tell(self.held.values(), may_pass=now._replace(shut=before.shut) == before)
 
     def _plan(self, now: float, putting: list[Held], lowering: list[Held]) -> Work:
         for held in lowering:

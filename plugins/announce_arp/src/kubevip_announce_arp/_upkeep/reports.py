@@ -1,0 +1,62 @@
+"""Tells the core how held addresses do when that changes for all of them: of thousands, some in each turn."""
+
+from __future__ import annotations
+
+from itertools import islice
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import Event, move_on_after, sleep
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection
+
+    from kubevip_announce_arp._upkeep.held import Held
+
+#: A report takes the core some ten microseconds.
+AT_ONCE, _PAUSE_SECONDS = 64, 0.002
+
+#: A fence that was late opens with the next renewal. To report that of many addresses would move all of them away from
+#: a node that is only busy, and make the next one busy.
+PASSING_SECONDS = 0.5
+
+
+class Troubles(NamedTuple):
+    """What concerns many addresses: the trouble of each link by its index, that of the fence, and the shut groups."""
+
+    links: dict[int, str]
+    fence: str
+    shut: frozenset[str]
+
+
+class Reports:
+    """Calls `report` for addresses, which says how each does at that moment."""
+
+    def __init__(self, report: Callable[[Held], None]) -> None:
+        self._report = report
+        self._waiting: dict[Held, None] = {}
+        self._has_any, self._is_urgent = Event(), Event()
+
+    def tell(self, addresses: Collection[Held], *, may_pass: bool) -> None:
+        """Report a few addresses now, and many soon; a while later if their trouble `may_pass` by itself."""
+        if len(addresses) <= AT_ONCE:
+            for held in addresses:
+                self._report(held)
+            return
+        self._waiting |= dict.fromkeys(addresses)
+        self._has_any.set()
+        if not may_pass:
+            self._is_urgent.set()
+
+    async def run(self) -> None:
+        """Report those that wait, until cancelled."""
+        while True:
+            await self._has_any.wait()
+            with move_on_after(PASSING_SECONDS):
+                await self._is_urgent.wait()
+            while some := tuple(islice(self._waiting, AT_ONCE)):
+                for held in some:
+                    del self._waiting[held]
+                    if not held.is_leaving:
+                        self._report(held)
+                await sleep(_PAUSE_SECONDS)
+            self._has_any, self._is_urgent = Event(), Event()

@@ -1,0 +1,51 @@
+"""How the health of many addresses reaches the core."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from anyio import create_task_group, current_time, sleep
+
+from kubevip_announce_arp._upkeep.reports import AT_ONCE, PASSING_SECONDS, Reports
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+class Address:
+    is_leaving = False
+
+
+async def told_at(addresses, *may_pass):
+    told, began = {}, current_time()
+    reports = Reports(lambda address: told.update({address: current_time() - began}))
+    async with create_task_group() as tg:
+        tg.start_soon(reports.run)
+        for each in may_pass:
+            reports.tell(addresses, may_pass=each)
+            await sleep(0.1)
+        await sleep(2)
+        tg.cancel_scope.cancel()
+    return told
+
+
+@pytest.mark.parametrize(
+    ("count", "may_pass", "first"),
+    [(3, [True], 0), (1000, [False], 0), (1000, [True], PASSING_SECONDS), (1000, [True, False], 0.1)],
+)
+async def test_all_are_reported_and_never_many_at_once(count, may_pass, first):
+    told = await told_at([Address() for _ in range(count)], *may_pass)
+    assert len(told) == count
+    assert min(told.values()) == pytest.approx(first)
+    assert max(Counter(told.values()).values()) <= AT_ONCE
+
+
+async def test_address_that_left_meanwhile_is_not_reported():
+    addresses = [Address() for _ in range(100)]
+    addresses[0].is_leaving = True
+    assert [*await told_at(addresses, False)] == addresses[1:]
