@@ -29,7 +29,7 @@ _MIDDLE, _NEVER = 1, 1_000_000_000
 _FEW_LOTS = 5
 _SETTLE_SECONDS = 60.0
 #: With many items a takeover replaces more than a lot in a second.
-_MANY_ITEMS, _LOOK_SECONDS = 500, 0.5
+_MANY_ITEMS, _LOOK_SECONDS, _SELDOM_SECONDS = 250, 0.5, 5.0
 _GROWTH, _SPARE_BYTES = 2, 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
 _ITEM_BYTES = 40_000
@@ -85,8 +85,11 @@ class GarbageCollection:
                 gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
 
     def collect_overdue(self) -> None:
-        """Look through the young objects if they are many. Python subtracts the old ones that died, and would wait."""
-        if gc.isenabled() and len(gc.get_objects(0)) > _YOUNG:
+        """Look through the young objects if they are many, so that the next takeover does not have to.
+
+        Python subtracts the old objects that died from the young ones, and may wait until these are many lots.
+        """
+        if gc.isenabled() and len(gc.get_objects(0)) + len(gc.get_objects(1)) > _YOUNG // 3:
             gc.collect(1)
 
     async def keep_settling(self) -> None:
@@ -94,8 +97,9 @@ class GarbageCollection:
         while True:
             with move_on_after(_SETTLE_SECONDS):
                 while True:
-                    await sleep(_LOOK_SECONDS if self._items() > _MANY_ITEMS else _SETTLE_SECONDS / 10)
-                    self.collect_overdue()
+                    if has_many := self._items() > _MANY_ITEMS:
+                        self.collect_overdue()
+                    await sleep(_LOOK_SECONDS if has_many else _SELDOM_SECONDS)
             self.settle()
 
     def _next_limit(self) -> int:
