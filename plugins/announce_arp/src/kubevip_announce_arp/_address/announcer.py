@@ -236,8 +236,11 @@ class AddressAnnouncer:
         raised: set[str] = set()
         while free:
             async with self._raising:
-                raised.update(await self._raise_free(free[:_RAISED_AT_ONCE]))
-                del free[:_RAISED_AT_ONCE]
+                some, free = free[:_RAISED_AT_ONCE], free[_RAISED_AT_ONCE:]
+                raised.update(await self._raise_free(some))
+            if to_ask and self._inquiry is not None:  # or a lease that lapses now would have the network asked again
+                for address in [vip.address for vip, *_ in some if vip.name in raised]:
+                    self._inquiry.record_announcement(address)
         return raised
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
@@ -254,8 +257,6 @@ class AddressAnnouncer:
         for held in raising:
             if held.problem:
                 self._upkeep.lower_unclaimed(held)
-            elif self._inquiry is not None:  # or a lease that lapses now would have the network asked again
-                self._inquiry.record_announcement(held.vip.address)
         raised = frozenset(held.vip.name for held in raising if not held.problem)
         if raised:
             devices = ", ".join(sorted({held.place.device for held in raising}))

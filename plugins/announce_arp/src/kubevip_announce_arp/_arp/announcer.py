@@ -172,11 +172,8 @@ class ArpAnnouncer:
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`."""
-        segment_at, marks_of, is_forwarding = (
-            cache(self._working_segment),
-            cache(self._marks.own),
-            cache(_is_forwarding),
-        )
+        segment_at, marks_of = cache(self._working_segment), cache(self._marks.own)
+        is_forwarding = cache(_is_forwarding)
         burst: list[Announcement] = []
         for vip, tenure in led:
             if (segment := segment_at(self._prepared.get(vip.address, 0))) is not None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import socket
+from functools import cached_property
 from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import TYPE_CHECKING
 
@@ -51,7 +52,7 @@ class Device:
         """Whether it is `lo`, behind which there is no network."""
         return bool(self.flags & _LOOPBACK)
 
-    @property
+    @cached_property
     def trouble(self) -> str:
         """Why nothing gets through it at the moment; "" when it works."""
         if not self.is_up:
@@ -197,7 +198,8 @@ class Devices:
 
     def where(self, address: IPAddress) -> tuple[AddressEvent, ...]:
         """Return all places where the machine has `address`."""
-        return tuple(self._addresses.get(address, {}).values())
+        entries = self._addresses.get(address)
+        return tuple(entries.values()) if entries else ()
 
     def has(self, index: int, address: IPAddress) -> bool:
         """Return whether `address` is on the device of that index, as a host address."""

@@ -200,9 +200,7 @@ class Upkeep:
             place = Place(
                 address=vip.address, group=tenure.group, index=device.index, device=device.name, subnet=subnet
             )
-        held = self.held[vip.address] = Held(
-            vip=vip, tenure=tenure, report=report, place=place, put=tried, lowered=tried
-        )
+        held = self.held[vip.address] = Held(vip, tenure, report, place, tried, tried)
         self.leaders.join(tenure)
         if device.index not in self.carriers:
             self.carriers[device.index] = CarrierFilter(device.trouble)
@@ -353,15 +351,16 @@ class Upkeep:
         self.leaders.note_opened(work.renew, outcome.opened, work.until)
         self.fence.note_outcome(outcome, was_checked=work.check)
         for held in putting:
-            problem = outcome.failed.get(held.place.address, "")
+            problem = outcome.failed.get(held.place.address, "") if outcome.failed else ""
             if held.is_entered and problem and problem != held.problem:
                 _logger.warning("missing vip=%s: %s", held.vip.name, problem)
             elif not problem and held in self.missing:
                 _logger.info("restored vip=%s", held.vip.name)
             held.problem, held.put_in_reading = problem, self._devices.readings
-            held.put.set()
             if held.is_entered and self._is_held(held):
                 (self.missing.add if problem else self.missing.discard)(held)
+        for tried in {held.put for held in putting}:
+            tried.set()
         for held in lowering:
             held.problem = outcome.still_up.get(held.place.address, "")
             held.lowered.set()
@@ -376,13 +375,16 @@ class Upkeep:
 
     def _leave_out_downed(self, putting: list[Held]) -> None:
         """Put nothing on a device that is switched off: an IPv6 address would not work when it is switched on."""
-        for held in tuple(putting):
-            device = self._devices.device(held.place.index)
-            if device is None or not device.is_up:
-                putting.remove(held)
+        for index in {held.place.index for held in putting}:
+            device = self._devices.device(index)
+            if device is not None and device.is_up:
+                continue
+            downed = [held for held in putting if held.place.index == index]
+            putting[:] = [held for held in putting if held.place.index != index]
+            for held in downed:
                 held.problem = device.trouble if device is not None else f"the device {held.place.device} is gone"
                 held.put.set()
-                self.report(held)
+            self._reports.tell(downed, may_pass=False)
 
     def _is_held_again(self, held: Held) -> bool:
         """Return whether an address is to stay: this node leads again, and raised it before the last tenure let go."""
