@@ -13,8 +13,8 @@ from kubevip_election_raft._candidate import Candidate
 from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._machine.driver import Clock
 
-#: So many candidacies are told at a time that they lead. Their addresses come up before the next are told: that takes so
-#: many times as long as the telling, on a fast machine as on a slow one.
+#: So many candidacies are told at a time that they lead. Their addresses come up before the next are told: that takes
+#: so many times as long as the telling, on a fast machine as on a slow one.
 TOLD_AT_ONCE, RAISING_PER_TELLING = 128, 4
 SHORTEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.002, 0.02
 #: News of other members' groups is told to so many at a time. More of it waits until the takeover is over.

@@ -39,7 +39,7 @@ logger = logging.getLogger("kubevip.app")
 
 #: A control process needs some milliseconds for a heartbeat, however many addresses it holds. A takeover of thousands
 #: is longer work, in which it must not be ordinary: on a busy machine it would lose them again.
-BURST_SECONDS, LONGEST_SECONDS = 0.1, 1.0
+BURST_SECONDS, LONGEST_SECONDS = 0.1, 0.5
 
 #: The kernel counts a slice in ticks, and rounds up. A shorter pause may be over before the thread has left.
 SLICE_SECONDS, _SHORT_PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.008, 0.0001, 0.004
