@@ -2,7 +2,7 @@
 
 Real nodes write and read real frames and state files, in one thread and on virtual time; sockets, TLS, the wait for the
 disk and the core are not in it. Two members hold half of the groups each. One of them is killed or stopped, and the
-third one takes over: from a stopped one in parts of 64, whose costs are added up.
+third one takes over: from a stopped one in parts, whose costs are added up.
 A step is all that a member does for one event, or one save: so long its event loop would wait.
 
 `make bench-placing`, or python benchmarks/placing.py [--json FILE] [--rounds N].

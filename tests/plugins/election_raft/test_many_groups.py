@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus import replicator
-from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, NEW_GROUPS_PER_PART, PART_SECONDS
+from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -153,7 +153,7 @@ def test_groups_leave_a_holder_that_answers_in_parts() -> None:
     group.offer("n1", is_leaving=True)
     assert group["n1"].held_by_me == 0
     group.advance(PART_SECONDS / 2)
-    for left in (150 - GROUPS_PER_PART, 150 - 2 * GROUPS_PER_PART, 0):
+    for left in (121, 92, 63, 34, 5, 0):  # a sixteenth of all groups at a time
         assert (count_held(group)[0], sum(count_held(group))) == (left, 450)
         group.advance(PART_SECONDS)
 
@@ -168,7 +168,7 @@ def test_groups_move_at_once_when_their_holder_gives_up() -> None:
 
 def test_leader_removes_a_member_after_its_last_part() -> None:
     group = hold_150_each()
-    for _ in range(40):
+    for _ in range(50):
         group["n1"].change_members(MemberRecord(name="n3"), is_removal=True, now=group.now)
         group.do("n1", Node.tick)
         group.advance(0.01)

@@ -14,7 +14,7 @@ from itertools import groupby, islice
 
 from attrs import define, field, frozen
 
-from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, NEW_GROUPS_PER_PART, Parts
+from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART, Parts, choose_part_size
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
@@ -88,8 +88,8 @@ class Placer:
     #: when the groups move that had to wait last
     next_part_at: float = -math.inf
     _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
-    _moves: Parts = field(factory=lambda: Parts(GROUPS_PER_PART))
-    _firsts: Parts = field(factory=lambda: Parts(NEW_GROUPS_PER_PART))
+    _moves: Parts = field(factory=Parts)
+    _firsts: Parts = field(factory=Parts)
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
     _stands: Mapping[str, Stand] = field(factory=dict[str, Stand])  # that were looked at last
     _offered_at: dict[str, float] = field(factory=dict[str, float])
@@ -126,8 +126,10 @@ class Placer:
         most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(stands), FEW_MEMBERS), 1)
         urgent = tuple(islice(self._decide_each(orphans.items(), stands, load, now), most))
         waiting, new = iter(served.items()), ((group, "first") for group in self._unplaced)
-        moves = self._moves.admit(self._decide_each(waiting, stands, load, now), now)
-        firsts = self._firsts.admit(self._decide_each(new, stands, load, now), now)
+        moves = self._moves.admit(
+            self._decide_each(waiting, stands, load, now), choose_part_size(len(self.wanted)), now
+        )
+        firsts = self._firsts.admit(self._decide_each(new, stands, load, now), NEW_GROUPS_PER_PART, now)
         self._postponed = [group for group, _ in waiting]
         if self._postponed:
             self.next_part_at = self._moves.next_at
