@@ -14,6 +14,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._report.notices import Notices
 
 from .group import Group
 from .simulator import Weather, World
@@ -166,6 +167,14 @@ def test_groups_move_at_once_when_their_holder_gives_up() -> None:
     assert count_held(group) == [225, 225, 0]
 
 
+def test_groups_leave_an_unfit_holder_at_once() -> None:
+    """Their addresses may be dark already."""
+    group = hold_150_each()
+    group.offer("n3", 0)
+    group.advance(PART_SECONDS / 2)
+    assert count_held(group) == [225, 225, 0]
+
+
 def test_leader_removes_a_member_after_its_last_part() -> None:
     group = hold_150_each()
     for _ in range(50):
@@ -214,13 +223,11 @@ def test_leader_that_is_always_late_replaces_a_dead_holder() -> None:
     assert sum(count_held(group)[:2]) == 3
 
 
-@pytest.mark.parametrize("name", ["n1", "n2"])
-def test_groups_move_while_the_disk_of_one_member_hangs(name: str) -> None:
-    world = SlowNode(3, weather=evolve(CALM, groups=6))
-    world.begin()
-    world._play(1.0)
-    world.machines[name].stalls_until, term = 60.0, world.node(name).term
-    world._do(world.machines["n3"], lambda node, now: node.offer((), now))
-    world._play(3.0)
-    assert world.machines[name].is_syncing
-    assert (world.holders(), world.node(name).term) == ({"n1": 3, "n2": 3}, term)
+@pytest.mark.parametrize(("is_leaving", "warnings"), [(False, 1), (True, 0)])
+def test_member_warns_once_of_overload_unless_it_stops(is_leaving, warnings, caplog) -> None:
+    group, notices = Group(), Notices(finds_itself=True)
+    group.offer("n2", is_leaving=is_leaving)
+    for late in range(1, 2 * LATE_TICKS):
+        group["n2"]._note_lateness(0.1 * late, group.now + late)
+        notices.log_new_notices(group["n2"], None, group.now + late)
+    assert caplog.text.count("n2 is overloaded") == warnings

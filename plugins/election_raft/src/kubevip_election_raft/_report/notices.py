@@ -37,11 +37,13 @@ class Notices:
         else:
             own_notices = (waits(node, own), of_configuration(node))
             notices = frozenset(filter(None, (*own_notices, *of_others(node, now))))
-        if node.overload.is_there and not self._is_overloaded:  # once, although its figures change
+        # Once, although its figures change. A member that stops is busy with that, which is no news.
+        if node.overload.is_there and not (self._is_overloaded or node.offers.is_leaving):
+            self._is_overloaded = True
             logger.warning("%s", of_overload(node))
         if self._is_overloaded and not node.overload.is_there:
+            self._is_overloaded = False
             logger.info("%s keeps up again: its promises are as short as before", node.process.name)
-        self._is_overloaded = node.overload.is_there
         for notice in sorted(notices - self._logged):
             logger.warning("%s", notice)
         self._logged = notices

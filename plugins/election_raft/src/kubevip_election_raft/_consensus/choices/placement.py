@@ -85,7 +85,7 @@ class Placer:
     gone: frozenset[str] = frozenset()
     #: when to look again although nothing happened
     look_at: float = math.inf
-    #: when the groups move that had to wait last
+    #: when the next part of the postponed groups moves; afterwards, when the last part did
     next_part_at: float = -math.inf
     _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
     _moves: Parts = field(factory=Parts)
@@ -118,19 +118,19 @@ class Placer:
         self.look_at = math.inf
         self._note_who_is_there(stands, now)
         self._note_offers(stands)
-        orphans, served = self._find_doubtful(stands, gone)
+        dark, served = self._find_groups_to_move(stands, gone)
         self._postponed = []
-        if not (orphans or served or self._unplaced):
+        if not (dark or served or self._unplaced):
             return ()
         load = dict(self.load(stands))
         most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(stands), FEW_MEMBERS), 1)
-        urgent = tuple(islice(self._decide_each(orphans.items(), stands, load, now), most))
+        urgent = tuple(islice(self._decide_each(dark.items(), stands, load, now), most))
         waiting, new = iter(served.items()), ((group, "first") for group in self._unplaced)
         moves = self._moves.admit(
             self._decide_each(waiting, stands, load, now), choose_part_size(len(self.wanted)), now
         )
         firsts = self._firsts.admit(self._decide_each(new, stands, load, now), NEW_GROUPS_PER_PART, now)
-        self._postponed = [group for group, _ in waiting]
+        self._postponed = [group for group, _ in waiting]  # the part had no room for these
         if self._postponed:
             self.next_part_at = self._moves.next_at
         self.look_at = now if len(urgent) == most else min(self.look_at, self._moves.next_at, self._firsts.next_at)
@@ -138,38 +138,38 @@ class Placer:
 
     def count_kept(self, name: str) -> int:
         """Return how many groups stay with a leaving member after the last part, because nobody else takes them."""
-        kept = own = {group for group in self._postponed if self.wanted[group].process.name == name}
-        for stand in self._stands.values():
-            if not stand.is_leaving:
-                kept = kept.difference(stand.offers)
-        return self.held[name] - len(own) + len(kept)
+        takers = [stand for stand in self._stands.values() if not stand.is_leaving]
+        postponed = [group for group in self._postponed if self.wanted[group].process.name == name]
+        return self.held[name] - sum(any(group in taker.offers for taker in takers) for group in postponed)
 
-    def _find_doubtful(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the groups that have lost their holder, and those that may have to leave a holder that still does.
+    def _find_groups_to_move(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
+        """Return the groups that may be dark and move at once, and those that are served and move in parts.
 
-        Each comes with the reason to move it; "" where its holder could keep it.
+        Each comes with the reason to move it; "" where it moves only if another member is better than its holder.
         """
-        orphans, served = dict[str, str](), dict[str, str]()
+        dark, served = dict[str, str](), dict[str, str]()
         for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
             stand, stopped = stands.get(placement.process.name), f"{placement.process.name} stopped"
             if stand is None or stand.process != placement.process:
                 if why := gone(placement.process):  # else it may well be there
-                    orphans |= dict.fromkeys(groups, why)
+                    dark |= dict.fromkeys(groups, why)
                 continue
             for group in groups:
                 offer = stand.offers.get(group)
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
-                    orphans[group] = stopped
+                    dark[group] = stopped
                 elif stand.is_leaving:
                     served[group] = stopped
+                elif offer.fitness == 0:
+                    dark[group] = ""
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer:
                     served[group] = ""
-        return orphans, served
+        return dark, served
 
     def _decide_each(
         self, groups: Iterable[tuple[str, str]], stands: Mapping[str, Stand], load: dict[str, int], now: float
     ) -> Iterator[Placed]:
-        """Yield the moves of doubtful groups, and keep `load` up to date; look no further than the caller reads."""
+        """Yield the moves of these groups, and keep `load` up to date; look no further than the caller reads."""
         takers = sorted([stand for stand in stands.values() if not stand.is_leaving], key=self._precedence)
         for group, why in groups:
             if (placed := self._decide_one(group, why, stands, takers, load, now)) is not None:
