@@ -186,7 +186,7 @@ class Promises:
         new = [claim for claim in claims if covered.get(claim.group) is not claim]
         if len(covered) + len(new) > len(claims):  # it asks for some no more
             same = {claim.group for claim in claims if covered.get(claim.group) is claim}
-            self._uncover(granted, [group for group in covered if group not in same])
+            self._stop_prolonging(granted, [group for group in covered if group not in same])
         granted.period.until = until
         refused = self._judge(granted, new, agreed, now)
         granted.claims = claims if not refused and len(covered) == len(claims) else None
@@ -195,9 +195,9 @@ class Promises:
     def judge_again(self, groups: Collection[str]) -> None:
         """Have the next claims to `groups` judged, and not just prolonged: they were placed anew, or released."""
         for granted in self._granted.values():
-            self._uncover(granted, [*filter(granted.covered.__contains__, groups)])
+            self._stop_prolonging(granted, [*filter(granted.covered.__contains__, groups)])
 
-    def _uncover(self, granted: _Granted, groups: Iterable[str]) -> None:
+    def _stop_prolonging(self, granted: _Granted, groups: Iterable[str]) -> None:
         """Let the promises of these covered groups run out, while the period of the others is prolonged."""
         for promise, run in groupby(groups, self._given.get):
             ending = promise and evolve(promise, period=Period(promise.until))
@@ -268,7 +268,7 @@ class Promises:
 
         for (grant, placement, before), run in groupby(claims, facts_of):
             alike = {claim.group: claim for claim in run}
-            if (wait := self._find_wait(process, grant, placement, before, now)) is not None:
+            if (wait := self._find_refusal_seconds(process, grant, placement, before, now)) is not None:
                 refused |= dict.fromkeys(alike, min(wait, LONGEST_PROMISE_SECONDS))
             elif (
                 before is not None and before.until > granted.period.until
@@ -279,7 +279,7 @@ class Promises:
                 granted.covered |= alike
         return refused
 
-    def _find_wait(
+    def _find_refusal_seconds(
         self, process: Process, grant: Grant, agreed: Placement | None, before: Promise | None, now: float
     ) -> float | None:
         """Return for how long a claim is refused; 0 if its grant is out of date, None if it can be promised."""
