@@ -339,3 +339,19 @@ async def test_late_loop_reads_before_it_stands() -> None:
             tg.cancel_scope.cancel()
     assert sent == ["AppendResponse"]
     assert node.state.role is Role.FOLLOWER
+
+
+async def test_driver_warns_once_of_a_hung_disk(caplog: pytest.LogCaptureFixture) -> None:
+    caplog.set_level(logging.INFO, logger="kubevip.raft")
+    rig = Rig()
+    async with rig.running():
+        for _ in range(6):
+            rig.receive(HEARTBEAT)
+            rig.clock.time += 1.0
+        rig.disk.turns.put(None)
+        with fail_after(10):
+            while rig.driver.is_busy:
+                await sleep(0.001)
+    warning, relief = caplog.messages
+    assert warning.startswith("n1 has waited more than 2 s for its disk.")
+    assert relief.startswith("the disk works again")

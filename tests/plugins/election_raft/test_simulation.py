@@ -157,7 +157,7 @@ def promises_itself_more_than_its_disk_knows(node: Node) -> None:
 
 
 def answers_before_its_disk_does(node: Node) -> None:
-    node._send = lambda to, message: node._send_early((to,), message)
+    node._send_after_save = lambda to, message: node._send_early((to,), message)
 
 
 def lets_others_be_released_with_its_own(node: Node) -> None:

@@ -22,7 +22,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(status, "of_configuration", lambda node: "")
     monkeypatch.setattr(status, "count_of", lambda epoch: 0)
 
-    def describe(leader: str | None, guests: tuple[str, ...] = (), **heard: float) -> Any:
+    def describe(leader: str | None, guests: tuple[str, ...] = (), *, is_slow: bool = False, **heard: float) -> Any:
         role = Role.LEADER if leader == "n1" else Role.FOLLOWER if leader else Role.CANDIDATE
         names = ("n1", *(name for name in heard if name not in guests))
         node = SimpleNamespace(
@@ -35,7 +35,8 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             holding_timing=SimpleNamespace(promise_seconds=PROMISE),
             guests=dict.fromkeys(guests),
             promise_seconds=PROMISE,
-            overload=SimpleNamespace(is_there=False),
+            overload=SimpleNamespace(is_there=is_slow, longest_seconds=0.1),
+            has_hung_disk=lambda now: is_slow,
         )
         link = SimpleNamespace(round_trip_seconds=lambda: None, software="", config="", problem="")
         transport = SimpleNamespace(
@@ -81,3 +82,10 @@ def test_status_shows_guests_apart_from_the_quorum(described: Any) -> None:
     said = described("n1", guests=("n4", "n5", "n6"), n2=99.9, n3=99.9, n4=99.0, n5=90.0)
     assert said["quorum"] == "3/3"
     assert states(said) == ["leader", "follower", "follower", "guest", "unreachable", "guest"]
+
+
+def test_status_warns_of_overload_and_of_a_hung_disk(described: Any) -> None:
+    assert described("n1", n2=99.9)["warnings"] == []
+    overload, disk = described("n1", is_slow=True, n2=99.9)["warnings"]
+    assert overload.startswith("n1 is overloaded: heartbeats were up to 100 ms late.")
+    assert disk.startswith("n1 has waited more than 2 s for its disk.")

@@ -41,7 +41,7 @@ class Elector(Newcomer):
                 self._election_timer.wait(now, self._election_timer.rank + 1)
             else:
                 response = self._voter.put_off(request, self.timing.rank_seconds)
-        self._send(sender.name, response)
+        self._send_after_save(sender.name, response)
 
     def _on_vote(self, sender: Process, request: VoteRequest, now: float) -> None:
         self._found(now)
@@ -56,7 +56,7 @@ class Elector(Newcomer):
         if response.is_granted:  # 3.4: only this and a leader's word postpone one's own standing
             self._follow(None, now)
             self._election_timer.wait(now + self.timing.promise_seconds)
-        self._send(sender.name, response)
+        self._send_after_save(sender.name, response)
 
     def _on_answer(self, sender: Process, response: PreVoteResponse | VoteResponse, now: float) -> None:
         was_asking = self._role is Role.PRE_CANDIDATE
@@ -153,7 +153,7 @@ class Elector(Newcomer):
                 self._send_early(due, request)
             else:  # after a crash it could stand in the same term with a shorter log, and count the votes for this one
                 for name in due:
-                    self._send(name, request)
+                    self._send_after_save(name, request)
         if len(self._ballot.granted) >= self._quorum and self.process.name in self._ballot.granted:
             self._election_timer.lead()
             self._become_leader(now)

@@ -83,6 +83,10 @@ class Node(Receiver):
         """The number of groups that stay with this leader although it leaves: nobody else takes them."""
         return self._placer.count_kept(self.process.name) if self._placer is not None else 0
 
+    def has_hung_disk(self, now: float) -> bool:
+        """Return whether a save takes so long that this member lets others take its place."""
+        return self._outbox.is_hung(now)
+
     def has_successor(self, now: float) -> bool:
         """Return whether this member leads and somebody can succeed it."""
         return self._leader is not None and bool(self._successors(now))
@@ -323,7 +327,7 @@ class Node(Receiver):
         if self._voter.promises.free_at <= now:
             self._answer(self._voter.promises.answer_due_requests(self._agreed.placements, now), now)
         self._deadline = None
-        return self._outbox.hand_out(self._voter.hard_state)
+        return self._outbox.hand_out(self._voter.hard_state, now)
 
     def _plan_renewal(self, now: float) -> None:
         due, heartbeat_seconds = self._holder.beat_at, self.timing.heartbeat_seconds

@@ -228,24 +228,26 @@ class Replicator(Elector):
             log.compact(log.commit, self._agreed)
 
     def _hand_over(self, now: float) -> None:
-        """Let somebody else lead, if this leader stands for nothing and another member stands, and lacks nothing.
+        """Let a member lead that stands and lacks nothing, if this leader stands for nothing or its disk hangs.
 
         Among guests it leads whatever it stands for: it is elected to place groups on others.
         """
         stands = (self.offers.offers or self._leads_for_others) and self.process.name not in self._witnesses
-        if stands or self._leader is None or self._log.commit < self._log.last_index:
+        is_hung = self._outbox.is_hung(now)
+        if (stands and not is_hung) or self._leader is None or self._log.commit < self._log.last_index:
             return
         followers = self._leader.followers
         heirs = tuple(name for name in self._successors(now) if followers[name].matched == self._log.last_index)
         if heirs:
-            self._resign(heirs, f"{self.process.name} stands for nothing", now)
+            why = "cannot write to its disk" if is_hung else "stands for nothing"
+            self._resign(heirs, f"{self.process.name} {why}", now)
 
     # Following
 
     def _on_append(self, sender: Process, message: AppendEntries | InstallSnapshot, now: float) -> None:
         if message.term < self.term or message.term == self._resigned_term:
             # An answer with the newer term frees a member that is stuck with it (thesis 9.6 and etcd's CheckQuorum).
-            self._send(sender.name, AppendResponse(term=self.term, round=message.round))
+            self._send_after_save(sender.name, AppendResponse(term=self.term, round=message.round))
             return
         if message.term > self.term:
             self._enter_term(message.term, sender.name, now)
@@ -283,8 +285,8 @@ class Replicator(Elector):
             offers_version=self.offers.version,
             promise_seconds=longest_promise if longest_promise > message.seconds else 0.0,
         )
-        self._send(sender.name, response)
-        if self._outbox.is_saving and isinstance(message, AppendEntries):
+        self._send_after_save(sender.name, response)
+        if self._outbox.is_saving and not self._outbox.is_hung(now) and isinstance(message, AppendEntries):
             # That answer waits for the disk. This one vouches for no entry, and only says that this member lives.
             self._send_early((sender.name,), response if matched is None else evolve(response, matched=0))
 

@@ -17,6 +17,7 @@ from typing import Protocol
 from anyio import CapacityLimiter, Event, create_task_group, to_thread
 
 from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
 from kubevip_election_raft._consensus.values.messages import Message, Process, PromiseRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
@@ -80,6 +81,7 @@ class Driver:
         self._clock, self._disk, self._send, self._changed = clock, disk, send, changed
         self._state: SoftState | None = None
         self._unsaved: Ready | None = None
+        self._has_warned = False  # that this save hangs
         self._save_wanted = Event()
         self._alarm = Alarm(self._ring)
         self._rings_at = math.inf
@@ -133,6 +135,9 @@ class Driver:
             self._state = state
             self._changed(state)
         self._follow_deadline(now)
+        if self._unsaved is not None and not self._has_warned and (warning := describe_hung_disk(self.node, now)):
+            self._has_warned = True
+            logger.warning("%s", warning)
 
     def _follow_deadline(self, now: float) -> None:
         """Have the alarm ring sooner, or not in vain: each heartbeat puts it off."""
@@ -169,10 +174,22 @@ class Driver:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3
                 )
-            self._unsaved = None
+            if self._has_warned:
+                logger.info("the disk works again, after %.0f s", seconds)
+            self._unsaved, self._has_warned = None, False
             if ready.messages:
                 self._send(ready.messages)
             self.do(partial(_saved, ready))
+
+
+def describe_hung_disk(node: Node, now: float) -> str:
+    """Say that this member's disk hangs, and what follows from it; "" if it works."""
+    if not node.has_hung_disk(now):
+        return ""
+    return (
+        f"{node.process.name} has waited more than {HUNG_SECONDS:.0f} s for its disk. It cannot vote, and other "
+        "members take its addresses if they can. Check the disk of the state directory"
+    )
 
 
 def _tick(node: Node, now: float) -> Ready:

@@ -380,11 +380,11 @@ class Member:
         elif is_safe:
             self._send_early((to.name,), response)
         else:
-            self._send(to.name, response)
+            self._send_after_save(to.name, response)
 
     # Small things
 
-    def _send(self, to: str, message: Message) -> None:
+    def _send_after_save(self, to: str, message: Message) -> None:
         """Send when everything that this member decided is on its disk."""
         self._outbox.after_save.append(Outgoing(to, message))
 

@@ -10,6 +10,9 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.values.entries import HardState
 from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready
 
+#: A disk hangs when one save takes longer. Its member is then of no use for a majority, and lets others take its place.
+HUNG_SECONDS = 2.0
+
 
 class Outbox:
     """The messages of one member that have not left yet, and how far its disk is.
@@ -22,17 +25,21 @@ class Outbox:
         self._handed_out, self._log = saved, log
         self.early: list[Outgoing] = []
         self.after_save: list[Outgoing] = []
-        self.is_saving = False
+        self.is_saving, self._saving_since = False, 0.0
         self.safe_promise_seconds = saved.promise_seconds
 
-    def hand_out(self, hard_state: HardState) -> Ready:
+    def is_hung(self, now: float) -> bool:
+        """Return whether the save that is under way takes too long."""
+        return self.is_saving and now > self._saving_since + HUNG_SECONDS
+
+    def hand_out(self, hard_state: HardState, now: float) -> Ready:
         """Return what the caller can do now, once."""
         early, self.early = tuple(self.early), []
         if self.is_saving:
             # A disk that hangs fills no memory: any message may be lost, and the newest of a kind says most.
             self.after_save = [*{(it.to, type(it.message)): it for it in self.after_save}.values()]
             return Ready(early)
-        changed = None
+        changed, self._saving_since = None, now
         if hard_state is not self._handed_out:
             changed = hard_state if hard_state != self._handed_out else None
             self._handed_out = hard_state

@@ -91,12 +91,12 @@ class Peers(dict[str, Peer]):
     def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
         """Return those of `names` that can succeed, best first: fitter before less fit, then in their order.
 
-        Those that stand for nothing, unless they lead `for_others`, and those that were not heard since are none.
+        Those that stand for nothing, unless they lead `for_others`, and those that have not answered since are none.
         """
         heirs = list[tuple[int, int, str]]()
         for place, name in enumerate(names):
             peer = self[name]
             fitness = peer.fitness_among_guests if for_others else peer.fitness
-            if fitness >= 0 and peer.heard_at >= heard_since:
+            if fitness >= 0 and min(peer.heard_at, peer.alive_at) >= heard_since:
                 heirs.append((-fitness, place, name))
         return tuple([name for _, _, name in sorted(heirs)])

@@ -1,0 +1,131 @@
+"""A slow disk disturbs nobody. A member whose disk hangs lets others take its place."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+
+from kubevip_election_raft._consensus.choices.quorum import PATIENCE
+from kubevip_election_raft._consensus.state import outbox
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
+from kubevip_election_raft._consensus.values.ready import Role
+
+from .guests import GuestWeather, WithGuests
+from .simulator import Weather, World
+
+CALM = {"groups": 6, "skew": 0.0, "disk": (0.001,)}
+
+
+def start(world):
+    world.has_good_network = True
+    for machine in world.machines.values():
+        world._start(machine)
+    wait(world, 4.0)
+    return world
+
+
+def start_three():
+    return start(World(1, weather=Weather(members=3, **CALM)))
+
+
+def start_with_two_guests():
+    weather = GuestWeather(members=5, founders=3, most_voters=3, **CALM)
+    return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", PATIENCE)))
+
+
+def wait(world, seconds):
+    World._play(world, world.now + seconds)
+
+
+def find_leader(world):
+    (leader,) = [it.node for it in world.machines.values() if it.node and it.node.state.role is Role.LEADER]
+    return leader
+
+
+def list_heirs(world):
+    leader = find_leader(world)
+    return leader._successors(world.machines[leader.process.name].local(world.now))
+
+
+def pick(world, role):
+    leader = find_leader(world)
+    return {"leader": [leader.process.name], "follower": leader.other_voters, "guest": [*leader.guests]}[role][0]
+
+
+def count_held(world):
+    running = [machine for machine in world.machines.values() if machine.node]
+    return Counter(machine.name for machine in running for group in world.groups if world._holds(machine, group))
+
+
+def hang(world, names, seconds=1e6):
+    """Stop the disks of some members, and give them something to save: a group moves to the first of them."""
+    for name in names:
+        world.machines[name].stalls_until = world.now + seconds
+    leader = find_leader(world)
+    group = next(group for group, it in leader.state.agreed.placements.items() if it.process.name != names[0])
+
+    def move(node, now):
+        node.move(group, names[0], now)
+        return node.tick(now)
+
+    world._do(world.machines[leader.process.name], move)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_with_a_slow_disk_keeps_and_takes_groups(role):
+    world = start_three()
+    name, term = pick(world, role), find_leader(world).term
+    hang(world, [name])
+    wait(world, HUNG_SECONDS - 0.1)
+    assert world.machines[name].is_syncing
+    assert (count_held(world)[name], count_held(world).total(), find_leader(world).term) == (3, 6, term)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_member_with_a_hung_disk_is_no_holder_leader_or_heir(role):
+    world = start_three()
+    hang(world, [name := pick(world, role)], 5.0)
+    wait(world, HUNG_SECONDS + 2.0)
+    leader = find_leader(world)
+    assert name not in (leader.process.name, *list_heirs(world), *count_held(world))
+    assert count_held(world).total() == 6
+    wait(world, 2.0)
+    assert name in list_heirs(world)
+
+
+@pytest.mark.parametrize("names", [["n1", "n2"], ["n2", "n3"], ["n1", "n2", "n3"]])
+def test_holders_keep_their_groups_while_most_disks_hang(names):
+    world = start_three()
+    before = count_held(world)
+    hang(world, names, 8.0)
+    for _ in range(140):
+        wait(world, 0.05)
+        assert count_held(world) == before
+    wait(world, 3.0)
+    assert count_held(world).total() == 6
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+def test_guest_gets_the_vote_of_a_member_with_a_hung_disk(role):
+    world = start_with_two_guests()
+    hang(world, [name := pick(world, role)])
+    wait(world, 70.0)
+    assert len({*find_leader(world).members} - {name}) == 3
+
+
+def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
+    world = start_with_two_guests()
+    hang(world, [hung := pick(world, "guest")])
+    world._crash(world.machines[dead := pick(world, "follower")])
+    wait(world, 70.0)
+    assert len({*find_leader(world).members} - {hung, dead}) == 3
+
+
+@pytest.mark.computing
+@pytest.mark.parametrize("kind", [World, WithGuests])
+def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
+    """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
+    monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
+    for seed in range(30):
+        kind(seed).run()
