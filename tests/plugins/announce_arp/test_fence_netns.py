@@ -315,3 +315,20 @@ def test_address_stays_fenced_when_it_changes_its_group(wire: Wire, shell: Shell
     fence.lead({"web": GATE})
     fence.renew({GATE: time.monotonic() + 5})
     assert "arp" in wire.answers("10.9.0.100")
+
+
+@with_own_and_shared_chains
+def test_fence_closes_a_refused_group_before_it_renews_its_gate(wire, shell, monkeypatch, others) -> None:
+    def refuse(*_):
+        raise OSError("no memory")
+
+    fence = make_fence(others=others)
+    shell("ip address add 10.9.0.100/32 dev e0")
+    fence.lead({"api": GATE})
+    fence.renew({GATE: time.monotonic() + 5})
+    with monkeypatch.context() as patch:
+        patch.setattr(NftablesSocket, "commit", refuse)
+        with pytest.raises(OSError, match="no memory"):
+            fence.close(["api"])
+    assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}
+    assert wire.answers("10.9.0.100") == set()

@@ -56,6 +56,7 @@ class Fence:
         self._groups = _gates()
         self._keys = Keys(self._groups, tables, netlink, clock, self._restore)
         self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
+        self._unclosed: Collection[str] = ()  # groups that the kernel refused to close
         self._has_shared_chains = False
         self._parked: set[bytes] = set()
         self._generation = 0
@@ -205,6 +206,8 @@ class Fence:
 
         :raises OSError: when the kernel refuses.
         """
+        if self._unclosed:
+            self.close(self._unclosed)
         new = {
             name: self._groups[gate].number
             for name, gate in gates.items()
@@ -243,6 +246,8 @@ class Fence:
         :param longest_seconds: no group is open for longer.
         :raises OSError: when the kernel refuses for another reason than that something ran out or is gone.
         """
+        if self._unclosed:
+            self.close(self._unclosed)
         for name in until:
             if name in self._groups and not self._groups[name].has_chains:
                 self._give_chains(until)
@@ -252,13 +257,14 @@ class Fence:
     def close(self, names: Iterable[str]) -> None:
         """Let nothing through for these groups any more, whatever opened them.
 
-        :raises OSError: when the kernel refuses.
+        :raises OSError: when the kernel refuses. Then nothing is opened or renewed until these groups are closed.
         """
-        known = [name for name in names if name in self._groups]
+        known = self._unclosed = [name for name in dict.fromkeys((*self._unclosed, *names)) if name in self._groups]
         by_own_keys = [name for name in known if self._groups[name].gate is None and self._groups[name].has_chains]
         if led := [name for name in known if self._groups[name].gate is not None]:
             self._set_gates(dict.fromkeys(led))
         self._keys.close(by_own_keys)
+        self._unclosed = ()
 
     def check(self) -> None:
         """Put the tables back, closed, if somebody removed or emptied them. Cheap otherwise.
