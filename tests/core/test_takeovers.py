@@ -7,19 +7,22 @@ from collections.abc import AsyncGenerator, Collection, Sequence
 from contextlib import asynccontextmanager
 from ipaddress import ip_address
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
 
-from kubevip import Latest, Leading, Lease, Placement, Tenure, VirtualIP
+from kubevip import Group, Latest, Leading, Lease, LoadBalancer, Placement, Tenure, VirtualIP
 from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
+from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, SupportsBatches
-from kubevip.testing import FakeAnnouncer, ManualElection, Recorder
+from kubevip.testing import FakeAnnouncer, FakeStandbyProxy, ManualElection, Recorder
 
 pytestmark = pytest.mark.anyio
 
@@ -134,7 +137,7 @@ async def test_people_hear_of_many_groups_after_the_network() -> None:
     rig = Rig(COUNT)
     async with rig.running():
         rig.lead()
-        rig.context.takeovers.tell_people(lambda: rig.record("news"))
+        rig.context.takeovers.tell_people("g0", lambda: rig.record("news"))
         await sleep(1)
         assert rig.record.words[:2] == [f"raise {COUNT} of {COUNT}", "news"]
 
@@ -318,3 +321,58 @@ async def test_one_timer_ends_all_groups_before_their_turns() -> None:
         assert len(get_running_tasks()) == tasks + 1
         await sleep(0.021)
         assert rig.record.words == [f"raise {COUNT} of {COUNT}", f"silence {COUNT}"]
+
+
+def filled(content):
+    slot = Slot()
+    slot.put(content)
+    return slot
+
+
+class ListeningRig(Rig):
+    """Each address has a listener."""
+
+    def task(self, number):
+        task, balancer = super().task(number), LoadBalancer(name=f"l{number}", protocol="tcp", proxy="tcp", port=80)
+        task.listeners.set((BoundListener(balancer=balancer, proxy=filled(FakeStandbyProxy(self.record))),))
+        return task
+
+    def count_listening(self):
+        return sum(word.startswith("listen") - word.startswith("close") for word in self.record.words)
+
+
+@pytest.mark.parametrize("groups", [1, 200])
+@pytest.mark.parametrize("pause_seconds", [0.0, 0.2, 5.0])
+async def test_listeners_follow_a_tenure_that_ends_before_their_turn(groups, pause_seconds) -> None:
+    rig = ListeningRig(groups)
+    async with rig.running(200):
+        for lead_seconds, follow_seconds in ((0.15, pause_seconds), (5.0, 5.0), (0.15, 5.0)):
+            rig.lead()
+            await sleep(lead_seconds)
+            assert rig.count_listening() == 200
+            for group in rig.groups:
+                rig.election.follow(group)
+            await sleep(follow_seconds)
+        assert rig.count_listening() == 0
+
+
+@pytest.mark.parametrize("announcer", [FakeAnnouncer, BatchingAnnouncer])
+async def test_observers_hear_of_a_leadership_before_its_address(announcer) -> None:
+    rig, events = Rig(10), []
+    standings = {name: Standing(name, rig.context.takeovers) for name in rig.groups}
+    rig.campaigns = {name: standing.campaign for name, standing in standings.items()}
+    election = filled(rig.election)
+    rig.stand = lambda name: GroupTask(Group(name=name, election="e"), standings[name], election, [], rig.context).run()
+    rig.context.observers._observers["test"] = SimpleNamespace(notify=events.append)
+    async with rig.running(9), create_task_group() as tg:
+        rig._slot = filled(announcer(rig.record))
+        tg.start_soon(rig.task(9).run)
+        await sleep(1)
+        rig.lead()
+        await sleep(1)
+        for group in rig.groups:
+            rig.election.follow(group)
+        await sleep(1)
+        names = [event.name for event in events if {"g9", "v9"} & {*event.fields.values()}]
+        assert names == ["leading", "announced", "following", "withdrawn"]
+        tg.cancel_scope.cancel()

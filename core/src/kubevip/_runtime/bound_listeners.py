@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, create_task_group, move_on_after
+from anyio import CancelScope, Event, Lock, create_task_group, move_on_after
 from attrs import evolve, frozen
 
 from kubevip._runtime.listener import ListenerTask
@@ -58,6 +58,9 @@ class BoundListeners:
         self._tenure: Tenure | None = None
         self._is_relaying = False
         self._is_running = Event()
+        self._closing = Lock(fast_acquire=True)
+        self.unattended_in: Tenure | None = None
+        """The tenure in which they listen although the task of their address, which closes them, has had no turn."""
 
     @property
     def has_any(self) -> bool:
@@ -91,17 +94,19 @@ class BoundListeners:
         tasks = [task for _, task in self._running.values()]
         if not self._is_running.is_set() or not all(task.is_ready for task in tasks):
             return False
-        if self._tenure is not None and self.has_any:  # in the last tenure, and they are about to be closed
+        if (self._tenure is not None and self.has_any) or self._closing.locked():  # not done with the last tenure
             return False
         self._listen(tenure)
+        self.unattended_in = tenure
         return True
 
     async def listen(self, tenure: Tenure) -> None:
         """Have all listen; return when they do, or have failed to, or have had their time."""
         if self.wanted.value and not self._is_running.is_set():
             await self._is_running.wait()
+        self.unattended_in = None
         if self._tenure is not tenure:  # else they do already
-            if self._tenure is not None:  # it ended before anybody held the address
+            if self._tenure is not None or self._closing.locked():  # it ended before anybody held the address
                 await self.close()
             self._listen(tenure)
         tasks = [task for _, task in self._running.values()]
@@ -129,16 +134,21 @@ class BoundListeners:
         Draining connections are cut and waited for as well: clients must hear of it while the address is there to say
         it.
         """
-        self._tenure, self._is_relaying = None, False
+        self._tenure, self.unattended_in, self._is_relaying = None, None, False
         if not self.has_any:
             return
         self._cut()
         with CancelScope(shield=True):  # bounded by each proxy, which kills what does not obey
-            async with create_task_group() as tg:
+            async with self._closing, create_task_group() as tg:
                 for _, task in self._running.values():
                     tg.start_soon(task.close)
                 for ended in self._leaving.values():
                     tg.start_soon(ended.wait)
+
+    async def close_unattended(self, ended: Tenure) -> None:
+        """Close them if they listen for a tenure that ended before the task of their address had its turn."""
+        if self.unattended_in is ended:
+            await self.close()
 
     def _listen(self, tenure: Tenure) -> None:
         self._tenure = tenure

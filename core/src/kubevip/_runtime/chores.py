@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import deque
 from contextlib import contextmanager
+from itertools import islice
 from typing import TYPE_CHECKING
 
 from anyio import Event, current_time, sleep
@@ -35,7 +36,7 @@ class Chores:
     def __init__(self, has_many: Callable[[], bool]) -> None:
         self._has_many = has_many
         self._calls: deque[Callable[[], None]] = deque()
-        self._news: deque[Callable[[], None]] = deque()
+        self._news: dict[str, Callable[[], None]] = {}  # by group
         self._has_any = Event()
         self._raising = 0  # how many batches are being raised
         self._raised_at = self._quiet_until = -math.inf
@@ -50,11 +51,17 @@ class Chores:
         self._calls.extend(calls)
         self._has_any.set()
 
-    def add_news(self, tell: Callable[[], None]) -> None:
+    def add_news(self, group: str, tell: Callable[[], None]) -> None:
         """Have a call made that tells people of a group's leadership."""
         if not self._news:
             self._has_any.set()
-        self._news.append(tell)
+        self._news[group] = tell
+
+    def tell_news(self, *groups: str) -> None:
+        """Make that call now for those of these groups that have news."""
+        for group in groups:
+            if (tell := self._news.pop(group, None)) is not None:
+                tell()
 
     def keep_quiet(self, until: float) -> None:
         """Do nothing until then: the node that takes over may share this one's processors."""
@@ -77,7 +84,7 @@ class Chores:
             if self._news:
                 await checkpoint()  # its takeover begins in the same turn
             if not (self._has_many() and self._is_takeover_under_way()):
-                _call_first(self._news, NEWS_PER_TURN)
+                self.tell_news(*islice(self._news, NEWS_PER_TURN))
                 if not self._news:
                     _call_first(self._calls, USERS_PER_TURN)
             if self._calls or self._news:
@@ -87,8 +94,9 @@ class Chores:
 
     def finish(self) -> None:
         """Make all calls that are left."""
-        while calls := self._news or self._calls:
-            calls.popleft()()
+        self.tell_news(*self._news)
+        while self._calls:
+            self._calls.popleft()()
 
     def _is_takeover_under_way(self) -> bool:
         is_between_parts = current_time() < self._raised_at + BETWEEN_PARTS_SECONDS

@@ -11,6 +11,7 @@ from __future__ import annotations
 import logging
 from collections import defaultdict
 from contextlib import contextmanager
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import Event, Lock, create_task_group, current_time, sleep
@@ -144,7 +145,7 @@ class Takeovers:
                 tg.start_soon(self._keep_catching_up, tg)
                 tg.start_soon(self._chores.run)
                 tg.start_soon(self._summary.run)
-                tg.start_soon(self._keep_silencing)
+                tg.start_soon(self._keep_silencing, tg)
         finally:
             self._is_running, self.expiries = False, None
             while self._ended:
@@ -157,12 +158,16 @@ class Takeovers:
         """Call each when there is time for work that the network does not wait for. Only while `run` runs."""
         self._chores.add(calls)
 
-    def tell_people(self, tell: Callable[[], None]) -> None:
+    def tell_people(self, group: str, tell: Callable[[], None]) -> None:
         """Call `tell()`: at once, or with many groups when the network has seen the takeover."""
         if self.has_many_groups:
-            self._chores.add_news(tell)
+            self._chores.add_news(group, tell)
         else:
             tell()
+
+    def tell_people_now(self, group: str) -> None:
+        """Tell the news of a group that still wait: people hear of a leadership before they hear of its addresses."""
+        self._chores.tell_news(group)
 
     async def wait_for_turn(self) -> None:
         """Return when there is time for work that the network does not wait for."""
@@ -238,7 +243,11 @@ class Takeovers:
             tasks.start_soon(raise_slow)
         self.call_in_turn(each.finish for each in waiting if each.tenure not in delayed)
 
-    async def _keep_silencing(self) -> None:
+    async def _keep_silencing(self, tasks: TaskGroup) -> None:
+        def close_listeners(address: ReadyAddress, ended: Tenure) -> None:
+            if self._is_running:
+                tasks.start_soon(address.listeners.close_unattended, ended)
+
         while True:
             await self._has_ended.wait()
             self._has_ended = Event()
@@ -253,6 +262,12 @@ class Takeovers:
             del self._ended[: len(ended)]  # not sooner: `run` tells them if this is cancelled
             for _, tried in ended:
                 tried(is_silent)
+            self.call_in_turn(
+                partial(close_listeners, address, tenure)
+                for tenure in tenures
+                for address in self._ready.get(tenure.group, ())
+                if address.listeners.unattended_in is tenure
+            )
 
     async def _silence(self, tenures: list[Tenure]) -> bool:
         """Return whether nothing of these tenures answers any more."""

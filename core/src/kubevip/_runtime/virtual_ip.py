@@ -176,6 +176,7 @@ class VirtualIPTask:
             # it was not raised because the tenure ended meanwhile, which is nobody's fault
         finally:
             if self._is_held:
+                self._context.takeovers.tell_people_now(tenure.group)
                 logger.log(self._log_level, "withdrawn vip=%s address=%s", self._vip.name, self._vip.address)
                 self._observers.notify("withdrawn", f"{self._vip.address} withdrawn", vip=self._vip.name)
             self._show(is_held=False)
@@ -193,6 +194,7 @@ class VirtualIPTask:
             self._board.vips[self._vip.name] = evolve(shown, why=why, last_outage=outage or shown.last_outage)
             self._fitness.raised(self._part)
         self._last_raised_in = tenure
+        self._context.takeovers.tell_people_now(tenure.group)
         logger.log(
             self._log_level,
             "announced vip=%s address=%s group=%s term=%d",

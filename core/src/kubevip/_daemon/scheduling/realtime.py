@@ -7,13 +7,14 @@ ordinary, where the machine permits it. Four things are not as they seem:
 - All threads count, as they share the interpreter's lock: one that has it and waits for a processor holds up the rest.
   A thread inherits nothing of what is reset on fork, so those that are there get it, and are looked for again.
   One that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
-- Nothing that this process starts inherits it (SCHED_RESET_ON_FORK).
+- Nothing that this process starts inherits it (SCHED_RESET_ON_FORK). It does inherit the soft RLIMIT_RTTIME, so a
+  program that makes itself real-time has to raise that.
 - A thread keeps its processor from its equals until it waits: from the one that renews the fence, from the one that
   saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel is to tell (RLIMIT_RTTIME) when
   a thread was at work for SLICE_SECONDS without waiting for anything; then the main thread waits for a moment.
 - A real-time process could take a machine of one processor away from everybody: reading 5,000 Services is seconds of
   work. So after BURST_SECONDS without any other waiting those moments grow to a quarter of the time, and after
-  LONGEST_SECONDS the process is ordinary until the next look.
+  LONGEST_SECONDS the process is ordinary until the next look. Only the main thread is held back like this.
 """
 
 from __future__ import annotations

@@ -156,7 +156,7 @@ class GroupTask:
     def _note_leadership(self, now: Leadership) -> None:
         if not self.is_stopping:
             self._untold.append(now)
-            self._takeovers.tell_people(self._tell_news)
+            self._takeovers.tell_people(self._group.name, self._tell_news)
 
     def _tell_news(self) -> None:
         while self._untold:
