@@ -67,16 +67,17 @@ def test_kubevip_moves_the_address_when_told_to(tmp_path: Path) -> None:
     assert [each["two_holders_ms"] for each in rounds] == [0, 0]
 
 
-def test_300_groups_are_held_and_move_when_a_node_crashes(tmp_path: Path) -> None:
-    arguments = ("--addresses", "300", "--groups", "own", "--fault", "crash", "--rest", "0", "--timeout", "90s")
-    done = lab("many", *arguments, "--json", directory=tmp_path)
+def test_300_groups_are_held_and_move_when_a_node_crashes_or_stops(tmp_path: Path) -> None:
+    arguments = ("--addresses", "300", "--groups", "own", "--rest", "0", "--timeout", "90s")
+    done = lab("many", *arguments, "--fault", "crash", "--fault", "term", "--json", directory=tmp_path)
 
     assert done.returncode == 0, done.stdout + done.stderr
     (case,) = json.loads(done.stdout)["cases"]
-    (crash,) = case["moves"]
     assert case["held"] == 300
-    assert crash["moved"] >= 100  # it held most, of three nodes
-    assert (crash["missing"], crash["two_holders_ms"]) == (0, 0)
+    assert [move["fault"] for move in case["moves"]] == ["crash", "term"]
+    for move in case["moves"]:
+        assert move["moved"] >= 100  # it held most, of three nodes
+        assert (move["missing"], move["two_holders_ms"]) == (0, 0)
 
 
 def test_idle_lists_every_process_and_no_disk_writes(tmp_path: Path) -> None:

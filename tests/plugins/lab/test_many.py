@@ -101,7 +101,7 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
 
 @pytest.mark.netns
 def test_client_takes_no_silence_from_another_part() -> None:
-    """Every other address goes half a second later than its neighbours, and answers until then."""
+    """Every other address goes half a second later than its neighbours, and answers until then. One comes late."""
 
     def body() -> tuple[list[float], float]:
         with open_network() as network:
@@ -114,12 +114,16 @@ def test_client_takes_no_silence_from_another_part() -> None:
                     crowd.pump(0.5)
                     change("del", old, part)
                     crowd.pump(0.05)
-                    change("add", new, part)
-                    announce(new, part)
+                    change("add", new, punctual := [address for address in part if address != ADDRESSES[-1]])
+                    announce(new, punctual)
+                crowd.pump(0.5)
+                change("add", new, ADDRESSES[-1:])
+                announce(new, ADDRESSES[-1:])
                 assert crowd.pump(20.0, lambda: not crowd.due)
                 return crowd.silences(), max(crowd.gaps[place] for place in crowd.sample)
 
-    silences, longest_measured = call(body)
+    (*silences, last), longest_measured = call(body)
+    assert last >= 0.5
     assert min(silences) >= 0.05
     assert max(silences) == longest_measured
 

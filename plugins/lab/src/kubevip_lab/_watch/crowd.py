@@ -15,7 +15,8 @@ came from. To ask 3,000 addresses every few milliseconds would take more than a 
 So a silence is known to 4 ms; of 1,000 addresses that move together, the last may seem 20 ms longer, of 3,000 60 ms.
 
 A node that stops may give its groups away in parts. Then no address tells when its neighbours fell silent, and only the
-sample counts: `WIDE_SAMPLE` addresses, each asked every 10 ms. Their silences seem up to that much longer.
+sample counts: `WIDE_SAMPLE` addresses, each asked every 10 ms. Their silences seem up to that much longer. The
+address that comes last counts as well, from the old holder's last answer for any address.
 """
 
 from __future__ import annotations
@@ -140,10 +141,11 @@ class Crowd:
     def silences(self) -> list[float]:
         """Return for how long each of the addresses that are to move was silent since `begin`, in seconds.
 
-        One that has not come to another holder is silent until now. If they went in parts: only the sample.
+        One that has not come to another holder is silent until now. If they went in parts: the sample, and the last.
         """
         if self._may_be_in_parts and not self.due and self._went_in_parts():
-            return [self.gaps[place] for place in self.sample]
+            last = max(self.came) - max(self.left[place] for place in self.places)
+            return [*(self.gaps[place] for place in self.sample), last]
         now, found = monotonic(), list[float]()
         sampled = iter([*self.sample, len(self.last)])
         nearest, following = 0, next(sampled)
