@@ -318,8 +318,11 @@ def test_address_stays_fenced_when_it_changes_its_group(wire: Wire, shell: Shell
 
 
 @with_own_and_shared_chains
-def test_fence_closes_a_refused_group_before_it_renews_its_gate(wire, shell, monkeypatch, others) -> None:
-    def refuse(*_):
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_fence_closes_a_refused_group_before_it_renews_its_gate(wire, shell, monkeypatch, others, is_applied) -> None:
+    def refuse(netlink, changes, commit=NftablesSocket.commit):
+        if is_applied:  # only the answer is lost
+            commit(netlink, changes)
         raise OSError("no memory")
 
     fence = make_fence(others=others)

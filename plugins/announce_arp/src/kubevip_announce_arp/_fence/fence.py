@@ -207,7 +207,7 @@ class Fence:
         :raises OSError: when the kernel refuses.
         """
         if self._unclosed:
-            self.close(self._unclosed)
+            self._close_again()
         new = {
             name: self._groups[gate].number
             for name, gate in gates.items()
@@ -247,7 +247,7 @@ class Fence:
         :raises OSError: when the kernel refuses for another reason than that something ran out or is gone.
         """
         if self._unclosed:
-            self.close(self._unclosed)
+            self._close_again()
         for name in until:
             if name in self._groups and not self._groups[name].has_chains:
                 self._give_chains(until)
@@ -302,6 +302,22 @@ class Fence:
     def close_socket(self) -> None:
         """Let go of the kernel; the tables stay."""
         self._netlink.close()
+
+    def _close_again(self) -> None:
+        """Close the groups that the kernel refused to close; if it refuses again, make new tables, which are closed."""
+        try:
+            self.close(self._unclosed)
+        except OSError:
+            tied = [(self._groups[name], self._groups[name].gate) for name in self._unclosed]
+            for group, _ in tied:
+                group.gate = None
+            try:
+                self.install()
+            except OSError:
+                for group, gate in tied:
+                    group.gate = gate
+                raise
+            self._unclosed = ()
 
     def _take_in(self, members: list[tuple[int, bytes]]) -> list[Change]:
         """Return the changes that fence addresses, the parked ones without the packets to them."""
