@@ -167,12 +167,11 @@ def test_groups_move_at_once_when_their_holder_gives_up() -> None:
     assert count_held(group) == [225, 225, 0]
 
 
-def test_groups_leave_an_unfit_holder_at_once() -> None:
-    """Their addresses may be dark already."""
+def test_groups_leave_a_drained_holder_in_parts() -> None:
     group = hold_150_each()
     group.offer("n3", 0)
     group.advance(PART_SECONDS / 2)
-    assert count_held(group) == [225, 225, 0]
+    assert (count_held(group)[2], sum(count_held(group))) == (121, 450)
 
 
 def test_leader_removes_a_member_after_its_last_part() -> None:

@@ -143,7 +143,7 @@ class Placer:
         return self.held[name] - sum(any(group in taker.offers for taker in takers) for group in postponed)
 
     def _find_groups_to_move(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the groups that may be dark and move at once, and those that are served and move in parts.
+        """Return the groups that are dark and move at once, and those that may be served and move in parts.
 
         Each comes with the reason to move it; "" where it moves only if another member is better than its holder.
         """
@@ -160,8 +160,6 @@ class Placer:
                     dark[group] = stopped
                 elif stand.is_leaving:
                     served[group] = stopped
-                elif offer.fitness == 0:
-                    dark[group] = ""
                 elif offer.fitness < WHOLE_FITNESS or offer.prefer:
                     served[group] = ""
         return dark, served
