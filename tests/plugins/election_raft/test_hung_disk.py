@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
+from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.quorum import PATIENCE
-from kubevip_election_raft._consensus.state import outbox
+from kubevip_election_raft._consensus.state import leader as leader_state
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
 from kubevip_election_raft._consensus.values.ready import Role
 
@@ -85,8 +86,8 @@ def test_member_with_a_slow_disk_keeps_and_takes_groups(role):
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_with_a_hung_disk_is_no_holder_leader_or_heir(role):
     world = start_three()
-    hang(world, [name := pick(world, role)], 5.0)
-    wait(world, HUNG_SECONDS + 2.0)
+    hang(world, [name := pick(world, role)], 7.0)
+    wait(world, 6.0)
     leader = find_leader(world)
     assert name not in (leader.process.name, *list_heirs(world), *count_held(world))
     assert count_held(world).total() == 6
@@ -103,7 +104,16 @@ def test_holders_keep_their_groups_while_most_disks_hang(names):
         wait(world, 0.05)
         assert count_held(world) == before
     wait(world, 3.0)
-    assert count_held(world).total() == 6
+    assert sorted(count_held(world).values()) == [1, 2, 3]  # only the one group has moved
+    assert find_leader(world).term == 1
+
+
+def test_slow_disks_delay_a_takeover_by_one_save():
+    world = start_three()
+    world.weather = evolve(world.weather, disk=(HUNG_SECONDS + 0.5,))
+    world._crash(world.machines[pick(world, "follower")])
+    wait(world, HUNG_SECONDS + 1.0)
+    assert (count_held(world).total(), find_leader(world).term) == (6, 1)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -126,6 +136,6 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 @pytest.mark.parametrize("kind", [World, WithGuests])
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
-    monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
+    monkeypatch.setattr(leader_state, "HUNG_SECONDS", 0.2)
     for seed in range(30):
         kind(seed).run()

@@ -60,7 +60,7 @@ class BoundListeners:
         self._is_running = Event()
         self._closing = Lock(fast_acquire=True)
         self.unattended_in: Tenure | None = None
-        """The tenure in which they listen although the task of their address, which closes them, has had no turn."""
+        """The tenure for which the listeners were opened, until the address's task takes care of them."""
 
     @property
     def has_any(self) -> bool:

@@ -58,7 +58,7 @@ class Chores:
         self._news[group] = tell
 
     def tell_news(self, *groups: str) -> None:
-        """Make that call now for those of these groups that have news."""
+        """Report the pending leadership changes of these groups now."""
         for group in groups:
             if (tell := self._news.pop(group, None)) is not None:
                 tell()

@@ -84,7 +84,7 @@ class Node(Receiver):
         return self._placer.count_kept(self.process.name) if self._placer is not None else 0
 
     def has_hung_disk(self, now: float) -> bool:
-        """Return whether a save takes so long that this member lets others take its place."""
+        """Return whether the save that is under way takes too long."""
         return self._outbox.is_hung(now)
 
     def has_successor(self, now: float) -> bool:

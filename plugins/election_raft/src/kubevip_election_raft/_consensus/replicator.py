@@ -201,7 +201,8 @@ class Replicator(Elector):
         has_moved = not is_guest and response.matched != leader.followers[sender.name].matched
         if has_returned or has_moved or response.offers_version != peer.offers_version:
             self._rests_until = -math.inf
-        peer.answer(now, GUEST_SILENCE_SECONDS)
+        if not leader.judge_disk(sender.name, response.matched or 0, now).is_hung:  # else it counts as silent
+            peer.answer(now, GUEST_SILENCE_SECONDS)
         peer.offers_version = max(peer.offers_version, response.offers_version)
         sent_at = leader.answered(sender.name, response, counts=self._has_known_disk(sender))
         if sent_at is not None:
@@ -228,13 +229,15 @@ class Replicator(Elector):
             log.compact(log.commit, self._agreed)
 
     def _hand_over(self, now: float) -> None:
-        """Let a member lead that stands and lacks nothing, if this leader stands for nothing or its disk hangs.
+        """Pass leadership to an up-to-date candidate, if this leader stands for nothing or its disk hangs.
 
         Among guests it leads whatever it stands for: it is elected to place groups on others.
         """
+        if self._leader is None:
+            return
         stands = (self.offers.offers or self._leads_for_others) and self.process.name not in self._witnesses
-        is_hung = self._outbox.is_hung(now)
-        if (stands and not is_hung) or self._leader is None or self._log.commit < self._log.last_index:
+        is_hung = self._leader.judge_disk(self.process.name, self._log.saved, now).is_hung
+        if (stands and not is_hung) or self._log.commit < self._log.last_index:
             return
         followers = self._leader.followers
         heirs = tuple(name for name in self._successors(now) if followers[name].matched == self._log.last_index)
@@ -286,7 +289,7 @@ class Replicator(Elector):
             promise_seconds=longest_promise if longest_promise > message.seconds else 0.0,
         )
         self._send_after_save(sender.name, response)
-        if self._outbox.is_saving and not self._outbox.is_hung(now) and isinstance(message, AppendEntries):
+        if self._outbox.is_saving and isinstance(message, AppendEntries):
             # That answer waits for the disk. This one vouches for no entry, and only says that this member lives.
             self._send_early((sender.name,), response if matched is None else evolve(response, matched=0))
 

@@ -188,7 +188,7 @@ def describe_hung_disk(node: Node, now: float) -> str:
         return ""
     return (
         f"{node.process.name} has waited more than {HUNG_SECONDS:.0f} s for its disk. It cannot vote, and other "
-        "members take its addresses if they can. Check the disk of the state directory"
+        "members take its addresses if they can. Check the disk of the state directory (--state-dir)"
     )
 
 

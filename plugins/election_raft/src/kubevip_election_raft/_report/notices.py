@@ -37,7 +37,7 @@ class Notices:
         else:
             own_notices = (waits(node, own), of_configuration(node))
             notices = frozenset(filter(None, (*own_notices, *of_others(node, now))))
-        # Once, although its figures change. A member that stops is busy with that, which is no news.
+        # Once, although its figures change. Overload is expected during a stop.
         if node.overload.is_there and not (self._is_overloaded or node.offers.is_leaving):
             self._is_overloaded = True
             logger.warning("%s", of_overload(node))

@@ -9,9 +9,10 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable
 
-from attrs import define
+from attrs import define, field
 
 from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
 from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse
 from kubevip_election_raft._consensus.values.timing import Timing
 
@@ -26,6 +27,23 @@ ANSWER_HEARTBEATS = 2
 
 #: A guest that does not answer is asked again with the next heartbeats, so many times.
 GUEST_RETRIES = 5
+
+
+@define
+class DiskLag:
+    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame."""
+
+    is_hung: bool = False
+    _saved: int = 0
+    _behind_since: float = math.inf
+
+    def note(self, saved: int, committed: int, now: float) -> None:
+        """Note up to which index this disk is known to have the log (0: no news), and up to which a majority has."""
+        if saved > self._saved or self._saved >= committed:
+            self._saved, self._behind_since = max(saved, self._saved), math.inf
+        else:
+            self._behind_since = min(self._behind_since, now)
+        self.is_hung = now > self._behind_since + HUNG_SECONDS
 
 
 @define(kw_only=True)
@@ -43,6 +61,7 @@ class Progress:
     beat_at: float = -math.inf
     retries: int = 0
     has_caught_up: bool = False
+    disk: DiskLag = field(factory=DiskLag)
 
 
 class Leader:
@@ -62,6 +81,7 @@ class Leader:
         self._guests = dict[str, Progress]()
         self._add_guests(guests, now)
         self._sent: dict[int, float] = {}  # by round, when it was sent
+        self._own_disk, self._inherited = DiskLag(), log.last_index
         self._round = 0
         self._began_at = now
         self.longest_promise_seconds = 0.0
@@ -104,8 +124,18 @@ class Leader:
             progress.retries = GUEST_RETRIES
 
     def has_just_answered(self, name: str, now: float) -> bool:
-        """Return whether a follower answered one of the last heartbeats."""
-        return now - self.followers[name].contact <= ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
+        """Return whether a follower answered one of the last heartbeats, and its disk works."""
+        follower = self.followers[name]
+        return (
+            not follower.disk.is_hung and now - follower.contact <= ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
+        )
+
+    def judge_disk(self, name: str, saved: int, now: float) -> DiskLag:
+        """Note how far the disk of a follower is, or this leader's own; return its lag."""
+        disk = self.followers[name].disk if name in self.followers else self._own_disk
+        # A commit of an earlier leader does not show that a majority of disks work now.
+        disk.note(saved, self._log.commit if self._log.commit > self._inherited else 0, now)
+        return disk
 
     def last_for(self, name: str) -> int:
         """Return up to where a follower is to have the log: a guest needs only what is committed."""

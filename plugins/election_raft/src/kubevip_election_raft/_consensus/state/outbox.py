@@ -10,7 +10,7 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.values.entries import HardState
 from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready
 
-#: A disk hangs when one save takes longer. Its member is then of no use for a majority, and lets others take its place.
+#: A disk hangs when one save takes longer.
 HUNG_SECONDS = 2.0
 
 

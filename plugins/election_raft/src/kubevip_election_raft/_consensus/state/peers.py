@@ -91,7 +91,7 @@ class Peers(dict[str, Peer]):
     def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
         """Return those of `names` that can succeed, best first: fitter before less fit, then in their order.
 
-        Those that stand for nothing, unless they lead `for_others`, and those that have not answered since are none.
+        Skip members that have not answered since then, and non-candidates unless they lead `for_others`.
         """
         heirs = list[tuple[int, int, str]]()
         for place, name in enumerate(names):
