@@ -333,9 +333,13 @@ class ListeningRig(Rig):
     """Each address has a listener."""
 
     def task(self, number):
-        task, balancer = super().task(number), LoadBalancer(name=f"l{number}", protocol="tcp", proxy="tcp", port=80)
-        task.listeners.set((BoundListener(balancer=balancer, proxy=filled(FakeStandbyProxy(self.record))),))
+        task = super().task(number)
+        self.add_listener(task, number)
         return task
+
+    def add_listener(self, task, number):
+        balancer = LoadBalancer(name=f"l{number}", protocol="tcp", proxy="tcp", port=80)
+        task.listeners.set((BoundListener(balancer=balancer, proxy=filled(FakeStandbyProxy(self.record))),))
 
     def count_listening(self):
         return sum(word.startswith("listen") - word.startswith("close") for word in self.record.words)
@@ -354,6 +358,25 @@ async def test_listeners_follow_a_tenure_that_ends_before_their_turn(groups, pau
                 rig.election.follow(group)
             await sleep(follow_seconds)
         assert rig.count_listening() == 0
+
+
+@pytest.mark.parametrize("groups", [1, 200])
+async def test_new_listener_ignores_a_short_tenure_that_is_over(groups) -> None:
+    rig, additions = ListeningRig(groups), []
+    rig.add_listener = lambda *arguments: additions.append(arguments)
+    async with rig.running(200):
+        rig.lead()
+        await sleep(0.15)
+        for group in rig.groups:
+            rig.election.follow(group, "n2")
+        await sleep(5)
+        for task, number in additions:
+            ListeningRig.add_listener(rig, task, number)
+        await sleep(5)
+        assert rig.count_listening() == 0
+        rig.lead()
+        await sleep(0.05)
+        assert rig.count_listening() == 200
 
 
 @pytest.mark.parametrize("announcer", [FakeAnnouncer, BatchingAnnouncer])

@@ -88,8 +88,10 @@ class BoundListeners:
 
     def listen_at_once(self, tenure: Tenure) -> bool:
         """Have all listen, if none needs longer than that; return whether they do."""
-        if self._tenure is tenure or not (self.wanted.value or self.has_any):
-            self._tenure = tenure
+        if self._tenure is tenure:
+            return True
+        if not (self.wanted.value or self.has_any):  # a listener that is added later listens for this tenure
+            self._tenure = self.unattended_in = tenure
             return True
         tasks = [task for _, task in self._running.values()]
         if not self._is_running.is_set() or not all(task.is_ready for task in tasks):
