@@ -18,6 +18,7 @@ from attrs import evolve
 from kubevip import Handover, Health, Lease, Tenure, VirtualIP
 from kubevip.testing import ManualTenure, make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
+from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._netlink import devices
 from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
 from kubevip_announce_arp._upkeep import records
@@ -98,6 +99,28 @@ async def test_addresses_of_many_groups_move_in_one_go(
             assert await run_sync(wire.answers, "10.9.1.2") == {"arp", "ping"}
             assert await on_device(shell) == COUNT
         assert await on_device(shell) == 0
+
+
+async def test_fence_opens_and_closes_many_groups_in_one_transaction(wire, shell, tmp_path, monkeypatch) -> None:
+    """Each address is a group of its own. Renewals of the open gate go on meanwhile, and are not counted."""
+    vips = [evolve(vip, group=vip.name) for vip in VIPS[:100]]
+    lease, ties = Lease(anyio.current_time() + 60), []
+    led = [(vip, Tenure(vip.group, 1, lease.valid_until, lease=lease)) for vip in vips]
+
+    def set_gates(fence, gates, real=Fence._set_gates):
+        before = fence._netlink.commits
+        real(fence, gates)
+        ties.append((len(gates), fence._netlink.commits - before))
+
+    monkeypatch.setattr(Fence, "_set_gates", set_gates)
+    async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address, AsyncExitStack() as ready:
+        for vip in vips:
+            await ready.enter_async_context(address.prepare(vip))
+        assert len(await address.raise_all(led)) == 100
+        assert await run_sync(wire.answers, "10.9.1.99") == {"arp", "ping"}
+        assert await address.silence_all([tenure for _, tenure in led])
+        assert await run_sync(wire.answers, "10.9.1.99") == set()
+        assert ties == [(100, 1), (100, 1)]
 
 
 async def test_unclaimed_address_goes_with_its_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import time
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -317,21 +318,42 @@ def test_address_stays_fenced_when_it_changes_its_group(wire: Wire, shell: Shell
     assert "arp" in wire.answers("10.9.0.100")
 
 
-@with_own_and_shared_chains
-@pytest.mark.parametrize("is_applied", [False, True])
-def test_fence_closes_a_refused_group_before_it_renews_its_gate(wire, shell, monkeypatch, others, is_applied) -> None:
+@contextmanager
+def refused_commit(is_applied):
+    """Expect the body to fail at its first transaction; if that `is_applied`, only the kernel's answer is lost."""
+
     def refuse(netlink, changes, commit=NftablesSocket.commit):
-        if is_applied:  # only the answer is lost
+        if is_applied:
             commit(netlink, changes)
         raise OSError("no memory")
 
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(NftablesSocket, "commit", refuse)
+        with pytest.raises(OSError, match="no memory"):
+            yield
+
+
+@with_own_and_shared_chains
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_fence_closes_a_refused_group_before_it_renews_its_gate(wire, shell, others, is_applied) -> None:
     fence = make_fence(others=others)
     shell("ip address add 10.9.0.100/32 dev e0")
     fence.lead({"api": GATE})
     fence.renew({GATE: time.monotonic() + 5})
-    with monkeypatch.context() as patch:
-        patch.setattr(NftablesSocket, "commit", refuse)
-        with pytest.raises(OSError, match="no memory"):
-            fence.close(["api"])
+    with refused_commit(is_applied):
+        fence.close(["api"])
     assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}
     assert wire.answers("10.9.0.100") == set()
+
+
+@with_own_and_shared_chains
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_fence_unties_a_group_whose_tying_was_refused(wire, shell, others, is_applied) -> None:
+    fence = make_fence(others=others)
+    shell("ip address add 10.9.0.100/32 dev e0")
+    with refused_commit(is_applied):
+        fence.lead({"api": GATE})
+    assert fence.renew({GATE: time.monotonic() + 5}).opened == {GATE}
+    assert wire.answers("10.9.0.100") == set()
+    fence.lead({"api": GATE})
+    assert wire.answers("10.9.0.100") == {"arp", "ping"}

@@ -56,7 +56,7 @@ class Fence:
         self._groups = _gates()
         self._keys = Keys(self._groups, tables, netlink, clock, self._restore)
         self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
-        self._unclosed: Collection[str] = ()  # groups that the kernel refused to close
+        self._unclosed: Collection[str] = ()  # groups that may be open because the kernel refused a change
         self._has_shared_chains = False
         self._parked: set[bytes] = set()
         self._generation = 0
@@ -204,7 +204,7 @@ class Fence:
     def lead(self, gates: Mapping[str, str]) -> None:
         """Let groups pass whenever a gate does, one of `GATE_NAMES`, which is then renewed for all: {group: gate}.
 
-        :raises OSError: when the kernel refuses.
+        :raises OSError: when the kernel refuses. Then nothing is opened or renewed until these groups are closed.
         """
         if self._unclosed:
             self._close_again()
@@ -217,7 +217,9 @@ class Fence:
             return
         self.add((name, b"") for name in new)
         self.close(name for name in new if self._groups[name].gate is not None or self._groups[name].slot is not None)
+        self._unclosed = new.keys()  # after an error the kernel may have tied them all the same
         self._set_gates(new)
+        self._unclosed = ()
 
     def members(self, addresses: Collection[bytes]) -> list[tuple[str, bytes]]:
         """Return those of these addresses that are fenced, each with its group."""
@@ -335,7 +337,10 @@ class Fence:
         return changes
 
     def _set_gates(self, gates: Mapping[str, int | None]) -> None:
-        """Have gates open these groups, or none (None); also in new tables if the old ones are gone."""
+        """Have gates open these groups, or none (None); also in new tables if the old ones are gone.
+
+        After an error a group counts as tied to the gate that it had or was to get, so that `close` unties it.
+        """
         groups = [self._groups[name] for name in gates]
         before = [group.gate for group in groups]
         left = [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
@@ -349,7 +354,8 @@ class Fence:
                 self._keys.commit(changes)
         except OSError:
             for group, gate in zip(groups, before, strict=True):
-                group.gate = gate
+                if group.gate is None:
+                    group.gate = gate
             raise
 
     def _give_chains(self, names: Iterable[str]) -> None:
