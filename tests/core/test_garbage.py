@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import sys
 import weakref
 from collections.abc import Iterator
 
@@ -120,3 +121,18 @@ def test_collector_takes_more_addresses_for_no_leak() -> None:
     memory.megabytes = 200
     garbage.settle()
     assert node() is not None
+
+
+@pytest.mark.parametrize("look", [GarbageCollection.collect_overdue, GarbageCollection.settle])
+def test_collector_spoils_no_tuple_that_a_thread_is_building(look) -> None:
+    """A profile function stands in for a switch of threads: it runs whenever a built-in call has returned."""
+    garbage, references = GarbageCollection(Memory()), []
+    garbage.collect_all()
+    growing = [[]]  # like such a tuple, which can grow only while nothing else refers to it
+    sys.setprofile(lambda *_: references.append(sys.getrefcount(growing[0])))
+    try:
+        look(garbage)
+    finally:
+        sys.setprofile(None)
+    assert len(references) > 4
+    assert set(references) == {references[0]}

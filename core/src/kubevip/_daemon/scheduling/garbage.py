@@ -42,6 +42,15 @@ def resident_bytes() -> int:
         return int(file.read().split()[1]) * _PAGE_BYTES
 
 
+def _count_objects(*generations: int) -> int:
+    """Return how many objects these generations have.
+
+    No Python code may run while their lists exist, or another thread could get its turn: a tuple that it is building
+    cannot grow while a list refers to it, and CPython raises SystemError there.
+    """
+    return sum(map(len, map(gc.get_objects, generations)))
+
+
 @contextmanager
 def without_collection() -> Generator[None]:
     """Look for no garbage while the body makes objects that live on; only `collect_all` looks at those."""
@@ -79,7 +88,7 @@ class GarbageCollection:
             self.collect_all()
         elif gc.isenabled():  # else a large start is under way, and all that it made is young
             gc.collect(1)
-            if gc.get_count()[2] > _FEW_LOTS or len(gc.get_objects()) > _YOUNG:  # frozen objects do not count
+            if gc.get_count()[2] > _FEW_LOTS or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
                 gc.freeze()
             else:
                 gc.collect()  # a frozen connection would keep its TLS buffers after it is closed
@@ -89,7 +98,7 @@ class GarbageCollection:
 
         Python subtracts the old objects that died from the young ones, and may wait until these are many lots.
         """
-        if gc.isenabled() and len(gc.get_objects(0)) + len(gc.get_objects(1)) > _YOUNG // 3:
+        if gc.isenabled() and _count_objects(0, 1) > _YOUNG // 3:
             gc.collect(1)
 
     async def keep_settling(self) -> None:
