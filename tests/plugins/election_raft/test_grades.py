@@ -71,6 +71,15 @@ def test_preferred_member_gets_no_group_back_when_less_fit() -> None:
     assert (back.process, back.why) == (PROCESSES["n2"], "preferred")
 
 
+@pytest.mark.parametrize("other", [(), ("n1",), ("n3", "n2")])
+def test_group_fails_back_only_when_both_files_agree(other: tuple[str, ...]) -> None:
+    """The files are changed one after the other, and that of n2 is the last."""
+    placer, new = held_by_n1(), stands(100, 100, 100, prefer=("n2",), fail_back=0.0)
+    old = stands(100, 100, 100, prefer=other, fail_back=0.0)
+    assert placer.decide(new | {"n2": old["n2"]}, is_there, 100.0) == ()
+    assert placer.decide(new, is_there, 101.0) == (Placed(group="g", process=PROCESSES["n2"], why="preferred"),)
+
+
 def test_leader_refuses_a_move_to_a_less_fit_member() -> None:
     refusal = held_by_n1().refusal
     assert refusal("g", "n2", stands(100, 0, 0)) == "n2 is unfit for g, or drained, and would give it away again"

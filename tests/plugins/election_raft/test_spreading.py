@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+import pytest
+
 from kubevip_election_raft._consensus.choices.placement import Placer, Stand
 from kubevip_election_raft._consensus.choices.spreading import SETTLED_SECONDS, Spreader
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
@@ -53,6 +55,14 @@ def test_group_goes_only_where_all_of_it_can_be_held() -> None:
     spread(placer, first, second, third)
     assert placer.held == Counter(n1=2, n2=2)
     assert {placer.wanted[group].process.name for group in "cd"} == {"n2"}
+
+
+@pytest.mark.parametrize("difference", [{"prefer": ("n1",)}, {"weight": 3}])
+def test_group_is_not_spread_while_the_two_files_differ(difference) -> None:
+    offers = Offers(version=1, offers=tuple(Offer(group=group, **difference) for group in "abcd"))
+    placer = held_by(first := Stand.of(Process(name="n1", incarnation=1), offers))
+    spread(placer, first, stand("n2", dict.fromkeys("abcd", 100)))
+    assert placer.held == Counter(n1=4)
 
 
 def test_one_group_stays_where_it_is() -> None:

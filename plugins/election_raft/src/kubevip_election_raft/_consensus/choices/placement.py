@@ -3,6 +3,8 @@
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
 is unfit while another is fit, or cannot hold all of it while another can; somebody asked for it; or a preferred member
 has been back for long enough. A holder that is well, or no worse than the others, keeps what it has.
+
+Each member offers by its own file, and files differ while they are changed one after the other.
 """
 
 from __future__ import annotations
@@ -231,7 +233,7 @@ class Placer:
 
     def _is_missed(self, group: str, stand: Stand, candidates: Sequence[Stand]) -> bool:
         """Return whether `stand` would rather have a group at a member that is none of the candidates."""
-        wish = self._wish(group, stand)
+        wish = stand.offers[group]
         if not wish.prefer:
             return False
         best = min(_rank(other, wish) for other in candidates)
@@ -250,11 +252,15 @@ class Placer:
             self._moved_unfit_at[group] = now
             why = "cannot hold all of it" if mine else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
-        wish = self._wish(group, holder)
+        wish = holder.offers[group]
         if not wish.prefer or wish.fail_back_seconds is None:
             return None
         ranked = [
-            stand for stand in others if 0 < _grade(stand, group) >= mine and _rank(stand, wish) < _rank(holder, wish)
+            stand
+            for stand in others
+            if _rank(stand, wish) < _rank(holder, wish)
+            and 0 < _grade(stand, group) >= mine
+            and stand.offers[group].prefer == wish.prefer  # by another list it might pass the group on, or back
         ]
         for stand in sorted(ranked, key=lambda stand: _rank(stand, wish)):
             due = self._there_since[stand.process.name, group] + wish.fail_back_seconds
@@ -267,11 +273,6 @@ class Placer:
         """Return the order of members that are equally good: the leader first, then as configured."""
         name = stand.process.name
         return name != self.own, self.order.index(name) if name in self.order else len(self.order)
-
-    @staticmethod
-    def _wish(group: str, stand: Stand) -> Offer:
-        """Return where the group would rather be, as `stand` has it: the file is the same on all of them."""
-        return stand.offers[group]
 
     @staticmethod
     def _weight(stands: Mapping[str, Stand], group: str) -> int:

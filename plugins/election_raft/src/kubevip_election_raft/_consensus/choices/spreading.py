@@ -57,7 +57,7 @@ class Spreader:
         for name in left:
             if looks >= MOST_LOOKS:
                 break
-            _add_share(share, able[name], placer, load, average)
+            _add_share(share, able[name], stands, placer, load, average)
             if len(share) == GROUPS_PER_PART:
                 self._unfinished, self.look_at = name, now + PART_SECONDS
                 break
@@ -69,7 +69,14 @@ class Spreader:
         return now >= self._here_since[stand.process] + SETTLED_SECONDS
 
 
-def _add_share(moves: dict[str, Placed], stand: Stand, placer: Placer, load: Counter[str], average: float) -> None:
+def _add_share(
+    moves: dict[str, Placed],
+    stand: Stand,
+    stands: Mapping[str, Stand],
+    placer: Placer,
+    load: Counter[str],
+    average: float,
+) -> None:
     """Add to `moves`, by group, what a member gets from those that hold more than the average."""
     name = stand.process.name
     for group, offer in stand.offers.items():
@@ -81,6 +88,9 @@ def _add_share(moves: dict[str, Placed], stand: Stand, placer: Placer, load: Cou
             continue
         if load[name] + offer.weight >= load[holder]:
             continue  # nothing would be gained
+        held = stands[holder].offers.get(group, offer) if holder in stands else offer
+        if held.prefer or held.weight != offer.weight:
+            continue  # the holder's file says otherwise, so the group might come back
         load[holder] -= offer.weight
         load[name] += offer.weight
         moves[group] = Placed(group=group, process=stand.process, why=f"{name} held less than others")
