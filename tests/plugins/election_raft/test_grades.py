@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, Placer, Stand
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
@@ -24,6 +25,10 @@ def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None 
         )
         for name, value in zip(NAMES, fitness, strict=True)
     }
+
+
+def mark(there: dict[str, Stand], name: str, **changes: bool) -> dict[str, Stand]:
+    return there | {name: evolve(there[name], **changes)}
 
 
 def held_by_n1() -> Placer:
@@ -78,6 +83,26 @@ def test_group_fails_back_only_when_both_files_agree(other: tuple[str, ...]) -> 
     old = stands(100, 100, 100, prefer=other, fail_back=0.0)
     assert placer.decide(new | {"n2": old["n2"]}, is_there, 100.0) == ()
     assert placer.decide(new, is_there, 101.0) == (Placed(group="g", process=PROCESSES["n2"], why="preferred"),)
+
+
+def test_group_fails_back_only_after_an_overload_has_ended() -> None:
+    placer, there = held_by_n1(), stands(100, 100, 100, prefer=("n2",), fail_back=5.0)
+    overloaded = mark(there, "n2", is_overloaded=True)
+    assert placer.decide(overloaded, is_there, 100.0) == placer.decide(overloaded, is_there, 200.0) == ()
+    assert placer.decide(there, is_there, 201.0) == ()
+    assert placer.decide(there, is_there, 206.0) == (Placed(group="g", process=PROCESSES["n2"], why="preferred"),)
+
+
+@pytest.mark.parametrize("holder", ["none", "dead", "stopping", "unfit"])
+@pytest.mark.parametrize(("fitness", "to"), [(100, "n3"), (25, "n2")])
+def test_overloaded_member_gets_a_group_as_last_resort(holder: str, fitness: int, to: str) -> None:
+    there = mark(stands(0, 100, fitness, prefer=("n2",)), "n2", is_overloaded=True)
+    there = mark(there, "n1", is_leaving=holder == "stopping")
+    if holder == "dead":
+        del there["n1"]
+    placer = Placer(own="n3", order=NAMES) if holder == "none" else held_by_n1()
+    (placed,) = placer.decide(there, lambda process: "died", 100.0)
+    assert placed.process == PROCESSES[to]
 
 
 def test_leader_refuses_a_move_to_a_less_fit_member() -> None:

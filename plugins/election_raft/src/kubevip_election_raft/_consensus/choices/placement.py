@@ -2,7 +2,8 @@
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
 is unfit while another is fit, or cannot hold all of it while another can; somebody asked for it; or a preferred member
-has been back for long enough. A holder that is well, or no worse than the others, keeps what it has.
+has been back for long enough. A holder that is well, or no worse than the others, keeps what it has. An overloaded
+member gets a group only if that needs a new holder, and no other member can hold as much of it.
 
 Each member offers by its own file, and files differ while they are changed one after the other.
 """
@@ -259,6 +260,7 @@ class Placer:
             stand
             for stand in others
             if _rank(stand, wish) < _rank(holder, wish)
+            and not stand.is_overloaded
             and 0 < _grade(stand, group) >= mine
             and stand.offers[group].prefer == wish.prefer  # by another list it might pass the group on, or back
         ]
@@ -297,8 +299,9 @@ class Placer:
         there = {
             (name, offer.group)
             for name, stand in stands.items()
+            if not (stand.is_leaving or stand.is_overloaded)
             for offer in stand.preferring
-            if offer.fitness > 0 and not stand.is_leaving
+            if offer.fitness > 0
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
 
@@ -313,7 +316,7 @@ def _choose(group: str, stands: Iterable[Stand], load: Load) -> Stand | None:
     for stand in stands:
         if (offer := stand.offers.get(group)) is not None:
             rank = _rank(stand, offer) if offer.prefer else 0
-            cost = -_grade(stand, group), rank, stand.is_overloaded, load.get(stand.process.name, 0)
+            cost = -_grade(stand, group), stand.is_overloaded, rank, load.get(stand.process.name, 0)
             if lowest is None or cost < lowest:
                 best, lowest = stand, cost
     return best
