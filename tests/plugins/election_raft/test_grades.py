@@ -105,6 +105,11 @@ def test_overloaded_member_gets_a_group_as_last_resort(holder: str, fitness: int
     assert placed.process == PROCESSES[to]
 
 
+def test_hung_holder_gives_no_group_to_an_overloaded_member() -> None:
+    there = mark(mark(stands(100, 100, 0), "n1", has_hung_disk=True), "n2", is_overloaded=True)
+    assert held_by_n1().decide(there, is_there, 100.0) == ()
+
+
 def test_leader_refuses_a_move_to_a_less_fit_member() -> None:
     refusal = held_by_n1().refusal
     assert refusal("g", "n2", stands(100, 0, 0)) == "n2 is unfit for g, or drained, and would give it away again"

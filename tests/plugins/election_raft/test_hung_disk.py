@@ -10,6 +10,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.choices.quorum import PATIENCE
 from kubevip_election_raft._consensus.state import leader as leader_state
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
+from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Role
 
 from .guests import GuestWeather, WithGuests
@@ -26,8 +27,8 @@ def start(world):
     return world
 
 
-def start_three():
-    return start(World(1, weather=Weather(members=3, **CALM)))
+def start_three(groups=6):
+    return start(World(1, weather=Weather(members=3, **CALM | {"groups": groups})))
 
 
 def start_with_two_guests():
@@ -57,6 +58,11 @@ def pick(world, role):
 def count_held(world):
     running = [machine for machine in world.machines.values() if machine.node]
     return Counter(machine.name for machine in running for group in world.groups if world._holds(machine, group))
+
+
+def offer(world, name, **fields):
+    offers = [Offer(group=group, **fields) for group in world.groups]
+    world._do(world.machines[name], lambda node, now: node.offer(offers, now))
 
 
 def hang(world, names, seconds=1e6):
@@ -93,6 +99,47 @@ def test_member_with_a_hung_disk_is_no_holder_leader_or_heir(role):
     assert count_held(world).total() == 6
     wait(world, 2.0)
     assert name in list_heirs(world)
+
+
+@pytest.mark.parametrize("role", ["leader", "follower"])
+@pytest.mark.parametrize("fitness", [0, 25, 50])
+def test_hung_holder_keeps_groups_while_others_are_less_fit(role, fitness):
+    world = start_three()
+    name = pick(world, role)
+    others = [it for it in world.machines if it != name]
+    hang(world, [name])
+    for other in others:
+        offer(world, other, fitness=fitness)
+    wait(world, 1.0)
+    before = count_held(world)[name]
+    for _ in range(30):
+        wait(world, 0.5)
+        assert count_held(world)[name] >= before > 0
+    offer(world, others[0], fitness=100)
+    wait(world, 1.0)
+    assert (count_held(world)[name], count_held(world).total()) == (0, 6)
+
+
+def test_groups_leave_a_hung_holder_in_parts():
+    world = start_three(groups=150)
+    hang(world, [name := pick(world, "follower")])
+    wait(world, HUNG_SECONDS - 0.1)
+    leader = find_leader(world)
+    before = leader._log.last_index
+    wait(world, 1.0)
+    parts = [entry.command.placed for entry in leader._log.between(before, leader._log.last_index)]
+    assert [len(part) for part in parts] == [16, 16, 16, 3]
+    assert {placed.why for part in parts for placed in part} == {f"{name} cannot write to its disk"}
+
+
+def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
+    world = start_three()
+    hang(world, [name := pick(world, "follower")])
+    wait(world, HUNG_SECONDS + 0.5)
+    leader = find_leader(world)
+    assert leader.move("g1", name, world.machines[leader.process.name].local(world.now)) == (
+        f"{name} cannot write to its disk"
+    )
 
 
 @pytest.mark.parametrize("names", [["n1", "n2"], ["n2", "n3"], ["n1", "n2", "n3"]])

@@ -162,8 +162,10 @@ class Replicator(Elector):
         self._send_early((name,), message)
 
     def _successors(self, now: float) -> tuple[str, ...]:
-        since = now - self.timing.promise_seconds
-        return self.peers.order_successors(self._possible_heirs, since, for_others=self._leads_for_others)
+        since, names = now - self.timing.promise_seconds, self._possible_heirs
+        if self._leader is not None and self._leader.hung_since:
+            names = [name for name in names if name not in self._leader.hung_since]
+        return self.peers.order_successors(names, since, for_others=self._leads_for_others)
 
     def _successors_by_log(self, leader: Leader, now: float) -> tuple[str, ...]:
         """Return the heirs in the order to ask them to stand at once: a complete log first, as it wins (3.10).
@@ -201,14 +203,23 @@ class Replicator(Elector):
         has_moved = not is_guest and response.matched != leader.followers[sender.name].matched
         if has_returned or has_moved or response.offers_version != peer.offers_version:
             self._rests_until = -math.inf
-        if not leader.judge_disk(sender.name, response.matched or 0, now).is_hung:  # else it counts as silent
-            peer.answer(now, GUEST_SILENCE_SECONDS)
+        peer.answer(now, GUEST_SILENCE_SECONDS)
+        if leader.judge_disk(sender.name, response.matched or 0, now).is_hung != (sender.name in leader.hung_since):
+            if leader.hung_since.pop(sender.name, None) is None:
+                leader.hung_since[sender.name] = now
+            peer.here_since = now  # it has to stay for a while before it gets a vote
+            self._place_soon(now)
         peer.offers_version = max(peer.offers_version, response.offers_version)
         sent_at = leader.answered(sender.name, response, counts=self._has_known_disk(sender))
         if sent_at is not None:
             peer.round_trip_seconds = now - sent_at
         if not self._advance(leader, now):
             self._send_more(leader, sender.name, now)
+
+    def _place_soon(self, now: float) -> None:
+        """Look where groups go with the next tick, which is due at once; only a leader does."""
+        if self._placer is not None:
+            self._placer.look_at, self._rests_until = min(self._placer.look_at, now), -math.inf
 
     def _advance(self, leader: Leader, now: float) -> bool:
         """Commit what a majority has, and tell everybody at once: somebody may wait for it."""

@@ -1,9 +1,9 @@
 """Places groups on members, as leader, from who is there and what each can hold. Level-triggered.
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
-is unfit while another is fit, or cannot hold all of it while another can; somebody asked for it; or a preferred member
-has been back for long enough. A holder that is well, or no worse than the others, keeps what it has. An overloaded
-member gets a group only if that needs a new holder, and no other member can hold as much of it.
+is unfit while another is fit, or cannot hold all of it while another can, or has a hung disk while another is as fit;
+somebody asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than the
+others, keeps what it has. An overloaded member gets a group only if no other member can hold as much of it.
 
 Each member offers by its own file, and files differ while they are changed one after the other.
 """
@@ -55,6 +55,7 @@ class Stand:
     preferring: Sequence[Offer] = ()  # of these, those whose groups would rather be somewhere
     is_leaving: bool = False
     is_overloaded: bool = False
+    has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
 
     @classmethod
     def of(cls, process: Process, offers: Offers) -> Stand:
@@ -163,7 +164,7 @@ class Placer:
                     dark[group] = stopped
                 elif stand.is_leaving:
                     served[group] = stopped
-                elif offer.fitness < WHOLE_FITNESS or offer.prefer:
+                elif offer.fitness < WHOLE_FITNESS or offer.prefer or stand.has_hung_disk:
                     served[group] = ""
         return dark, served
 
@@ -197,6 +198,8 @@ class Placer:
             return f"{to} is no candidate for any group" if not stand.offers else f"{to} is no candidate for {group}"
         if stand.is_leaving:
             return f"{to} is stopping"
+        if stand.has_hung_disk:
+            return f"{to} cannot write to its disk"
         best = max(_grade(other, group) for other in stands.values() if group in other.offers)
         if (grade := _grade(stand, group)) < best:
             what = f"cannot hold all of {group}" if grade else f"is unfit for {group}, or drained"
@@ -253,14 +256,19 @@ class Placer:
             self._moved_unfit_at[group] = now
             why = "cannot hold all of it" if mine else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
+        # The holder serves as much as any other member could, so no overloaded member has to.
         wish = holder.offers[group]
+        able = [stand for stand in others if not stand.is_overloaded]
+        if holder.has_hung_disk:
+            as_fit = [stand for stand in able if 0 < stand.offers[group].fitness >= wish.fitness]
+            if (best := _choose(group, as_fit, load)) is not None:
+                return Placed(group=group, process=best.process, why=f"{holder.process.name} cannot write to its disk")
         if not wish.prefer or wish.fail_back_seconds is None:
             return None
         ranked = [
             stand
-            for stand in others
+            for stand in able
             if _rank(stand, wish) < _rank(holder, wish)
-            and not stand.is_overloaded
             and 0 < _grade(stand, group) >= mine
             and stand.offers[group].prefer == wish.prefer  # by another list it might pass the group on, or back
         ]

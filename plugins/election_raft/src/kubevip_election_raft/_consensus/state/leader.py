@@ -82,6 +82,7 @@ class Leader:
         self._add_guests(guests, now)
         self._sent: dict[int, float] = {}  # by round, when it was sent
         self._own_disk, self._inherited = DiskLag(), log.last_index
+        self.hung_since: dict[str, float] = {}  # by name, the followers whose disks hang
         self._round = 0
         self._began_at = now
         self.longest_promise_seconds = 0.0
@@ -105,6 +106,7 @@ class Leader:
         self._voters = tuple(self.followers.values())
         self._guests = {name: progress for name, progress in self._guests.items() if name in guests}
         self._add_guests(guests, newest_at)
+        self.hung_since = {name: at for name, at in self.hung_since.items() if name in self.followers}
         self.ends_at = self._when_it_ends()
 
     def _add_guests(self, names: Iterable[str], now: float) -> None:
@@ -125,10 +127,8 @@ class Leader:
 
     def has_just_answered(self, name: str, now: float) -> bool:
         """Return whether a follower answered one of the last heartbeats, and its disk works."""
-        follower = self.followers[name]
-        return (
-            not follower.disk.is_hung and now - follower.contact <= ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
-        )
+        since = now - ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
+        return name not in self.hung_since and self.followers[name].contact >= since
 
     def judge_disk(self, name: str, saved: int, now: float) -> DiskLag:
         """Note how far the disk of a follower is, or this leader's own; return its lag."""
