@@ -9,7 +9,9 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.choices.quorum import PATIENCE
 from kubevip_election_raft._consensus.state import leader as leader_state
-from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
+from kubevip_election_raft._consensus.state import outbox
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
+from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Role
 
@@ -63,6 +65,18 @@ def count_held(world):
 def offer(world, name, **fields):
     offers = [Offer(group=group, **fields) for group in world.groups]
     world._do(world.machines[name], lambda node, now: node.offer(offers, now))
+
+
+def slow_down(world, name):
+    """Let each save of a member hang for a moment, until `del world._perform`."""
+    perform = world._perform
+
+    def perform_slowly(machine, action):
+        if machine.name == name:
+            machine.stalls_until = world.now + HUNG_SECONDS + 0.5
+        perform(machine, action)
+
+    world._perform = perform_slowly
 
 
 def hang(world, names, seconds=1e6):
@@ -142,6 +156,47 @@ def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
     )
 
 
+@pytest.mark.parametrize("reason", ["spreading", "fail-back"])
+def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
+    weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
+    world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", PATIENCE)))
+    slow_down(world, name := pick(world, "follower"))
+    hang(world, [name], 0.0)
+    for each in world.machines if reason == "fail-back" else ():
+        offer(world, each, prefer=(name,), fail_back_seconds=1.0)
+    wait(world, 10.0)
+    decisions = max(world._committed)
+    wait(world, 2 * PROBATION_SECONDS)
+    assert (count_held(world)[name], count_held(world).total(), max(world._committed)) == (0, 6, decisions)
+    del world._perform
+    wait(world, PROBATION_SECONDS + 10.0)  # at rest: the member tries its disk by itself
+    assert count_held(world)[name] == (6 if reason == "fail-back" else 2)
+
+
+@pytest.mark.parametrize("groups", [20, 100])
+def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
+    """Few offers reach a new leader with the votes, many beforehand."""
+    world = start(World(1, weather=Weather(members=5, **CALM | {"groups": groups})))
+    hang(world, [name := find_leader(world).other_voters[-1]])
+    wait(world, 4.0)
+    world._crash(world.machines[pick(world, "leader")])
+    wait(world, 1.0)
+    assert (count_held(world)[name], count_held(world).total()) == (0, groups)
+
+
+def test_leader_takes_its_groups_back_when_its_overload_ends():
+    world = start_three()
+    leader = find_leader(world)
+    for late in range(LATE_TICKS):
+        leader._note_lateness(0.1, world.machines[leader.process.name].local(world.now) + late)
+    for each in world.machines:
+        offer(world, each, prefer=(leader.process.name,), fail_back_seconds=1.0)
+    wait(world, CALM_SECONDS)
+    assert count_held(world)[leader.process.name] == 2
+    wait(world, 6.0)
+    assert count_held(world)[leader.process.name] == 6
+
+
 @pytest.mark.parametrize("names", [["n1", "n2"], ["n2", "n3"], ["n1", "n2", "n3"]])
 def test_holders_keep_their_groups_while_most_disks_hang(names):
     world = start_three()
@@ -184,5 +239,7 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
     monkeypatch.setattr(leader_state, "HUNG_SECONDS", 0.2)
+    monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
+    monkeypatch.setattr(outbox, "PROBATION_SECONDS", 0.5)
     for seed in range(30):
         kind(seed).run()

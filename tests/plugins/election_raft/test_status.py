@@ -22,7 +22,14 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     monkeypatch.setattr(status, "of_configuration", lambda node: "")
     monkeypatch.setattr(status, "count_of", lambda epoch: 0)
 
-    def describe(leader: str | None, guests: tuple[str, ...] = (), *, is_slow: bool = False, **heard: float) -> Any:
+    def describe(
+        leader: str | None,
+        guests: tuple[str, ...] = (),
+        *,
+        is_slow: bool = False,
+        has_hung: bool = False,
+        **heard: float,
+    ) -> Any:
         role = Role.LEADER if leader == "n1" else Role.FOLLOWER if leader else Role.CANDIDATE
         names = ("n1", *(name for name in heard if name not in guests))
         node = SimpleNamespace(
@@ -37,6 +44,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             promise_seconds=PROMISE,
             overload=SimpleNamespace(is_there=is_slow, longest_seconds=0.1),
             has_hung_disk=lambda now: is_slow,
+            has_disk_on_probation=is_slow or has_hung,
         )
         link = SimpleNamespace(round_trip_seconds=lambda: None, software="", config="", problem="")
         transport = SimpleNamespace(
@@ -89,3 +97,5 @@ def test_status_warns_of_overload_and_of_a_hung_disk(described: Any) -> None:
     overload, disk = described("n1", is_slow=True, n2=99.9)["warnings"]
     assert overload.startswith("n1 is overloaded: heartbeats were up to 100 ms late.")
     assert disk.startswith("n1 has waited more than 2 s for its disk.")
+    (probation,) = described("n1", has_hung=True, n2=99.9)["warnings"]
+    assert probation.startswith("n1 takes no more addresses, because its disk has hung.")

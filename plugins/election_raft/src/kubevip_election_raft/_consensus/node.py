@@ -30,6 +30,7 @@ from kubevip_election_raft._consensus.values.messages import (
     Message,
     MoveRequest,
     Offer,
+    Offers,
     PromiseRequest,
     PromiseResponse,
     Repeated,
@@ -82,6 +83,11 @@ class Node(Receiver):
     def held_by_me(self) -> int:
         """The number of groups that stay with this leader although it leaves: nobody else takes them."""
         return self._placer.count_kept(self.process.name) if self._placer is not None else 0
+
+    @property
+    def has_disk_on_probation(self) -> bool:
+        """Whether a save has hung, and the disk has not proven fast since."""
+        return self._outbox.is_on_probation
 
     def has_hung_disk(self, now: float) -> bool:
         """Return whether the save that is under way takes too long."""
@@ -244,9 +250,7 @@ class Node(Receiver):
         new = evolve(self.offers, offers=marked, is_leaving=is_leaving)
         self._holder.ask_for_at_least(promise_seconds, now)
         if new != self.offers:
-            self.offers = evolve(new, version=self.offers.version + 1)
-            if len(marked) > OFFERS_PER_VOTE or self.is_guest:  # the next leader has to know them
-                self._send_early([name for name in self.other_voters if name != self._leader_name], self.offers)
+            self._replace_offers(new)
         was_candidate = self._election_timer.is_candidate
         self._election_timer.fitness = self._own_fitness
         if self._leader is not None:
@@ -313,6 +317,31 @@ class Node(Receiver):
                 self._election_timer.at = now
             else:
                 self._fail(now)
+
+    def _note_lateness(self, seconds: float, now: float) -> None:
+        """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
+        if is_changed := self.overload.record_delay(seconds, now):
+            before, self.timing = self.timing, self.overload.timing
+            self._holder.set_timing(self.holding_timing)
+            self._election_timer.timing = self.timing
+            if self._leader is not None:
+                self._leader.set_timing(self.timing, before)
+        if is_changed or self._outbox.is_saving or self.offers.is_overloaded:
+            self._report_overload(now)
+
+    def _report_overload(self, now: float) -> None:
+        """Say in the offers whether this member cannot keep up, or its disk cannot: then it gets no more groups."""
+        self._outbox.watch_disk(now)
+        is_overloaded = self.overload.is_there or self._outbox.is_on_probation
+        if is_overloaded != self.offers.is_overloaded:
+            self._replace_offers(evolve(self.offers, is_overloaded=is_overloaded))  # a leader asks for the newest
+            self._place_soon(now)
+
+    def _replace_offers(self, offers: Offers) -> None:
+        """Make `offers` the next version, and tell the voters that would not learn it in an election."""
+        self.offers = evolve(offers, version=self.offers.version + 1)
+        if len(offers.offers) > OFFERS_PER_VOTE or self.is_guest:  # the next leader has to know them
+            self._send_early([name for name in self.other_voters if name != self._leader_name], self.offers)
 
     def _finish_step(self, now: float, *, is_heartbeat: bool = False) -> Ready:
         """Do what became due meanwhile, and hand out what there is to do. Any step but a heartbeat's ends the rest."""

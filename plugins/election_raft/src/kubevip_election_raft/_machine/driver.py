@@ -17,7 +17,7 @@ from typing import Protocol
 from anyio import CapacityLimiter, Event, create_task_group, to_thread
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.values.messages import Message, Process, PromiseRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
@@ -170,7 +170,8 @@ class Driver:
             ready = self._unsaved
             assert ready is not None
             seconds = await to_thread.run_sync(partial(self._disk.save, ready), limiter=limiter)
-            if ready.hard_state is not None and seconds > LATE_SAVE * self.node.timing.promise_seconds:
+            is_vote = ready.hard_state is not None and not self.node.has_disk_on_probation  # else maybe a trial
+            if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3
                 )
@@ -189,6 +190,16 @@ def describe_hung_disk(node: Node, now: float) -> str:
     return (
         f"{node.process.name} has waited more than {HUNG_SECONDS:.0f} s for its disk. It cannot vote, and other "
         "members take its addresses if they can. Check the disk of the state directory (--state-dir)"
+    )
+
+
+def describe_probation(node: Node) -> str:
+    """Say that this member's disk has hung a short while ago, and what follows from it; "" if it has not."""
+    if not node.has_disk_on_probation:
+        return ""
+    return (
+        f"{node.process.name} takes no more addresses, because its disk has hung. It tries the disk again every "
+        f"{PROBATION_SECONDS:.0f} s. Check the disk of the state directory (--state-dir)"
     )
 
 

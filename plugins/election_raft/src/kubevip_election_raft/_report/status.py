@@ -10,7 +10,7 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
-from kubevip_election_raft._machine.driver import describe_hung_disk
+from kubevip_election_raft._machine.driver import describe_hung_disk, describe_probation
 from kubevip_election_raft._report.notices import of_configuration, of_others, of_overload, waits
 from kubevip_election_raft._report.roll_call import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -65,7 +65,7 @@ def describe_members(
             f"{own} has addresses without a fence: if it is lost, they move after {node.promise_seconds * 1000:.0f} "
             f"ms, not {node.holding_timing.promise_seconds * 1000:.0f}"
         )
-    own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now)))
+    own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
     if not finds_itself and (differs := of_configuration(node)):
         own_warnings.append(differs)
     described: dict[str, object] = {

@@ -175,18 +175,6 @@ class Member:
         """The current term."""
         return self._voter.hard_state.term
 
-    def _note_lateness(self, seconds: float, now: float) -> None:
-        """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
-        if self.overload.record_delay(seconds, now):
-            before, self.timing = self.timing, self.overload.timing
-            self._holder.set_timing(self.holding_timing)
-            self._election_timer.timing = self.timing
-            if self._leader is not None:
-                self._leader.set_timing(self.timing, before)
-            if self.offers.is_overloaded != self.overload.is_there:  # a leader asks for the newest version
-                version = self.offers.version + 1
-                self.offers = evolve(self.offers, version=version, is_overloaded=self.overload.is_there)
-
     # Changes of role
 
     def _enter_term(self, term: int, leader: str | None, now: float) -> None:

@@ -6,6 +6,8 @@ disk, such as a vote, waits until everything that was decided before it is saved
 
 from __future__ import annotations
 
+import math
+
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.values.entries import HardState
 from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready
@@ -13,12 +15,15 @@ from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoin
 #: A disk hangs when one save takes longer.
 HUNG_SECONDS = 2.0
 
+#: A disk that has hung is trusted again after a save that does not hang, and begins at least so much later.
+PROBATION_SECONDS = 30.0
+
 
 class Outbox:
     """The messages of one member that have not left yet, and how far its disk is.
 
     `safe_promise_seconds`: if the member crashed now, its next run would keep silent at least for so long. Promises up
-    to that length need not wait for the disk.
+    to that length need not wait for the disk. `is_on_probation`: the disk has hung, and has not proven fast since.
     """
 
     def __init__(self, saved: HardState, log: Log) -> None:
@@ -26,11 +31,17 @@ class Outbox:
         self.early: list[Outgoing] = []
         self.after_save: list[Outgoing] = []
         self.is_saving, self._saving_since = False, 0.0
+        self.is_on_probation, self._trial_at = False, -math.inf
         self.safe_promise_seconds = saved.promise_seconds
 
     def is_hung(self, now: float) -> bool:
         """Return whether the save that is under way takes too long."""
         return self.is_saving and now > self._saving_since + HUNG_SECONDS
+
+    def watch_disk(self, now: float) -> None:
+        """Put the disk on probation if it hangs. To be called before `note_saved`, too."""
+        if self.is_hung(now):
+            self.is_on_probation, self._trial_at = True, now + PROBATION_SECONDS
 
     def hand_out(self, hard_state: HardState, now: float) -> Ready:
         """Return what the caller can do now, once."""
@@ -44,6 +55,8 @@ class Outbox:
             changed = hard_state if hard_state != self._handed_out else None
             self._handed_out = hard_state
             self.safe_promise_seconds = min(self.safe_promise_seconds, hard_state.promise_seconds)
+        if self.is_on_probation and now >= self._trial_at:
+            changed = hard_state  # at rest no other save would show how fast the disk is
         snapshot, entries = self._log.hand_out_unsaved()
         self.is_saving = changed is not None or snapshot is not None or bool(entries)
         if not (early or self.after_save or self.is_saving):
@@ -54,5 +67,6 @@ class Outbox:
     def note_saved(self, ready: Ready) -> None:
         """Note that the save that was under way is on the disk."""
         self.is_saving, self.safe_promise_seconds = False, self._handed_out.promise_seconds
+        self.is_on_probation = self._saving_since < self._trial_at
         if (last := ready.entries[-1] if ready.entries else ready.snapshot) is not None:
             self._log.note_saved(last.index, last.term)
