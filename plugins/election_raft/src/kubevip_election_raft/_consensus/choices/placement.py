@@ -158,13 +158,14 @@ class Placer:
                 if why := gone(placement.process):  # else it may well be there
                     dark |= dict.fromkeys(groups, why)
                 continue
+            offers, is_leaving, has_hung_disk = stand.offers, stand.is_leaving, stand.has_hung_disk
             for group in groups:
-                offer = stand.offers.get(group)
+                offer = offers.get(group)
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
                     dark[group] = stopped
-                elif stand.is_leaving:
+                elif is_leaving:
                     served[group] = stopped
-                elif offer.fitness < WHOLE_FITNESS or offer.prefer or stand.has_hung_disk:
+                elif offer.fitness < WHOLE_FITNESS or offer.prefer or has_hung_disk:
                     served[group] = ""
         return dark, served
 
