@@ -1,0 +1,39 @@
+"""Hundreds of addresses, each a group of its own, on three real nodes."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from tests.integration import looking
+
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.lab import open_lab, plan
+from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._subjects.kubevip import prepare_kubevip
+from kubevip_lab._watch.crowd import open_crowd
+
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a quarter minute is needed
+
+eventually = partial(looking.eventually, seconds=60.0)
+
+
+def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:
+    def body():
+        what, moved, doubles = plan(backends=0, vips=300), set(), 0
+        with (
+            open_lab(what, partial(prepare_kubevip, directory=tmp_path, form="native")) as lab,
+            open_crowd(lab.client, (what.vip, *what.more_vips)) as crowd,
+        ):
+            assert crowd.pump(60, lambda: not crowd.due)
+            for node in lab.nodes:
+                eventually(lambda: crowd.pump(0.5) or not lab.subject.trouble(), "all nodes to take part")
+                doubles += len(crowd.doubles)
+                crowd.watch_over(next((mac for mac in crowd.holders if lab.node_of(mac.hex()) == node), b""))
+                FAULTS["term"].inject(lab, node)
+                assert crowd.pump(60, lambda: not crowd.due)
+                moved.update(crowd.places)
+                FAULTS["term"].repair(lab, node)
+            return [len(moved), doubles + len(crowd.doubles)]
+
+    assert sandbox.call(body) == [300, 0]
