@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import socket
 import time
 from contextlib import AsyncExitStack
@@ -272,7 +273,8 @@ async def test_many_first_claims_share_the_sockets_of_a_device(wire: Wire, shell
     assert most[0] == 3  # with the test's own
 
 
-async def test_many_first_claims_are_asked_for_together(wire: Wire, tmp_path: Path) -> None:
+async def test_many_first_claims_are_asked_for_together(wire: Wire, tmp_path: Path, caplog) -> None:
+    caplog.set_level(logging.INFO, logger="kubevip")
     vips = [attrs.evolve(VIP4, name=f"v{number}", address=ip_address("10.9.0.100") + number) for number in range(100)]
     tenure = make_tenure(group="api")
     led = [(vip, tenure) for vip in vips]
@@ -283,6 +285,7 @@ async def test_many_first_claims_are_asked_for_together(wire: Wire, tmp_path: Pa
             tg.start_soon(squat, wire, VIP4)
             assert not await announcer.raise_all(led)  # nothing is up at once, so others are not held up
             assert await announcer.raise_all(led) == {vip.name for vip in vips[1:]}
+            assert not caplog.messages  # the core has one line for all parts
             wire.heard()
             with pytest.raises(AnnounceError, match=r"v0: 10\.9\.0\.100 is in use on the network"):
                 async with announcer.announce(vips[0], tenure, tell):

@@ -153,9 +153,9 @@ class Inquiry:
             for address, each in asked.items():
                 if self._asked.get(address) is each:
                     del self._asked[address]
-        free = [each.vip for each in asked.values() if each.refusal is None]
-        if free:
-            _logger.info("free %s: no machine answered", _named(free))
+        if free := [each.vip for each in asked.values() if each.refusal is None]:
+            level = logging.INFO if len(free) == 1 else logging.DEBUG  # many come in parts, which the core sums up
+            _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
 
     async def run(self) -> None:

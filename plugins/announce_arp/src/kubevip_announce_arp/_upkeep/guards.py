@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING
 
 from anyio import Event
 
+from kubevip_announce_arp._fence.fence import GATE_NAMES
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator
 
@@ -117,9 +119,9 @@ class FenceState:
     def note_outcome(self, outcome: Outcome, *, was_checked: bool) -> None:
         """Take note of what became of it. Somebody looked at the tables if it `was_checked`."""
         if outcome.lapsed:
-            _logger.warning(
-                "fence: group=%s was silent for a moment, its renewal came late", name_groups(outcome.lapsed)
-            )
+            has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # its name would tell people nothing
+            whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
+            _logger.warning("fence: %s was silent for a moment, its renewal came late", whose)
         if outcome.was_removed:
             _logger.warning("fence: somebody removed the tables %s; they are back", self._table)
             self._passing = "somebody removed its tables, they were put back"
