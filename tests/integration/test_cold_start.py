@@ -212,6 +212,7 @@ def test_lease_holds_the_address_after_the_api_server_starts(
         with cold(tmp_path, "k8s") as (rig, client):
             waits = eventually(lambda: rig.status("n2")["elections"][0].get("waiting"), "a reason to wait")
             seen["waits for"] = "waiting for the API: " in waits and "127.0.0.1:6443" in waits
+            eventually(lambda: all(rig.status(node)["groups"] for node in NODES), "all nodes to run")
             seen["holds nothing"] = rig.holder()
             rig.server.start()
             seen["answer"] = eventually(lambda: rig.answer(client), "an answer")

@@ -17,8 +17,9 @@ from pathlib import Path
 import anyio
 
 from kubevip import VirtualIP
+from kubevip._runtime.leadership.campaign import MovableTenure
 from kubevip.errors import AnnounceError
-from kubevip.testing import make_host, make_tenure
+from kubevip.testing import make_host
 from kubevip_announce_arp._config import AddressConfig, FencePolicy
 from kubevip_announce_arp.plugin import ADDRESS
 
@@ -29,26 +30,32 @@ VIPS = [
 ]
 
 
+def read_clocks() -> tuple[float, float]:
+    """Return the event loop's time, then the log's: a freeze between them shortens a tenure, which is safe."""
+    return anyio.current_time(), time.monotonic()
+
+
 async def main(log: str, state_dir: str) -> None:
     config = AddressConfig(probes=0, fence=FencePolicy.REQUIRED)
     with open(log, "a", buffering=1, encoding="ascii") as file:  # noqa: ASYNC230 what is written must be there at once
         async with ADDRESS.open(config, make_host(Path(state_dir))) as announcer:
             while True:
-                until = time.monotonic() + LEASE
-                file.write(f"lead {time.monotonic()} {until}\n")
-                tenure = make_tenure(group="api", seconds=until - time.monotonic())
+                loop_now, now = read_clocks()
+                until = now + LEASE
+                file.write(f"lead {now} {until}\n")
+                tenure = MovableTenure("api", 1, loop_now + LEASE)
                 async with anyio.create_task_group() as tg:
                     for vip in VIPS:
                         tg.start_soon(hold, announcer, vip, tenure)
                     while True:
                         await anyio.sleep(HEARTBEAT)
-                        now = time.monotonic()
+                        loop_now, now = read_clocks()
                         if now >= until:
                             break
                         until = now + LEASE
                         file.write(f"until {until}\n")
-                        tenure.renew(until - time.monotonic())
-                    tenure.renew(-math.inf)
+                        tenure.move(loop_now + LEASE)
+                    tenure.move(-math.inf)
                     tg.cancel_scope.cancel()
                 await anyio.sleep(PAUSE)
 

@@ -10,7 +10,7 @@ import sys
 import time
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -29,12 +29,20 @@ HOLDER = Path(__file__).with_name("holder.py")
 PACKED = {"10.9.0.100": socket.inet_aton("10.9.0.100"), "2001:db8:9::100": socket.inet_pton(10, "2001:db8:9::100")}
 
 
+class Answer(NamedTuple):
+    """An answer came between these two times: on a busy machine it may lie in the socket for long."""
+
+    kind: str
+    earliest: float
+    latest: float
+
+
 class Watch:
     """Asks for the addresses all the time and notes when an answer came, and when an address was last asked for."""
 
     def __init__(self, wire: Wire) -> None:
         self._wire = wire
-        self.answers: list[tuple[float, str]] = []
+        self.answers: list[Answer] = []
 
     def watch(self, seconds: float) -> None:
         until = time.monotonic() + seconds
@@ -47,14 +55,14 @@ class Watch:
                 for address in PACKED:
                     self._wire.send(self._wire.echo(address))
             self._wire.wait(0.003)
-            since, heard_at = heard_at, time.monotonic()  # on a busy machine an answer may lie here for long
+            since, heard_at = heard_at, time.monotonic()
             for frame in self._wire.heard():
                 self._note(frame, since)
 
-    def _note(self, frame: bytes, now: float) -> None:
+    def _note(self, frame: bytes, since: float) -> None:
         for packed in PACKED.values():
             if kind := self._wire.what(frame, packed):
-                self.answers.append((now, kind))
+                self.answers.append(Answer(kind, since, time.monotonic()))
 
 
 def tenures(log: Path) -> list[tuple[float, float]]:
@@ -83,11 +91,11 @@ def test_frozen_holder_falls_silent_before_its_lease_ends(wire: Wire, tmp_path: 
             watch.watch(0.1)
         for number in range(rounds):
             watch.watch(0.15 + 0.012 * number)  # the freeze falls on another moment of the heartbeat each time
-            assert {kind for _, kind in watch.answers[-40:]} == {"arp", "ndp", "ping"}
+            assert {answer.kind for answer in watch.answers[-40:]} == {"arp", "ndp", "ping"}
             os.kill(holder.pid, signal.SIGSTOP)
             watch.watch(0.3)
             frozen = tenures(log)[-1][1]
-            margins.append(frozen - max(at for at, _ in watch.answers))
+            margins.append(frozen - max(answer.earliest for answer in watch.answers))
             os.kill(holder.pid, signal.SIGCONT)
             while tenures(log)[-1][1] <= frozen:  # until it leads again; bounded by the timeout of the test
                 watch.watch(0.1)
@@ -97,9 +105,9 @@ def test_frozen_holder_falls_silent_before_its_lease_ends(wire: Wire, tmp_path: 
         holder.wait()
     led = tenures(log)
     outside = [
-        (kind, round(at - max((until for start, until in led if start <= at), default=0.0), 4))
-        for at, kind in watch.answers
-        if not any(start <= at <= until for start, until in led)
+        (kind, round(earliest - max((until for start, until in led if start <= latest), default=0.0), 4))
+        for kind, earliest, latest in watch.answers
+        if not any(start <= latest and earliest <= until for start, until in led)
     ]
     assert outside == []
     assert len(led) >= rounds + 1
@@ -118,7 +126,7 @@ def test_killed_holder_is_silent_when_its_lease_ends(wire: Wire, tmp_path: Path)
     holder.wait()
     until = tenures(log)[-1][1]
     watch.watch(0.5)
-    assert max(at for at, _ in watch.answers) <= until
+    assert max(answer.earliest for answer in watch.answers) <= until
 
 
 with_own_and_shared_chains = pytest.mark.parametrize("others", [0, GROUPS_WITH_CHAINS], ids=["own", "shared"])
@@ -357,3 +365,4 @@ def test_fence_unties_a_group_whose_tying_was_refused(wire, shell, others, is_ap
     assert wire.answers("10.9.0.100") == set()
     fence.lead({"api": GATE})
     assert wire.answers("10.9.0.100") == {"arp", "ping"}
+    assert fence.installs == 1  # new tables would have silenced all other groups
