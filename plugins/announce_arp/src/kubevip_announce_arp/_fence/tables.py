@@ -266,9 +266,9 @@ class FenceTables:
         """Let groups pass whenever a gate does: (group, gate)."""
         return self._led(nft.NEWSETELEM, members)
 
-    def stop_leading(self, members: Iterable[tuple[int, int]]) -> list[Change]:
-        """Let groups pass by their own keys alone; refused (ENOENT) when the gate did not open one."""
-        return self._led(nft.DELSETELEM, members)
+    def stop_leading(self, members: Sequence[tuple[int, int]]) -> list[Change]:
+        """Let groups pass by their own keys alone, whether their gates opened them or not: (group, gate)."""
+        return self._led(nft.NEWSETELEM, members) + self._led(nft.DELSETELEM, members)
 
     def begin(self, lifetimes_ms: Mapping[Key, int]) -> Transaction:
         """Let keys live for so many milliseconds, without effect until `switch`."""
