@@ -190,7 +190,7 @@ class Node(Receiver):
     def saved(self, ready: Ready, now: float) -> Ready:
         """Take note that what `ready` wanted to persist is on disk: only now it counts for a majority."""
         self._expire_leases(now)
-        self._outbox.note_saved(ready)
+        self._outbox.note_saved(ready, now)
         own, self._own_answer = self._own_answer, None
         if own is not None:
             self._answer([(self.process, own)], now)

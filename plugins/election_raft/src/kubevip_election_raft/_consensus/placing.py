@@ -80,8 +80,9 @@ class Placing(Replicator):
                 stands[name] = Stand.of(peer.process, peer.offers)
         for name in self._leaving_members & stands.keys():
             stands[name] = evolve(stands[name], is_leaving=True)
-        for name in self._leader.hung_since.keys() & stands.keys() if self._leader is not None else ():
-            stands[name] = evolve(stands[name], has_hung_disk=True, is_overloaded=True)
+        for name, follower in self._leader.followers.items() if self._leader is not None else ():
+            if follower.disk.is_hung and name in stands:
+                stands[name] = evolve(stands[name], has_hung_disk=True, is_overloaded=True)
         for name in self._witnesses & stands.keys():  # as the log says, whatever its own file does
             stands[name] = evolve(stands[name], offers=_NOTHING, preferring=())
         return stands

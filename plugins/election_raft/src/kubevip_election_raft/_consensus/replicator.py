@@ -163,8 +163,8 @@ class Replicator(Elector):
 
     def _successors(self, now: float) -> tuple[str, ...]:
         since, names = now - self.timing.promise_seconds, self._possible_heirs
-        if self._leader is not None and self._leader.hung_since:
-            names = [name for name in names if name not in self._leader.hung_since]
+        if self._leader is not None:
+            names = [name for name in names if not self._leader.followers[name].disk.is_hung]
         return self.peers.order_successors(names, since, for_others=self._leads_for_others)
 
     def _successors_by_log(self, leader: Leader, now: float) -> tuple[str, ...]:
@@ -204,9 +204,8 @@ class Replicator(Elector):
         if has_returned or has_moved or response.offers_version != peer.offers_version:
             self._rests_until = -math.inf
         peer.answer(now, GUEST_SILENCE_SECONDS)
-        if leader.judge_disk(sender.name, response.matched or 0, now).is_hung != (sender.name in leader.hung_since):
-            if leader.hung_since.pop(sender.name, None) is None:
-                leader.hung_since[sender.name] = now
+        was_hung = leader.followers[sender.name].disk.is_hung
+        if leader.judge_disk(sender.name, response.matched or 0, now).is_hung != was_hung:
             peer.here_since = now  # it has to stay for a while before it gets a vote
             self._place_soon(now)
         peer.offers_version = max(peer.offers_version, response.offers_version)

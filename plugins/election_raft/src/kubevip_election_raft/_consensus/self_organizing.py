@@ -78,7 +78,8 @@ class SelfOrganizing(MemberChanges):
     def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
         peer = self.peers.get(record.name)  # None: this leader
         assert self._leader is not None
-        hung_since = self._leader.hung_since.get(record.name, now)  # a member cannot vote without its disk
+        follower = self._leader.followers.get(record.name)
+        hung_since = follower.disk.hung_since if follower is not None else now  # a member cannot vote without its disk
         away_seconds = now - min(peer.alive_at, hung_since) if peer is not None else 0.0
         is_here = away_seconds < GUEST_SILENCE_SECONDS and record.name not in self._leaving_members
         offers = self.offers if peer is None else peer.offers

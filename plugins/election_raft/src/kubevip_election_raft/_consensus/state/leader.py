@@ -33,9 +33,14 @@ GUEST_RETRIES = 5
 class DiskLag:
     """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame."""
 
-    is_hung: bool = False
+    hung_since: float = math.inf
     _saved: int = 0
     _behind_since: float = math.inf
+
+    @property
+    def is_hung(self) -> bool:
+        """Whether the disk hung when it was last judged."""
+        return self.hung_since < math.inf
 
     def note(self, saved: int, committed: int, now: float) -> None:
         """Note up to which index this disk is known to have the log (0: no news), and up to which a majority has."""
@@ -43,7 +48,7 @@ class DiskLag:
             self._saved, self._behind_since = max(saved, self._saved), math.inf
         else:
             self._behind_since = min(self._behind_since, now)
-        self.is_hung = now > self._behind_since + HUNG_SECONDS
+        self.hung_since = min(self.hung_since, now) if now > self._behind_since + HUNG_SECONDS else math.inf
 
 
 @define(kw_only=True)
@@ -82,7 +87,6 @@ class Leader:
         self._add_guests(guests, now)
         self._sent: dict[int, float] = {}  # by round, when it was sent
         self._own_disk, self._inherited = DiskLag(), log.last_index
-        self.hung_since: dict[str, float] = {}  # by name, the followers whose disks hang
         self._round = 0
         self._began_at = now
         self.longest_promise_seconds = 0.0
@@ -98,6 +102,7 @@ class Leader:
         log on a guest's disk does not count when it becomes a voter: that may have been another disk.
         """
         newest_at = self._sent.get(self._round, self._began_at)
+        disks = {name: progress.disk for name, progress in self.followers.items()}
         before = {name: progress for name, progress in self.followers.items() if name not in self._guests}
         self.followers = {
             name: before.get(name) or Progress(next_index=self._log.last_index + 1, contact=newest_at)
@@ -106,7 +111,8 @@ class Leader:
         self._voters = tuple(self.followers.values())
         self._guests = {name: progress for name, progress in self._guests.items() if name in guests}
         self._add_guests(guests, newest_at)
-        self.hung_since = {name: at for name, at in self.hung_since.items() if name in self.followers}
+        for name in disks.keys() & self.followers.keys():  # a hung disk still hangs when its member loses its vote
+            self.followers[name].disk = disks[name]
         self.ends_at = self._when_it_ends()
 
     def _add_guests(self, names: Iterable[str], now: float) -> None:
@@ -128,7 +134,7 @@ class Leader:
     def has_just_answered(self, name: str, now: float) -> bool:
         """Return whether a follower answered one of the last heartbeats, and its disk works."""
         since = now - ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
-        return name not in self.hung_since and self.followers[name].contact >= since
+        return not self.followers[name].disk.is_hung and self.followers[name].contact >= since
 
     def judge_disk(self, name: str, saved: int, now: float) -> DiskLag:
         """Note how far the disk of a follower is, or this leader's own; return its lag."""

@@ -39,7 +39,7 @@ class Outbox:
         return self.is_saving and now > self._saving_since + HUNG_SECONDS
 
     def watch_disk(self, now: float) -> None:
-        """Put the disk on probation if it hangs. To be called before `note_saved`, too."""
+        """Put the disk on probation if it hangs."""
         if self.is_hung(now):
             self.is_on_probation, self._trial_at = True, now + PROBATION_SECONDS
 
@@ -64,8 +64,9 @@ class Outbox:
         messages, self.after_save = tuple(self.after_save), []
         return Ready(early, changed, snapshot, entries, messages)
 
-    def note_saved(self, ready: Ready) -> None:
+    def note_saved(self, ready: Ready, now: float) -> None:
         """Note that the save that was under way is on the disk."""
+        self.watch_disk(now)
         self.is_saving, self.safe_promise_seconds = False, self._handed_out.promise_seconds
         self.is_on_probation = self._saving_since < self._trial_at
         if (last := ready.entries[-1] if ready.entries else ready.snapshot) is not None:
