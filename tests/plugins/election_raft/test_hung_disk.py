@@ -173,6 +173,23 @@ def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     assert count_held(world)[name] == (6 if reason == "fail-back" else 2)
 
 
+@pytest.mark.parametrize("reason", ["spreading", "fail-back"])
+def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
+    """A follower of an earlier release does not call itself overloaded."""
+    weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
+    world = start_three() if reason == "fail-back" else start(WithGuests(1, weather=weather))
+    wait(world, 10.0)
+    name = pick(world, "follower")
+    world.machines[name].node._outbox.watch_disk = lambda now: None
+    hang(world, [name], HUNG_SECONDS + 1.0)
+    for each in world.machines if reason == "fail-back" else ():
+        offer(world, each, prefer=(name,), fail_back_seconds=1.0)
+    wait(world, PROBATION_SECONDS)
+    assert (count_held(world)[name], count_held(world).total()) == (0, 6)
+    wait(world, 6.0)
+    assert count_held(world)[name] == (6 if reason == "fail-back" else 2)
+
+
 @pytest.mark.parametrize("groups", [20, 100])
 def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     """Few offers reach a new leader with the votes, many beforehand."""
@@ -239,6 +256,7 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
     monkeypatch.setattr(leader_state, "HUNG_SECONDS", 0.2)
+    monkeypatch.setattr(leader_state, "PROBATION_SECONDS", 0.5)
     monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
     monkeypatch.setattr(outbox, "PROBATION_SECONDS", 0.5)
     for seed in range(30):

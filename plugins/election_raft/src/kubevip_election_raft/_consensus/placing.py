@@ -81,8 +81,8 @@ class Placing(Replicator):
         for name in self._leaving_members & stands.keys():
             stands[name] = evolve(stands[name], is_leaving=True)
         for name, follower in self._leader.followers.items() if self._leader is not None else ():
-            if follower.disk.is_hung and name in stands:
-                stands[name] = evolve(stands[name], has_hung_disk=True, is_overloaded=True)
+            if follower.disk.is_on_probation and name in stands:
+                stands[name] = evolve(stands[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
         for name in self._witnesses & stands.keys():  # as the log says, whatever its own file does
             stands[name] = evolve(stands[name], offers=_NOTHING, preferring=())
         return stands

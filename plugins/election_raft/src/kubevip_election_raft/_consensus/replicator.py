@@ -204,9 +204,11 @@ class Replicator(Elector):
         if has_returned or has_moved or response.offers_version != peer.offers_version:
             self._rests_until = -math.inf
         peer.answer(now, GUEST_SILENCE_SECONDS)
-        was_hung = leader.followers[sender.name].disk.is_hung
+        disk = leader.followers[sender.name].disk
+        was_hung, was_on_probation = disk.is_hung, disk.is_on_probation
         if leader.judge_disk(sender.name, response.matched or 0, now).is_hung != was_hung:
             peer.here_since = now  # it has to stay for a while before it gets a vote
+        if disk.is_hung != was_hung or disk.is_on_probation != was_on_probation:
             self._place_soon(now)
         peer.offers_version = max(peer.offers_version, response.offers_version)
         sent_at = leader.answered(sender.name, response, counts=self._has_known_disk(sender))

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterable
 from attrs import define, field
 
 from kubevip_election_raft._consensus.state.log import Log
-from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse
 from kubevip_election_raft._consensus.values.timing import Timing
 
@@ -31,9 +31,14 @@ GUEST_RETRIES = 5
 
 @define
 class DiskLag:
-    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame."""
+    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame.
+
+    `is_on_probation`: the disk hangs, or did within PROBATION_SECONDS. Members of earlier releases do not report that.
+    """
 
     hung_since: float = math.inf
+    is_on_probation: bool = False
+    _trusted_at: float = -math.inf
     _saved: int = 0
     _behind_since: float = math.inf
 
@@ -49,6 +54,9 @@ class DiskLag:
         else:
             self._behind_since = min(self._behind_since, now)
         self.hung_since = min(self.hung_since, now) if now > self._behind_since + HUNG_SECONDS else math.inf
+        if self.is_hung:
+            self._trusted_at = now + PROBATION_SECONDS
+        self.is_on_probation = now < self._trusted_at
 
 
 @define(kw_only=True)
