@@ -7,12 +7,14 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
+from kubevip_election_raft._consensus import replicator
 from kubevip_election_raft._consensus.choices.quorum import PATIENCE
 from kubevip_election_raft._consensus.state import leader as leader_state
 from kubevip_election_raft._consensus.state import outbox
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
-from kubevip_election_raft._consensus.values.messages import Offer
+from kubevip_election_raft._consensus.values.entries import NoOp
+from kubevip_election_raft._consensus.values.messages import InstallSnapshot, Offer
 from kubevip_election_raft._consensus.values.ready import Role
 
 from .guests import GuestWeather, WithGuests
@@ -199,6 +201,34 @@ def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     world._crash(world.machines[pick(world, "leader")])
     wait(world, 1.0)
     assert (count_held(world)[name], count_held(world).total()) == (0, groups)
+
+
+def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
+    """It gets the snapshot once, and vouches for it only after the save. As the only fit member it holds all groups."""
+    monkeypatch.setattr(replicator, "MOST_COMMITTED_ENTRIES", 4)
+    world = start_three()
+    leader, name = find_leader(world), pick(world, "follower")
+    hang(world, [name], 20.0)
+    for other in world.machines.keys() - {name}:
+        offer(world, other, fitness=0)
+    wait(world, 1.0)
+    node, received = world.machines[name].node, []
+    handle, saved = node._handle, leader._leader.followers[name].matched
+    node._handle = lambda *_: None  # it misses entries that the leader then compacts
+    for _ in range(6):
+        leader._propose(NoOp(), world.machines[leader.process.name].local(world.now))
+        wait(world, 0.1)
+
+    def record(sender, message, now):
+        received.append(type(message))
+        handle(sender, message, now)
+
+    node._handle = record
+    wait(world, 17.0)  # a group leaves an unfit holder at most once in 10 s
+    assert (count_held(world)[name], received.count(InstallSnapshot)) == (6, 1)
+    assert leader._leader.followers[name].matched == saved
+    wait(world, 2.0)
+    assert leader._leader.followers[name].matched == leader._log.last_index
 
 
 def test_leader_takes_its_groups_back_when_its_overload_ends():

@@ -87,7 +87,7 @@ class Replicator(Elector):
         for name in names:
             follower = leader.followers[name]
             if follower.next_index <= self._log.snapshot.index:
-                self._send_early((name,), self._snapshot(round_, heirs))
+                self._send_snapshot(leader, name, round_, heirs)
                 continue
             part = follower.next_index, leader.last_for(name)
             message = alike.get(part)
@@ -139,14 +139,16 @@ class Replicator(Elector):
             unknown=unknown,
         )
 
-    def _snapshot(self, round_: int, heirs: tuple[str, ...]) -> InstallSnapshot:
-        return InstallSnapshot(
-            term=self.term,
-            round=round_,
-            seconds=self.timing.promise_seconds,
-            snapshot=self._log.snapshot,
-            heirs=heirs,
-        )
+    def _send_snapshot(self, leader: Leader, name: str, round_: int, heirs: tuple[str, ...]) -> None:
+        """Send the snapshot once, and go on after it, as after entries.
+
+        The follower answers the next heartbeats while it saves. If the snapshot is lost, it refuses them, and gets the
+        snapshot again. `matched` moves only with the answer that follows the save.
+        """
+        snapshot, seconds = self._log.snapshot, self.timing.promise_seconds
+        message = InstallSnapshot(term=self.term, round=round_, seconds=seconds, snapshot=snapshot, heirs=heirs)
+        self._send_early((name,), message)
+        leader.followers[name].next_index = snapshot.index + 1
 
     def _send_more(self, leader: Leader, name: str, now: float) -> None:
         """Send one follower what it lacks, without waiting for the next heartbeat."""
@@ -155,7 +157,7 @@ class Replicator(Elector):
             return
         round_, heirs = leader.begin_round(now), self._successors(now)
         if follower.next_index <= self._log.snapshot.index:
-            self._send_early((name,), self._snapshot(round_, heirs))
+            self._send_snapshot(leader, name, round_, heirs)
             return
         message = self._entries_of((follower.next_index, last), round_, heirs, ())
         follower.next_index += len(message.entries)
