@@ -231,6 +231,19 @@ def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
     assert leader._leader.followers[name].matched == leader._log.last_index
 
 
+def test_member_is_the_last_fit_heir_while_on_probation():
+    world = start(World(1, weather=Weather(members=5, **CALM)))
+    slow, unfit, *others = list_heirs(world)
+    slow_down(world, slow)
+    hang(world, [slow], 0.0)
+    offer(world, unfit, fitness=0)
+    wait(world, 12.0)
+    assert list_heirs(world) == (*others, slow, unfit)
+    world._crash(world.machines[pick(world, "leader")])
+    wait(world, 0.25)
+    assert count_held(world).total() == 6
+
+
 def test_leader_takes_its_groups_back_when_its_overload_ends():
     world = start_three()
     leader = find_leader(world)

@@ -89,14 +89,18 @@ class Peers(dict[str, Peer]):
         self.update(kept)
 
     def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
-        """Return those of `names` that can succeed, best first: fitter before less fit, then in their order.
+        """Return those of `names` that can succeed, best first.
+
+        The unfit come last, and the overloaded just before them. Otherwise the fitter come first, then the order of
+        `names` decides.
 
         Skip members that have not answered since then, and non-candidates unless they lead `for_others`.
         """
-        heirs = list[tuple[int, int, str]]()
+        heirs = list[tuple[bool, bool, int, int, str]]()
         for place, name in enumerate(names):
             peer = self[name]
             fitness = peer.fitness_among_guests if for_others else peer.fitness
             if fitness >= 0 and min(peer.heard_at, peer.alive_at) >= heard_since:
-                heirs.append((-fitness, place, name))
-        return tuple([name for _, _, name in sorted(heirs)])
+                is_overloaded = peer.offers is not None and peer.offers.is_overloaded
+                heirs.append((fitness == 0, is_overloaded, -fitness, place, name))
+        return tuple([heir[-1] for heir in sorted(heirs)])
