@@ -98,4 +98,4 @@ def test_status_warns_of_overload_and_of_a_hung_disk(described: Any) -> None:
     assert overload.startswith("n1 is overloaded: heartbeats were up to 100 ms late.")
     assert disk.startswith("n1 has waited more than 2 s for its disk.")
     (probation,) = described("n1", has_hung=True, n2=99.9)["warnings"]
-    assert probation.startswith("n1 takes no more addresses, because its disk has hung.")
+    assert probation.startswith("n1 takes addresses only as a last resort, because its disk has hung.")

@@ -330,7 +330,7 @@ class Node(Receiver):
             self._report_overload(now)
 
     def _report_overload(self, now: float) -> None:
-        """Say in the offers whether this member cannot keep up, or its disk cannot: then it gets no more groups."""
+        """Say in the offers whether this member or its disk is too slow: then the leader prefers other members."""
         self._outbox.watch_disk(now)
         is_overloaded = self.overload.is_there or self._outbox.is_on_probation
         if is_overloaded != self.offers.is_overloaded:

@@ -198,8 +198,8 @@ def describe_probation(node: Node) -> str:
     if not node.has_disk_on_probation:
         return ""
     return (
-        f"{node.process.name} takes no more addresses, because its disk has hung. It tries the disk again every "
-        f"{PROBATION_SECONDS:.0f} s. Check the disk of the state directory (--state-dir)"
+        f"{node.process.name} takes addresses only as a last resort, because its disk has hung. It tries the disk "
+        f"again every {PROBATION_SECONDS:.0f} s. Check the disk of the state directory (--state-dir)"
     )
 
 

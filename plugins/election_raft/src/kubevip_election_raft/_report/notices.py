@@ -84,8 +84,8 @@ def of_overload(node: Node) -> str:
     late, promise = (round(seconds * 1000) for seconds in (node.overload.longest_seconds, node.timing.promise_seconds))
     return (
         f"{node.process.name} is overloaded: heartbeats were up to {late} ms late. It keeps what it holds and takes "
-        f"no more. If it is lost, it is replaced after {promise} ms. Give this machine more processor time, or set "
-        "`timing: relaxed`"
+        f"more only as a last resort. If it is lost, it is replaced after {promise} ms. Give this machine more "
+        "processor time, or set `timing: relaxed`"
     )
 
 

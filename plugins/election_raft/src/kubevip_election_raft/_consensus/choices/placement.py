@@ -3,7 +3,8 @@
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
 is unfit while another is fit, or cannot hold all of it while another can, or has a hung disk while another is as fit;
 somebody asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than the
-others, keeps what it has. An overloaded member gets a group only if no other member can hold as much of it.
+others, keeps what it has. An overloaded member gets a group only if no member that keeps up can hold as
+much of it.
 
 Each member offers by its own file, and files differ while they are changed one after the other.
 """
@@ -257,7 +258,7 @@ class Placer:
             self._moved_unfit_at[group] = now
             why = "cannot hold all of it" if mine else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
-        # The holder serves as much as any other member could, so no overloaded member has to.
+        # Skip overloaded members: the holder serves as much as they could.
         wish = holder.offers[group]
         able = [stand for stand in others if not stand.is_overloaded]
         if holder.has_hung_disk:

@@ -15,7 +15,7 @@ from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoin
 #: A disk hangs when one save takes longer.
 HUNG_SECONDS = 2.0
 
-#: A disk that has hung is trusted again after a save that does not hang, and begins at least so much later.
+#: Probation ends with a fast save that begins at least this long after the slow one ended.
 PROBATION_SECONDS = 30.0
 
 

@@ -162,7 +162,7 @@ class Offers:
     """Everything that the sending process stands for; `version` counts up as it changes.
 
     `is_leaving`: it holds on only to what nobody else takes. `request`, unless it is 0, is repeated by the answer.
-    `is_overloaded`: it cannot keep up, or its disk cannot, and it is to get no more than it holds.
+    `is_overloaded`: it cannot keep up, or its disk cannot, so it gets groups only as a last resort or by `move`.
     """
 
     version: int = field(validator=COUNT)
