@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
 import socket
@@ -89,6 +90,11 @@ async def grpc_server(name: bytes) -> AsyncGenerator[tuple[Backend, Server]]:
     finally:
         server.close()
         await server.wait_closed()
+        gc.collect()  # now, so that no other test hears of what `may_drop_a_connection` allows
+
+
+#: asyncio drops a connection unclosed that it accepted in the turn before its server closed, such as a health check.
+may_drop_a_connection = pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 
 
 async def say(port: int) -> bytes:
@@ -116,6 +122,7 @@ async def answered_by(port: int, *names: bytes) -> None:
     assert answers == {*names}
 
 
+@may_drop_a_connection
 async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
     """Scenario 86: and a backend that ends is left out, then told of."""
     port, reports = free_port(), list[ListenerHealth]()
@@ -181,6 +188,7 @@ async def test_envoy_encrypts_on_both_sides(tmp_path: Path) -> None:
     await runner.cleanup()
 
 
+@may_drop_a_connection
 async def test_envoy_is_started_again_when_it_is_killed(tmp_path: Path) -> None:
     port, reports = free_port(), list[ListenerHealth]()
     async with AsyncExitStack() as stack:
@@ -230,6 +238,7 @@ def test_http3_needs_tls():
         EnvoyOptions(http3=True)
 
 
+@may_drop_a_connection
 async def test_envoy_may_read_a_listener_before_its_cluster(tmp_path: Path, monkeypatch) -> None:
     write, ports, held_back = Files.write, Admin.ports, []
 
