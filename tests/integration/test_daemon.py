@@ -399,6 +399,7 @@ def test_group_replaces_dead_holders_while_it_has_a_majority(tmp_path: Path) -> 
 
     def body() -> dict[str, Any]:
         with lab_of(5, tmp_path) as (lab, subject):
+            eventually(lambda: not subject.trouble(), "all five to take part")  # a member has no vote before that
             gone: list[str] = []
             for _ in range(3):
                 holder = eventually(
