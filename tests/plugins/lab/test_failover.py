@@ -105,13 +105,10 @@ def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena
             ]
             return [end - start, *(silence.seconds for silence in silences)]
 
-    for _ in range(3):  # a machine that stalls adds a real outage of its own; a wrong prober errs each time
-        known, *seen = call(body)
-        assert known >= outage_seconds
-        assert min(seen) >= known - interval / 2  # what was on its way when it began may come late
-        if max(seen) < known + 0.2:
-            return
-    pytest.fail(f"an outage of {known} s was measured as {seen}")
+    known, *seen = call(body)
+    assert known >= outage_seconds
+    for silence in seen:
+        assert known - interval / 2 <= silence < known + 0.2  # what was on its way when it began may come late
 
 
 @pytest.mark.netns
