@@ -1,4 +1,4 @@
-"""What the log says of the fence."""
+"""The log names the groups that a late renewal of the fence silenced."""
 
 from __future__ import annotations
 
