@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import anyio
 import pytest
+from tests.ipv6 import wait_for_local_routes
 from trio._core import _thread_cache  # noqa: TID251 see run_inside
 
 if TYPE_CHECKING:
@@ -110,6 +111,8 @@ def run(command: str) -> str:
     assert INSIDE in os.environ, "never outside a namespace"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=20, check=False)
     assert done.returncode == 0, done.stderr
+    if "nodad" in command:
+        wait_for_local_routes()
     return done.stdout
 
 
@@ -192,6 +195,8 @@ class Wire:
     def answers(self, target: str, seconds: float = 0.2) -> set[str]:
         """Ask for an address in all ways; return which were answered: "arp" or "ndp", and "ping"."""
         address = ip_address(target)
+        if address.version == 6:
+            wait_for_local_routes()
         self.heard()
         self.send(self.arp(1, str(PEER4), target) if address.version == 4 else self.solicitation(target))
         self.send(self.echo(target))

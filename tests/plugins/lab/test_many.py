@@ -11,6 +11,7 @@ import pytest
 import yaml
 from attrs import evolve
 from pyroute2 import IPRoute
+from tests.ipv6 import wait_for_local_routes
 
 from kubevip_lab._network.host import IPV6_SUBNET, Host
 from kubevip_lab._network.lab import plan
@@ -47,6 +48,7 @@ def change(what: str, host: Host, addresses: Sequence[IPv4Address | IPv6Address]
         for address in addresses:
             # 2: IFA_F_NODAD
             route.addr(what, index=device, address=str(address), prefixlen=address.max_prefixlen, flags=2)
+        wait_for_local_routes()
 
 
 def announce(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> None:

@@ -14,6 +14,7 @@ from typing import Any
 
 import anyio
 from attrs import evolve, field, frozen
+from tests.ipv6 import wait_for_local_routes
 
 from kubevip import Backend, Listener, ListenerHealth
 from kubevip._contract.machine import read_machine
@@ -142,6 +143,7 @@ def scene() -> Generator[Scene]:
         Path("/proc/sys/net/ipv6/conf/all/forwarding").write_text("1")
         run("ip", "address", "add", f"{VIPS[4]}/32", "dev", "e0")
         run("ip", "address", "add", f"{VIPS[6]}/128", "dev", "e0", "nodad")
+        wait_for_local_routes()
         made = Scene(hosts["n1"], hosts["c"], {"a": hosts["a"], "b": hosts["b"]})
         for name in made.backends:
             made.start(name)

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.ipv6 import wait_for_local_routes
 
 from kubevip.errors import AgentError
 from kubevip_lab._network import sandbox
@@ -196,6 +197,7 @@ def test_backend_keeps_traffic_of_ipv6(kind: BackendKind) -> None:
             vip, own = str(IPV6_SUBNET[100]), str(hosts[0].ipv6_address)
             stack.enter_context(hosts[0].entered())
             run("ip", "address", "add", f"{vip}/128", "dev", "e0", "nodad")
+            wait_for_local_routes()
             for chain in ("PREROUTING", "OUTPUT"):
                 rule = ["-d", vip, "-p", "tcp", "--dport", "80", "-j", "DNAT", "--to", f"[{own}]:8080"]
                 run("ip6tables-nft", "-t", "nat", "-A", chain, *rule)

@@ -44,7 +44,7 @@ _SETTINGS = {
 }
 
 _ETH_P_ARP = 0x0806
-_IFA_F_NODAD = 0x02  # linux/if_addr.h: the address can be used at once
+_IFA_F_NODAD = 0x02  # linux/if_addr.h: the kernel asks no neighbour whether it has the address
 _BRIDGE = "switch"
 _TABLE = "lab"
 _NFPROTO_BRIDGE = 7
