@@ -17,7 +17,7 @@ from kubevip.errors import KubevipError
 from kubevip_lab._commands.demo import Demonstration
 from kubevip_lab._network.lab import VIP, open_lab, plan
 from kubevip_lab._network.sandbox import call
-from kubevip_lab._programs.record import RECORD
+from kubevip_lab._programs.record import LATE, RECORD
 from kubevip_lab._rounds import round
 from kubevip_lab._rounds.failover import Figures
 from kubevip_lab._rounds.faults import FAULTS
@@ -88,27 +88,42 @@ def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> Non
 @pytest.mark.netns
 @pytest.mark.parametrize("interval", [0.001, 0.01])
 def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena) -> None:
-    outage_seconds = 0.2
+    """The machine may stall at any moment, so the bounds are readings of the clock, and what the probers admit."""
+    outage_seconds, names = 0.2, ("icmp", "http", "arp")
 
-    def body() -> list[float]:
+    def wait_for_new_answers(watch: Watch) -> None:
+        now = time.monotonic()
+        probers = [watch.probers[name] for name in names]
+        assert watch.pump(TIMEOUT_SECONDS, lambda: all(any(it.sent > now for it in p.since(now)) for p in probers))
+
+    def body() -> dict[str, Any]:
         with arena.lab() as lab, open_watch(lab, interval) as watch:
-            holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
+            wait_for_new_answers(watch)
+            before = time.monotonic()
+            wait_for_new_answers(watch)
+            holder = lab.node_of(watch.probers["arp"].since(before)[-1].by)
             # Not a cut link: the kernel may take a second to notice that one is back.
             lab.network.partition(holder, ("client", "watch"))
             start = time.monotonic()
             watch.pump(outage_seconds)
             end = time.monotonic()
             lab.network.heal()
-            watch.pump(1.0)
-            silences = [
-                longest_silence(watch.probers[name].since(0), start, end + 0.5) for name in ("icmp", "http", "arp")
-            ]
-            return [end - start, *(silence.seconds for silence in silences)]
+            healed = time.monotonic()
+            wait_for_new_answers(watch)
+            seen = {"least": end - start, "most": time.monotonic() - before}
+            for name in names:
+                answers = watch.probers[name].since(0)
+                asked_again = min(answer.sent for answer in answers if answer.sent > healed)
+                admitted = watch.probers["http" if name == "http" else "icmp"].since(healed, LATE)  # icmp's are arp's
+                late = sum(each.received - max(each.sent, healed) for each in admitted if each.sent < asked_again)
+                seen[name] = (longest_silence(answers, start, end).seconds, asked_again - healed - late)
+            return seen
 
-    known, *seen = call(body)
-    assert known >= outage_seconds
-    for silence in seen:
-        assert known - interval / 2 <= silence < known + 0.2  # what was on its way when it began may come late
+    seen = call(body)
+    assert seen["least"] >= outage_seconds
+    for silence, asked_after in (seen[name] for name in names):
+        assert seen["least"] - interval / 2 <= silence < seen["most"]
+        assert asked_after < 0.2  # it has not slowed down while nobody answered
 
 
 @pytest.mark.netns
