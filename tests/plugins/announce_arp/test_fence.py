@@ -10,9 +10,11 @@ from typing import TYPE_CHECKING, Any, cast
 import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
+from tests.plugins.announce_arp.test_kernel import Slow
 
 from kubevip_announce_arp._fence.fence import Fence, FenceError
 from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, TICK_SECONDS, Renewal, _lifetime_ms
+from kubevip_announce_arp._upkeep.kernel import Kernel, Work
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -209,9 +211,32 @@ def test_fence_restores_removed_tables() -> None:
     fence.renew({"a": model.now + 5})
     for act in (lambda: fence.renew({"a": model.now + 5}), fence.check, lambda: fence.close(["a"])):
         model.rules, model.alive, model.active = -1, {}, set()
-        installs = fence.installs
+        installs, restores = fence.installs, fence.restores
         act()
-        assert fence.installs == installs + 1
+        assert (fence.installs, fence.restores) == (installs + 1, restores + 1)
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+@pytest.mark.parametrize("is_renewal", [False, True])
+def test_kernel_blames_others_only_for_removed_tables(is_renewal, is_removed, tmp_path) -> None:
+    """After two refusals the fence makes new tables by itself."""
+    fence, model = make()
+    kernel, until = Kernel(cast("Any", Slow()), fence, 2, tmp_path), {"b": model.now + 5}
+    fence.renew({"a": model.now + 5, **until})
+    refusals = [OSError(errno.ENOMEM, "no memory")] * 2
+
+    def refuse() -> None:
+        if refusals:
+            raise refusals.pop()
+
+    if is_removed:
+        model.rules, model.alive, model.active = -1, {}, set()
+    else:
+        model.before_commit = refuse
+        with pytest.raises(OSError, match="no memory"):
+            fence.close(["a"])
+    outcome = kernel.renew(until) if is_renewal else kernel.carry_out(Work(until=until, renew=("b",)))
+    assert (outcome.was_removed, outcome.opened, fence.installs) == (is_removed, {"b"}, 2)
 
 
 def test_probe_detects_a_kernel_whose_elements_never_end() -> None:

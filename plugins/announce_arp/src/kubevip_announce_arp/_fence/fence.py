@@ -61,7 +61,9 @@ class Fence:
         self._parked: set[bytes] = set()
         self._generation = 0
         self.installs = 0
-        """How often the tables were put in place; grows when somebody removed them."""
+        """How often the tables were put in place. New tables are closed for everybody."""
+        self.restores = 0
+        """How often that was because somebody had removed them."""
 
     def inherit(self, parked: Iterable[bytes]) -> None:
         """Begin with addresses that a process before this one fenced, and another program keeps on this machine.
@@ -276,10 +278,8 @@ class Fence:
         generation = self._netlink.generation() - self._netlink.commits
         if generation == self._generation:
             return  # nobody but this process changed any rule
-        if self._is_whole():
+        if not self._restore():
             self._generation = generation
-        else:
-            self.install()
 
     def remove(self) -> None:
         """Remove the tables; where another program keeps a fenced address on this machine leave them closed.
@@ -382,6 +382,7 @@ class Fence:
         if self._is_whole():
             return False
         self.install()
+        self.restores += 1
         return True
 
     def _is_whole(self) -> bool:

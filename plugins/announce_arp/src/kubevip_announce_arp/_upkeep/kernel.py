@@ -150,10 +150,10 @@ class Kernel:
         """Carry out `work`; never raises for what the kernel refuses."""
         failed: dict[IPAddress, str] = {}
         fence_errors: list[str] = []
-        fence, installs = self._fence, 0
+        fence, installs, restores = self._fence, 0, 0
         opened, lapsed = frozenset(work.renew), frozenset[str]()
         if fence is not None:
-            installs = fence.installs
+            installs, restores = fence.installs, fence.restores
             try:
                 if work.close:
                     fence.close(work.close)
@@ -183,7 +183,7 @@ class Kernel:
             still_up=still_up,
             opened=opened,
             lapsed=lapsed,
-            was_removed=fence is not None and fence.installs != installs,
+            was_removed=fence is not None and fence.restores != restores,
             fence_error="; ".join(fence_errors),
         )
 
@@ -201,7 +201,7 @@ class Kernel:
         fence = self._fence
         if fence is None:
             return None
-        installs = fence.installs
+        installs, restores = fence.installs, fence.restores
         try:
             if (now := time.monotonic()) >= self._next_check:
                 self._next_check = now + CHECK_SECONDS
@@ -213,7 +213,7 @@ class Kernel:
             return Outcome(fence_error=f"the fence cannot be renewed: {error.strerror}")
         if fence.installs == installs and not renewal.lapsed and len(renewal.opened) == len(until):
             return None
-        return Outcome(opened=renewal.opened, lapsed=renewal.lapsed, was_removed=fence.installs != installs)
+        return Outcome(opened=renewal.opened, lapsed=renewal.lapsed, was_removed=fence.restores != restores)
 
     def hand_over(self, until: Mapping[str, float], seconds: float) -> Mapping[str, object] | str:
         """Let what is open pass, and addresses live, for `seconds` without this process.
