@@ -192,6 +192,41 @@ def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
     assert count_held(world)[name] == (6 if reason == "fail-back" else 2)
 
 
+@pytest.mark.parametrize("fault", ["crash", "cut"])
+@pytest.mark.parametrize("seconds", [HUNG_SECONDS - 0.05, HUNG_SECONDS, 5.0])
+def test_leader_blames_no_disk_for_a_member_that_was_away(fault, seconds):
+    """The last answer before the fault comes during an ordinary save."""
+
+    def prefer():
+        for each in world.machines:
+            offer(world, each, prefer=(name,), fail_back_seconds=1.0)
+
+    def decide(node, now):
+        node._propose(NoOp(), now)
+        node._beat(node._leader, now)
+        return node.tick(now)
+
+    world = start_three()
+    machine = world.machines[name := pick(world, "follower")]
+    prefer()
+    wait(world, 3.0)
+    machine.stalls_until = world.now + 0.02
+    world._do(world.machines[pick(world, "leader")], decide)
+    wait(world, 0.012)
+    if fault == "crash":
+        world._crash(machine)
+    else:
+        world._blocked |= {pair for other in world.machines for pair in ((other, name), (name, other))}
+    wait(world, seconds)
+    assert count_held(world)[name] == 0
+    world._blocked.clear()
+    if fault == "crash":
+        world._start(machine)
+        prefer()
+    wait(world, 3.0)
+    assert count_held(world)[name] == 6
+
+
 @pytest.mark.parametrize("groups", [20, 100])
 def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     """Few offers reach a new leader with the votes, many beforehand."""

@@ -41,6 +41,7 @@ class DiskLag:
     _trusted_at: float = -math.inf
     _saved: int = 0
     _behind_since: float = math.inf
+    _noted_at: float = -math.inf
 
     @property
     def is_hung(self) -> bool:
@@ -49,6 +50,9 @@ class DiskLag:
 
     def note(self, saved: int, committed: int, now: float) -> None:
         """Note up to which index this disk is known to have the log (0: no news), and up to which a majority has."""
+        # A member that was away says nothing about its disk. Only the usual pause between two answers counts.
+        self._behind_since += max(now - self._noted_at - GUEST_BEAT_SECONDS, 0.0)
+        self._noted_at = now
         if saved > self._saved or self._saved >= committed:
             self._saved, self._behind_since = max(saved, self._saved), math.inf
         else:
