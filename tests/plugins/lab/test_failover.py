@@ -88,7 +88,10 @@ def test_lab_sees_each_hand_over_and_the_end_of_connections(arena: Arena) -> Non
 @pytest.mark.netns
 @pytest.mark.parametrize("interval", [0.001, 0.01])
 def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena) -> None:
-    """The machine may stall at any moment, so the bounds are readings of the clock, and what the probers admit."""
+    """The machine may stall at any moment, so the bounds are readings of the clock, and what the probers admit.
+
+    That they are never late by their own fault is shown in `test_probers.py`.
+    """
     outage_seconds, names = 0.2, ("icmp", "http", "arp")
 
     def wait_for_new_answers(watch: Watch) -> None:
@@ -123,7 +126,7 @@ def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena
     assert seen["least"] >= outage_seconds
     for silence, asked_after in (seen[name] for name in names):
         assert seen["least"] - interval / 2 <= silence < seen["most"]
-        assert asked_after < 0.2  # it has not slowed down while nobody answered
+        assert asked_after < 0.2  # questions pass again, and the prober hides no delay of its own
 
 
 @pytest.mark.netns
