@@ -26,7 +26,7 @@ def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:
             open_crowd(lab.client, (what.vip, *what.more_vips)) as crowd,
         ):
             assert crowd.pump(60, lambda: not crowd.due)
-            for node in lab.nodes:
+            for node in lab.nodes * 3:  # a stall may move groups to a node that has had its turn
                 eventually(lambda: crowd.pump(0.5) or not lab.subject.trouble(), "all nodes to take part")
                 doubles += len(crowd.doubles)
                 crowd.watch_over(next((mac for mac in crowd.holders if lab.node_of(mac.hex()) == node), b""))
@@ -34,6 +34,8 @@ def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:
                 assert crowd.pump(60, lambda: not crowd.due)
                 moved.update(crowd.places)
                 FAULTS["term"].repair(lab, node)
+                if len(moved) == 300:
+                    break
             return [len(moved), doubles + len(crowd.doubles)]
 
     assert sandbox.call(body) == [300, 0]
