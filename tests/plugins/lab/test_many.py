@@ -48,7 +48,8 @@ def change(what: str, host: Host, addresses: Sequence[IPv4Address | IPv6Address]
         for address in addresses:
             # 2: IFA_F_NODAD
             route.addr(what, index=device, address=str(address), prefixlen=address.max_prefixlen, flags=2)
-        wait_for_local_routes()
+        if addresses[0].version == 6:
+            wait_for_local_routes()
 
 
 def announce(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> None:
