@@ -178,7 +178,7 @@ def test_follower_does_not_claim_the_address_when_it_asks(wire: Wire, shell: She
     shell(asks)
     assert [frame for frame in wire.heard() if claims(frame)] == []
     fence.renew({"api": time.monotonic() + 5})
-    shell(asks)
+    shell(asks.replace("77", "78"))  # for a neighbour that it has just asked for thrice, the kernel asks no more
     assert len({frame[12:14] for frame in wire.heard() if claims(frame)}) == 2
 
 
