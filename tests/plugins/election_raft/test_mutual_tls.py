@@ -281,7 +281,7 @@ async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.Monkey
         leader = next(stand for stand in stands if stand.holds)
         terms = {report.term for report in leader.reports if isinstance(report, Leading)}
         for _ in Step:
-            store.replace_authority()
+            await to_thread.run_sync(store.replace_authority)  # it waits for the disk, and the members must not
             for name in NAMES:
                 install(store, place, name)
                 installed.append(name)
@@ -289,7 +289,7 @@ async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.Monkey
                 await sleep(0.1)
         assert leader.holds
         first = next(index for index, report in enumerate(leader.reports) if isinstance(report, Leading))
-        assert all(isinstance(report, Leading) for report in leader.reports[first:])
+        assert all(isinstance(report, Leading) for report in leader.reports[first:]), leader.reports
         assert {report.term for report in leader.reports if isinstance(report, Leading)} == terms
         assert not any(isinstance(it, Leading) for stand in stands if stand is not leader for it in stand.reports)
         tg.cancel_scope.cancel()

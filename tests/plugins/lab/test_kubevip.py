@@ -81,7 +81,8 @@ def test_300_groups_are_held_and_move_when_a_node_crashes_or_stops(tmp_path: Pat
 
 
 def test_idle_lists_every_process_and_no_disk_writes(tmp_path: Path) -> None:
-    done = lab("idle", "--seconds", "2", "--json", directory=tmp_path)
+    """The timing is relaxed: a stall of the machine would cause an election, and that is written to the disk."""
+    done = lab("idle", "--seconds", "2", "--timing", "relaxed", "--json", directory=tmp_path)
 
     assert done.returncode == 0, done.stdout + done.stderr
     processes = json.loads(done.stdout)["processes"]
