@@ -439,7 +439,9 @@ async def test_fence_returns_after_a_flush_while_nothing_is_held(wire: Wire, she
             "nft flush table inet kubevip_fence_test",
         ):
             shell(command)
-            await sleep(0.9)
+            with anyio.fail_after(5):
+                while not all(rule in shell("nft list ruleset") for rule in ("vmap @group6", "@claims")):
+                    await sleep(0.1)
             assert "vmap @group6" in await run_sync(shell, "nft list chain inet kubevip_fence_test prerouting")
             assert "@claims" in await run_sync(shell, "nft list chain arp kubevip_fence_test input")
 

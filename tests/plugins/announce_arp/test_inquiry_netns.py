@@ -144,7 +144,11 @@ async def test_node_takes_over_at_once_what_a_member_announced(wire: Wire, tmp_p
     for number, frame in enumerate(frames):
         (directory := tmp_path / str(number)).mkdir()
         async with ADDRESS.open(AddressConfig(), host_of(directory, "n1", "n2")) as announcer:
-            await learn(announcer, wire, vip, [frame])
+            async with announcer.prepare(vip):
+                wire.send(frame)
+                with fail_after(5):
+                    while not read_announced(directory):
+                        await sleep(0.02)
             assert read_announced(directory) == {str(vip.address)}
             assert await claim(announcer, vip, 7) < 0.5
             assert probes(wire, vip) == 0
