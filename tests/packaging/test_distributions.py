@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 from packaging.requirements import Requirement
+from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
 import kubevip
@@ -153,6 +154,19 @@ def test_constraints_pin_every_requirement_within_its_range() -> None:
         (pin,) = pinned[canonicalize_name(wanted.name)].specifier
         assert pin.operator == "=="
         assert wanted.specifier.contains(pin.version), f"{wanted}: pinned is {pin.version}"
+
+
+def test_constraints_pin_what_the_oldest_python_can_install() -> None:
+    """Debian 12 has Python 3.11.2, and a package may ask for a later 3.11."""
+    oldest = PYPROJECTS[ROOT]["project"]["requires-python"].removeprefix(">=")
+    pinned = pins()
+    asked = {
+        it.name: it.metadata.get("Requires-Python") or ""
+        for it in metadata.distributions()
+        if canonicalize_name(it.name) in pinned
+    }
+    assert "anyio" in asked
+    assert {name: python for name, python in asked.items() if oldest not in SpecifierSet(python)} == {}
 
 
 def test_constraints_pin_indirect_requirements() -> None:
