@@ -78,7 +78,7 @@ async def _receive(stream: ByteStream) -> Answer:
 def _why(error: Exception) -> str:
     cause: BaseException | None = error
     while cause is not None:  # find the error of the kernel or OpenSSL below the library's own
-        if isinstance(cause, ssl.SSLEOFError):
+        if isinstance(cause, ssl.SSLEOFError | ssl.SSLZeroReturnError):  # Python 3.11.2 raises the second
             return "it closed the connection"
         if isinstance(cause, ssl.SSLError):
             return f"it does not answer with TLS: {cause.reason or cause}"
