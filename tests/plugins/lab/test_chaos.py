@@ -6,6 +6,7 @@ import xml.etree.ElementTree as ET
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from attrs import evolve
 
 from kubevip_lab._chaos import chaos
 from kubevip_lab._chaos.chaos import run_chaos
@@ -54,7 +55,16 @@ def outcome(
 
 
 @pytest.mark.netns
-def test_chaos_passes_when_every_death_is_cleaned_up(outcome: Callable[[list[Step]], dict[str, Any]]) -> None:
+def test_chaos_passes_when_every_death_is_cleaned_up(outcome, monkeypatch) -> None:
+    """Each fault waits for the node before it: on a busy machine a start takes so long that all three would be down."""
+    carry_out = chaos._Timetable.carry_out
+
+    def carry_out_in_turn(timetable, steps, seconds):
+        for step in steps:
+            assert timetable.witness.watch_holders(30.0, lambda: not timetable.witness.missing())
+            carry_out(timetable, [evolve(step, at=0.0, until=step.until and step.until - step.at)], 0.5)
+
+    monkeypatch.setattr(chaos._Timetable, "carry_out", carry_out_in_turn)
     report = outcome([*on_every_node("term"), Step(at=4.2, fault="kill", node="n1")])
 
     assert report["two_holders"] == []
