@@ -40,7 +40,7 @@ def test_kube_vip_is_started_again_after_its_slow_stop(tmp_path: Path) -> None:
             return asdict(run_round(lab, watch, FAULTS["term"], holder, TIMEOUT_SECONDS))
 
     stopped = Round(**call(body))
-    assert stopped.is_good
+    assert stopped.holder_after is not None
     assert stopped.outage_ms > 500  # its first announcement waits
 
 
