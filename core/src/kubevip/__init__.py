@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kubevip._config.structuring.structure import structure
+    from kubevip._contract.backend_check import BackendCheck
     from kubevip._contract.calls import (
         CheckResult,
         Description,
@@ -30,18 +31,14 @@ if TYPE_CHECKING:
     from kubevip._contract.desired import (
         AgentItem,
         Backend,
-        BackendCheck,
         Desired,
-        Duration,
         Group,
         Instance,
-        IPAddress,
         Kind,
         LoadBalancer,
         Member,
         NodeCheck,
         Placement,
-        Port,
         Section,
         VirtualIP,
     )
@@ -50,6 +47,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth
     from kubevip._contract.machine import Interface, Machine
     from kubevip._contract.places import Place, Places, Problem, Severity
+    from kubevip._contract.scalars import Duration, IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Lease, Tenure
     from kubevip._contract.toolbox.background import in_background
@@ -153,9 +151,10 @@ _HOMES = {
         "kubevip._contract.calls": (
             "CheckResult Description Event Feed Finding Host Listener Outlook Serving Socket Standby Target Will"
         ),
+        "kubevip._contract.backend_check": "BackendCheck",
+        "kubevip._contract.scalars": "Duration IPAddress Port",
         "kubevip._contract.desired": (
-            "AgentItem Backend BackendCheck Desired Duration Group IPAddress Instance Kind LoadBalancer Member"
-            " NodeCheck Placement Port Section VirtualIP"
+            "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"
         ),
         "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
         "kubevip._contract.handover": "Handover",

@@ -13,8 +13,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
 
     from kubevip._contract.calls import Socket
-    from kubevip._contract.desired import Instance, IPAddress, LoadBalancer, Member, VirtualIP
+    from kubevip._contract.desired import Instance, LoadBalancer, Member, VirtualIP
     from kubevip._contract.places import Places, Problem
+    from kubevip._contract.scalars import IPAddress
 
 
 class _Named(Protocol):

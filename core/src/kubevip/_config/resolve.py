@@ -16,7 +16,8 @@ from kubevip._config.conflicts import Listeners, merge
 from kubevip._config.instances import InstanceKey, Instances
 from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._config.structuring.structure import in_file_order, structure
-from kubevip._contract.desired import BackendCheck, Desired, Group, Kind, Section
+from kubevip._contract.backend_check import BackendCheck
+from kubevip._contract.desired import Desired, Group, Kind, Section
 from kubevip._contract.places import Places, Severity
 from kubevip._plugins.spelling import Guesses
 from kubevip.errors import ConfigError
@@ -24,8 +25,9 @@ from kubevip.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
-    from kubevip._contract.desired import AgentItem, IPAddress, LoadBalancer, Member, VirtualIP
+    from kubevip._contract.desired import AgentItem, LoadBalancer, Member, VirtualIP
     from kubevip._contract.places import Problem
+    from kubevip._contract.scalars import IPAddress
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import AnyProvider
 

@@ -16,10 +16,12 @@ if TYPE_CHECKING:
     from pathlib import Path as FilePath
     from random import Random
 
-    from kubevip._contract.desired import Backend, BackendCheck, Desired, IPAddress, LoadBalancer, Port, VirtualIP
+    from kubevip._contract.backend_check import BackendCheck
+    from kubevip._contract.desired import Backend, Desired, LoadBalancer, VirtualIP
     from kubevip._contract.handover import Handover
     from kubevip._contract.machine import Machine
     from kubevip._contract.places import Problem
+    from kubevip._contract.scalars import IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
     from kubevip._contract.tenure import Tenure
     from kubevip._contract.toolbox.latest import Latest

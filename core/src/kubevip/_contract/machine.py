@@ -15,7 +15,7 @@ from attrs import evolve, frozen
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-    from kubevip._contract.desired import IPAddress
+    from kubevip._contract.scalars import IPAddress
 
 
 @frozen(kw_only=True)

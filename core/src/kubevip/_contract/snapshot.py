@@ -13,7 +13,7 @@ from kubevip._contract.toolbox.persistent_map import PersistentMap
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from kubevip._contract.desired import IPAddress
+    from kubevip._contract.scalars import IPAddress
 
 
 @frozen(kw_only=True)

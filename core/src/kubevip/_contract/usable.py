@@ -6,7 +6,7 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip._contract.desired import IPAddress
+    from kubevip._contract.scalars import IPAddress
 
 _RESERVED = IPv4Network("240.0.0.0/4")
 

@@ -13,8 +13,8 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, current_time
 
+from kubevip._contract.backend_check import BackendCheck
 from kubevip._contract.calls import Listener
-from kubevip._contract.desired import BackendCheck
 from kubevip._contract.health import Health, Level, ListenerHealth
 from kubevip._contract.snapshot import ListenerStatus
 from kubevip._contract.toolbox.latest import Latest
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from kubevip._contract.calls import Serving, Standby
-    from kubevip._contract.desired import Backend, IPAddress, LoadBalancer
+    from kubevip._contract.desired import Backend, LoadBalancer
+    from kubevip._contract.scalars import IPAddress
     from kubevip._contract.tenure import Tenure
     from kubevip._runtime.board import Context
     from kubevip.abc import Proxy

@@ -34,7 +34,7 @@ from kubevip._config.structuring.scalars import (
     parse_string,
     phrase,
 )
-from kubevip._contract.desired import Duration, Port
+from kubevip._contract.scalars import Duration, Port
 
 _Hook = Callable[[Any, Any], Any]
 

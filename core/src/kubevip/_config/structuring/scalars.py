@@ -18,7 +18,7 @@ from typing import Any, Literal, Union, get_args, get_origin
 import attrs
 from cattrs import cols
 
-from kubevip._contract.desired import Duration, IPAddress, Port
+from kubevip._contract.scalars import Duration, IPAddress, Port
 
 #: Longest part of a value that a message repeats.
 LONGEST_SHOWN = 60

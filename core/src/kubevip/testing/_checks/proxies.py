@@ -25,8 +25,9 @@ if TYPE_CHECKING:
     from anyio.abc import TaskStatus
 
     from kubevip._contract.calls import Serving
-    from kubevip._contract.desired import Backend, IPAddress
+    from kubevip._contract.desired import Backend
     from kubevip._contract.health import ListenerHealth
+    from kubevip._contract.scalars import IPAddress
     from kubevip._contract.tenure import Tenure
     from kubevip.abc import Proxy
     from kubevip.testing._checks.exchange import Client, EchoBackend

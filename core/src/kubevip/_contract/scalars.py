@@ -1,0 +1,12 @@
+"""The types of single values in a configuration."""
+
+from ipaddress import IPv4Address, IPv6Address
+from typing import NewType
+
+IPAddress = IPv4Address | IPv6Address
+
+#: A TCP or UDP port, 1-65535; structured from an integer.
+Port = NewType("Port", int)
+
+#: A time span in seconds; structured from "150ms", "5s", "1m30s", "1h".
+Duration = NewType("Duration", float)
