@@ -24,8 +24,9 @@ from kubevip_source_file._original.reader import PACKET_KEYS
 from kubevip_source_file.plugin import FileConfig
 
 DOCS = Path(__file__).parents[2] / "docs"
-CONFIGURATION = (DOCS / "configuration.md").read_text()
-COMMANDS = (DOCS / "commands.md").read_text()
+CONFIGURATION = "\n".join(page.read_text() for page in sorted(DOCS.glob("configuration*.md")))
+COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools")]
+COMMANDS = "\n".join(COMMAND_PAGES)
 
 
 def tables(page: str) -> dict[str, list[list[str]]]:
@@ -133,7 +134,9 @@ def test_every_command_is_documented() -> None:
 
 
 def test_sections_have_the_options_of_their_commands() -> None:
-    sections = dict(re.findall(r"^## (.*)\n((?:(?!## ).*\n)*)", COMMANDS, re.MULTILINE))
+    sections = dict(
+        section for page in COMMAND_PAGES for section in re.findall(r"^## (.*)\n((?:(?!## ).*\n)*)", page, re.MULTILINE)
+    )
     general = options_in(sections["Options and environment"]) | {"--help"}
     taken: dict[str, set[str]] = {}
     for syntax in grammar()[1:]:
