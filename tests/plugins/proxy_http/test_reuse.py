@@ -115,3 +115,38 @@ def test_backend_has_the_bytes_of_all_its_requests(make_bench: Make) -> None:
         taken = taken or bench.taken(server)
         total += len(bench.receive(taken, b"\r\n\r\n")) + len(bench.pump(taken, client, response))
     assert bench.listener.health()["traffic"] == {server.target().key: (0, 1, total)}
+
+
+@pytest.mark.parametrize(
+    "field", [b"Authorization: NTLM abc", b"authorization:negotiate", b"Proxy-Authorization: NTLM"]
+)
+def test_signed_in_connection_stays_with_its_client(make_bench: Make, field: bytes) -> None:
+    """NTLM and Negotiate sign in the connection, not the request."""
+    first, second = Server(), Server()
+    bench = make_bench([first, second])
+    alice, signed_in = begin(bench, first, GET[:-2] + field + b"\r\n\r\n")
+    signed_in.send(OK)
+    bench.receive(alice, b"ok")
+    begin(bench, second)
+    begin(bench, first)  # another client gets a new connection
+    assert bench.is_quiet(signed_in)
+    bench.advance(5)
+    for request in (GET, b"POST" + GET[3:]):
+        alice.send(request)
+        bench.receive(signed_in, b"\r\n\r\n")
+        signed_in.send(OK)
+        bench.receive(alice, b"ok")
+    alice.close()
+    assert bench.end_of(signed_in) == "FIN"
+
+
+def test_signed_in_client_goes_on_after_its_backend_closed(make_bench: Make) -> None:
+    server = Server()
+    bench = make_bench([server])
+    alice, signed_in = begin(bench, server, GET[:-2] + b"Authorization: NTLM abc\r\n\r\n")
+    signed_in.send(OK)
+    bench.receive(alice, b"ok")
+    signed_in.close()
+    bench.settle()
+    alice.send(GET)
+    assert bench.receive(bench.taken(server), b"\r\n\r\n").startswith(b"GET / ")

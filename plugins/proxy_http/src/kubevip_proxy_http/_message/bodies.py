@@ -68,7 +68,7 @@ class Chunks:
                 self._is_behind_data = False
                 at += 2
                 continue
-            line = _chunk_line(data, at)
+            line = _chunk_line(data, at, data.find(b"\n", at, at + MOST_CHUNK_LINE_BYTES) + 1)
             if line is None:
                 _check_line(data, at)
                 break

@@ -19,7 +19,8 @@ _is_well_formed = re.compile(FIELDS).fullmatch
 #: body, about where the request came from. CGI and WSGI read "_" as "-", so both spellings count.
 _notable = re.compile(
     rb"(?i)\r\n(connection|content-length|expect|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
-    rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)):[ \t]*([^\r\n]*)"
+    rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)"
+    rb"|(?:proxy-)?authorization(?=:[ \t]*(?:ntlm|nego|kerberos))):[ \t]*([^\r\n]*)"
 ).finditer
 
 _is_token = re.compile(TOKEN).fullmatch
@@ -28,6 +29,7 @@ _is_host = re.compile(rb"(?:[0-9A-Za-z._~%-]*|\[[0-9A-Fa-f:.]+\])(?::[0-9]{0,5})
 
 #: Never to be removed because `Connection` names them: the message would mean something else without them.
 _ESSENTIAL = frozenset((b"content-length", b"host", b"transfer-encoding", b"content-type", b"authorization", b"cookie"))
+_CONNECTION_OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
 
 
 class Fields:
@@ -45,6 +47,7 @@ class Fields:
         "host",
         "is_chunked",
         "length",
+        "signs_in",
         "takes_trailers",
         "text",
         "upgrade",
@@ -64,6 +67,8 @@ class Fields:
         self.upgrade = b""
         """The protocols that `Upgrade` names; empty when `Connection` does not say that it counts."""
         self.expects_continue = self.takes_trailers = False
+        self.signs_in = False
+        """Whether it has credentials that count for the whole connection: NTLM or Negotiate (RFC 4559 6)."""
         self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_proto = b""
         """The request's hops so far, as an earlier proxy or the client states it. None of it is in `text`."""
 
@@ -79,6 +84,7 @@ def read_fields(lines: bytes) -> Fields:
         raise Refused(431, f"more than {MOST_FIELDS} header fields")
     fields = Fields()
     cuts: list[tuple[int, int]] = []
+    options: list[bytes] = []
     upgrade = te = b""
     # White space behind a length, a host or "chunked" is no part of it, but not every server knows that: it is refused.
     for found in _notable(lines):
@@ -101,10 +107,13 @@ def read_fields(lines: bytes) -> Fields:
                 raise Refused(501, "a Transfer-Encoding other than chunked")
             fields.is_chunked = True
             continue
+        if name.endswith(b"authorization"):
+            fields.signs_in = True
+            continue
         value = value.rstrip(b" \t")
         cuts.append(found.span())
         if name == b"connection":
-            fields.connection |= frozenset(_tokens(value))
+            options += _tokens(value)
         elif name == b"upgrade":
             upgrade = upgrade + b", " + value if upgrade else value
         elif name == b"te":
@@ -120,7 +129,8 @@ def read_fields(lines: bytes) -> Fields:
     if fields.is_chunked and fields.length is not None:
         raise Refused(400, "both Content-Length and Transfer-Encoding")
     fields.text = _without(lines, cuts)
-    if fields.connection:
+    if options:
+        fields.connection = frozenset(options)
         fields.upgrade = upgrade if b"upgrade" in fields.connection else b""
         fields.takes_trailers = te == b"trailers"
         fields.ends_1_0, fields.ends_1_1 = b"keep-alive" not in fields.connection, b"close" in fields.connection
@@ -150,11 +160,12 @@ def _without(lines: bytes, cuts: list[tuple[int, int]]) -> bytes:
 
 def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
     """Leave out the fields that `Connection` names: they are for this connection only."""
-    for name in names - {b"close", b"keep-alive", b"upgrade", b"te"}:
-        if name in _ESSENTIAL:
-            raise Refused(400, f"Connection names {name.decode()}, which the message needs")
-        lines = re.sub(rb"(?i)\r\n" + re.escape(name) + rb":[^\r\n]*", b"", lines)
-    return lines
+    names -= _CONNECTION_OPTIONS
+    if not names:
+        return lines
+    if needed := names & _ESSENTIAL:
+        raise Refused(400, f"Connection names {min(needed).decode()}, which the message needs")
+    return b"\r\n".join(line for line in lines.split(b"\r\n") if line.partition(b":")[0].lower() not in names)
 
 
 def _fault(lines: bytes) -> str:

@@ -49,10 +49,11 @@ class Response:
 class RequestReader:
     """Reads the heads of the requests of one client; fields that are as before, as most are, cost a comparison."""
 
-    __slots__ = ("_fields", "_lines", "_most_bytes")
+    __slots__ = ("_checked", "_fields", "_lines", "_most_bytes")
 
     def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
         self._most_bytes = most_bytes
+        self._checked = 0  # of an incomplete head: one that comes in pieces is searched only once
         self._lines: bytes | None = None
         self._fields = Fields()
 
@@ -61,11 +62,13 @@ class RequestReader:
 
         :raises Refused: with the status for the client.
         """
-        end = data.find(_END)
+        end = data.find(_END, self._checked)
         if end < 0 or end > self._most_bytes:
             _check_size(data, end, self._most_bytes)
-            _check_beginning(data)
+            _check_beginning(data, self._checked)
+            self._checked = max(0, len(data) - 3)
             return None
+        self._checked = 0
         line = _request_line(data)
         if line is None:
             raise _wrong_line(data)
@@ -94,10 +97,11 @@ class RequestReader:
 class ResponseReader:
     """Reads the heads of the responses of one backend; one that is as before costs a comparison."""
 
-    __slots__ = ("_head", "_most_bytes", "_response")
+    __slots__ = ("_checked", "_head", "_most_bytes", "_response")
 
     def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
         self._most_bytes = most_bytes
+        self._checked = 0  # as in `RequestReader`
         self._head: bytes | None = None
         self._response: Response | None = None
 
@@ -106,13 +110,15 @@ class ResponseReader:
 
         :raises Refused: with the status for the client.
         """
-        end = data.find(_END)
+        end = data.find(_END, self._checked)
         if end < 0 or end > self._most_bytes:
             if max(end, len(data)) > self._most_bytes:
                 raise Refused(502, f"the backend's header is longer than {self._most_bytes} bytes")
-            if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data):
+            if (data[:5] != b"HTTP/"[: len(data)]) or _bare_line_feed(data, self._checked):
                 raise Refused(502, "the backend's answer is not HTTP/1.1")
+            self._checked = max(0, len(data) - 3)
             return None
+        self._checked = 0
         head = data[:end]
         if head != self._head:
             self._response = _read_response(data, end)
@@ -136,16 +142,15 @@ def _read_response(data: bytes, end: int) -> Response:
 
 def _check_size(data: bytes, end: int, most_bytes: int) -> None:
     """Refuse a head that is too long, however much of it has come."""
-    line_end = data.find(b"\r\n", 0, MOST_LINE_BYTES + 2)
-    if line_end < 0 and len(data) > MOST_LINE_BYTES:
+    if len(data) > MOST_LINE_BYTES and data.find(b"\n", 0, MOST_LINE_BYTES + 2) < 0:
         raise Refused(414, f"a request line of more than {MOST_LINE_BYTES} bytes")
     if (len(data) if end < 0 else end) > most_bytes:
         raise Refused(431, f"a header of more than {most_bytes} bytes")
 
 
-def _check_beginning(data: bytes) -> None:
+def _check_beginning(data: bytes, start: int) -> None:
     """Refuse what can become no request: else its sender would wait for an answer until the time is up."""
-    if _bare_line_feed(data):
+    if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
     if data and not 0x41 <= data[0] <= 0x5A:
         raise Refused(400, "no HTTP request")

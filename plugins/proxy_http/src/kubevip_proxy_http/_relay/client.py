@@ -46,6 +46,7 @@ class Client(Wire):
         "_why",
         "is_leaving",
         "is_repeatable",
+        "own_servers",
         "request",
         "server",
         "since",
@@ -72,6 +73,9 @@ class Client(Wire):
         self._why = ""
         self.server: Server | None = None
         """The backend connection that carries the request."""
+        self.own_servers: dict[str, Server] | None = None
+        """The idle backend connections of a client that signed in, by backend. They count as that user's, so they serve
+        no other client and end with this one. None: it shares connections."""
         self._tunnel: Tunnel | None = None
         self._is_last = False  # the connection ends with this response
         self.is_leaving = False  # it was told so, and what it sends is thrown away
@@ -98,6 +102,8 @@ class Client(Wire):
             self.rest = data
             return
         self.request, fields, listener = request, request.fields, self._listener
+        if fields.signs_in and self.own_servers is None:
+            self.own_servers = {}
         self.rest, body = b"", data[request.size :]
         if fields.is_chunked:
             self.expect_chunks()
@@ -135,7 +141,7 @@ class Client(Wire):
         listener, request = self._listener, self.request
         assert request is not None
         while len(self._tried) < listener.options.tries:
-            target = listener.choose(request, self._tried, self._forwarding.source)
+            target = listener.choose(request, self._tried, self._forwarding.source, self.own_servers)
             if target is BUSY:
                 return False
             if target is None:
@@ -273,6 +279,7 @@ class Client(Wire):
             return
         self._write_down(response.status, 0, server.target)
         self.request = None
+        self._close_own_servers()
         self._tunnel = Tunnel(self._listener, self, server, head_of(response, is_last=False) + data, self.rest)
 
     # The end
@@ -334,7 +341,13 @@ class Client(Wire):
         server, self.server, self.request = self.server, None, None
         if server is not None:
             server.close()
+        if self.own_servers:
+            self._close_own_servers()
         self._listener.forget(self)
+
+    def _close_own_servers(self) -> None:
+        while self.own_servers:
+            self.own_servers.popitem()[1].close()
 
     # Calls from the listener
 

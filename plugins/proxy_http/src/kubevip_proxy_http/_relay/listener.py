@@ -70,15 +70,22 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     # Choice of a backend
 
-    def choose(self, request: Request, tried: Collection[Target], client: str) -> Target | None:
-        """Return the backend for a request that has tried `tried`; None when there is none to try."""
+    def choose(
+        self, request: Request, tried: Collection[Target], client: str, signed_in_at: Collection[str] | None
+    ) -> Target | None:
+        """Return the backend for a request that has tried `tried`; None when there is none to try.
+
+        :param signed_in_at: keys of the backends to which the client has connections of its own; they come first.
+        """
         options, backends = self.options, self.backends
-        if options.routes is None and not options.cookie:
+        if options.routes is None and not options.cookie and not signed_in_at:
             return backends.choose(self._loop.now, tried, client if options.has_affinity else "")
         among = rather = None
         if options.routes is not None:
             among = partial(options.routes.serves, self.route_of(request))
-        if token := self.token_in(request):
+        if signed_in_at:
+            rather = signed_in_at.__contains__
+        elif token := self.token_in(request):
             rather = partial(self._has_token, token)
         return backends.choose(self.now, tried, client if options.has_affinity else "", among=among, rather=rather)
 
@@ -116,6 +123,11 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def connection_to(self, target: Target, client: Client) -> Server | None:
         """Return a connection to `target` for `client`, idle or new; None when it refused at once, which was noted."""
+        if client.own_servers and (own := client.own_servers.pop(target.key, None)) is not None:
+            if own.target is target and not own.is_closed and not target.reason:
+                own.is_reused = True
+                return own
+            own.close()
         idle = None if target.reason else self._idle.get(target)  # only a new connection shows that it is back
         if idle and (self._loop.now - idle[-1].idle_since < FRESH_SECONDS or client.is_repeatable):
             server = idle.pop()

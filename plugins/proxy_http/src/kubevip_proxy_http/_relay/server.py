@@ -187,8 +187,10 @@ class Server(Wire):
         self.response = None
         if response.is_last or self.rest or self.has_hung_up or client.left != 0 or self.unsent:
             self.close()  # no request asked for the bytes after a response
-        else:
+        elif client.own_servers is None:
             self._listener.keep(self)
+        else:
+            client.own_servers[self.target.key] = self
         client.on_answered(response.status, self.passed, self.target)
 
     def on_drained(self) -> None:
