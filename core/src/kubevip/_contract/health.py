@@ -50,6 +50,10 @@ class ListenerHealth:
 
     Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
     listens, `connect_errors` the attempts to connect to a backend that failed.
+
+    `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
+    better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
+    reports it, too.
     """
 
     connections: int = 0
@@ -58,3 +62,4 @@ class ListenerHealth:
     problem: str = ""
     accepted: int = 0
     connect_errors: int = 0
+    is_broken: bool = False
