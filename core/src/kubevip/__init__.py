@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     )
     from kubevip._contract.election import Candidacy, Cause, Following, Leadership, Leading
     from kubevip._contract.handover import Handover
-    from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth
+    from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth, RequestCounts
     from kubevip._contract.machine import Interface, Machine
     from kubevip._contract.places import Place, Places, Problem, Severity
     from kubevip._contract.scalars import Duration, IPAddress, Port
@@ -123,6 +123,7 @@ __all__ = [
     "Problem",
     "Provider",
     "ProxyProvider",
+    "RequestCounts",
     "Section",
     "Serving",
     "Severity",
@@ -158,7 +159,7 @@ _HOMES = {
         ),
         "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
         "kubevip._contract.handover": "Handover",
-        "kubevip._contract.health": "BackendHealth Health Level ListenerHealth",
+        "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts",
         "kubevip._contract.toolbox.latencies": "Latencies",
         "kubevip._contract.toolbox.latest": "Latest",
         "kubevip._contract.machine": "Interface Machine",

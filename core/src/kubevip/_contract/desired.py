@@ -143,6 +143,9 @@ class Backend:
 
     `weight` is a share, 1-256; 0: it rests, which means that it gets no new connections and keeps those that it has.
     One that `is_backup` is used while none of the others is up.
+
+    `address` is an IP address or a host name. A proxy that looks a name up makes one backend of each address, with the
+    name as `host`.
     """
 
     address: str
@@ -150,6 +153,7 @@ class Backend:
     weight: int = 1
     url: str | None = None
     is_backup: bool = False
+    host: str | None = None
 
     def __str__(self) -> str:
         """Show as "192.168.0.81:8080" or "[2001:db8::1]:8080"."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import enum
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, ClassVar
 
 from attrs import frozen
+
+from kubevip._contract.toolbox.latencies import BOUNDS_SECONDS
 
 if TYPE_CHECKING:
     from kubevip._contract.desired import Backend
@@ -28,11 +30,29 @@ class Health:
 
 
 @frozen(kw_only=True)
+class RequestCounts:
+    """The HTTP requests that were answered since a listener began to listen.
+
+    A request's latency lasts from the end of its head to the head of the response.
+    """
+
+    BOUNDS_SECONDS: ClassVar[tuple[float, ...]] = BOUNDS_SECONDS
+
+    by_class: tuple[int, ...] = (0,) * 5
+    """Responses with a status of 1xx (switched protocols), 2xx, 3xx, 4xx and 5xx."""
+    by_latency: tuple[int, ...] = (0,) * (len(BOUNDS_SECONDS) + 1)
+    """Responses by the first of `BOUNDS_SECONDS` that their latency does not exceed; last, all slower ones."""
+    sum_seconds: float = 0.0
+    """The sum of all latencies."""
+
+
+@frozen(kw_only=True)
 class BackendHealth:
     """How one backend does; `reason` says why it is down, `since` from when on (wall-clock seconds, for people).
 
     Of a proxy that counts them, `connections` are open now; `accepted` is how many it got since the listener listens,
-    and `transferred_bytes` what went through them, in both directions. None: nobody counts.
+    and `transferred_bytes` what went through them, in both directions; `requests` are those that it answered.
+    None: nobody counts.
     """
 
     backend: Backend
@@ -42,6 +62,7 @@ class BackendHealth:
     connections: int | None = None
     accepted: int | None = None
     transferred_bytes: int | None = None
+    requests: RequestCounts | None = None
 
 
 @frozen(kw_only=True)
@@ -49,7 +70,8 @@ class ListenerHealth:
     """How a listener does: open connections (a count), its backends, what keeps it from serving (empty: nothing).
 
     Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
-    listens, `connect_errors` the attempts to connect to a backend that failed.
+    listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes those that the
+    proxy answered itself; None: it does not read HTTP.
 
     `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
     better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by
@@ -63,3 +85,4 @@ class ListenerHealth:
     accepted: int = 0
     connect_errors: int = 0
     is_broken: bool = False
+    requests: RequestCounts | None = None

@@ -15,7 +15,9 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                 last_outage: null | {milliseconds, parts: [detect, elect, add, announce], how},
                                 health: {level: "good" | "degraded" | "failed", reason}}
     listeners[]                 {name, on, proxy, is_listening, connections, waiting, problem, accepted, connect_errors,
-                                backends: [{name, is_up, reason, since, connections, accepted, transferred_bytes}]}
+                                requests: null | {count, by_class: {"2xx": count}, latency: as `renewals`},
+                                backends: [{name, host, is_up, reason, since, connections, accepted, transferred_bytes,
+                                            requests}]}
     services[], agents[]        {kind, name, provider, state, problem, detail}
     problems[]                  text
 
@@ -30,9 +32,12 @@ from typing import TYPE_CHECKING, Protocol, cast
 
 from attrs import asdict
 
+from kubevip._contract.toolbox.latencies import histogram_status
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
+    from kubevip._contract.health import RequestCounts
     from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
 
 _STARTED = time.monotonic()  # the control process imports this before it does anything
@@ -165,18 +170,31 @@ def _listener(listener: ListenerStatus) -> dict[str, object]:
         "problem": health.problem,
         "accepted": health.accepted,
         "connect_errors": health.connect_errors,
+        "requests": _requests(health.requests),
         "backends": [
             {
                 "name": str(it.backend),
+                "host": it.backend.host,
                 "is_up": it.is_up,
                 "reason": it.reason,
                 "since": it.since,
                 "connections": it.connections,
                 "accepted": it.accepted,
                 "transferred_bytes": it.transferred_bytes,
+                "requests": _requests(it.requests),
             }
             for it in health.backends
         ],
+    }
+
+
+def _requests(counts: RequestCounts | None) -> dict[str, object] | None:
+    if counts is None:
+        return None
+    return {
+        "count": sum(counts.by_class),
+        "by_class": {f"{digit}xx": count for digit, count in enumerate(counts.by_class, 1)},
+        "latency": histogram_status(counts.by_latency, counts.sum_seconds),
     }
 
 
