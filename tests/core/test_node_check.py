@@ -13,8 +13,9 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import CheckResult, Event, Group, Leading, NodeCheck, Target
 from kubevip._runtime.board import Board, Context, Observers
-from kubevip._runtime.leadership.fitness import HERE, RISE_SECONDS, Fitness, NodeCheckTask, Tally
+from kubevip._runtime.leadership.fitness import RISE_SECONDS, Fitness
 from kubevip._runtime.leadership.group import GroupTask, Standing
+from kubevip._runtime.leadership.node_check import HERE, NodeCheckTask, Tally
 from kubevip._runtime.slot import Slot
 from kubevip.abc import Check, Election
 from kubevip.testing import ManualElection
@@ -204,4 +205,30 @@ async def test_renewal_never_waits_for_an_answer(rig: Rig) -> None:
             renewed += 1
             await sleep(0.1)
         assert 60 <= renewed <= 90  # three times 2 s and the last answer's second, at ten renewals a second
+        tg.cancel_scope.cancel()
+
+
+async def test_stale_result_is_replaced_before_the_interval(rig: Rig) -> None:
+    async def running_for_half_a_second() -> CheckResult:
+        rig.check.answer = ended
+        return CheckResult(is_good=True, wait_until_stale=lambda: sleep(0.5))
+
+    async def ended() -> CheckResult:
+        return CheckResult(is_good=False, reason="it has ended", is_certain=True)
+
+    rig.check.answer = running_for_half_a_second
+    async with rig.running():
+        assert rig.fit == 100
+        await sleep(0.42)
+        assert rig.fit == 0
+
+
+async def test_node_is_unfit_while_any_of_its_checks_fails(rig: Rig) -> None:
+    second, slot = FakeCheck(), Slot[Check]()
+    second.answer = bad
+    slot.put(second)
+    async with rig.running(), create_task_group() as tg:
+        tg.start_soon(NodeCheckTask("api", NodeCheck(check="api#2"), slot, rig.fitness, rig.context, 2).run)
+        await sleep(20)
+        assert (rig.fit, rig.fitness.reason) == (0, "health check 2: /readyz: 500")
         tg.cancel_scope.cancel()

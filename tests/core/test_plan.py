@@ -96,6 +96,6 @@ def test_plan_keeps_a_candidacy_when_its_check_changes() -> None:
         return evolve(RESOLVED, groups=(Group(name="api", election="raft", health_check=check), RESOLVED.groups[1]))
 
     slow, fast = NodeCheck(check="api"), NodeCheck(check="api", interval_seconds=1)
-    assert change(checked(slow)) == Plan(start=(("check", "api"),))
-    assert plan(dict(units(checked(fast))), dict(units(checked(slow)))) == Plan(restart=(("check", "api"),))
-    assert plan(dict(units(RESOLVED)), dict(units(checked(slow)))) == Plan(stop=(("check", "api"),))
+    assert change(checked(slow)) == Plan(start=(("check", "api", "1"),))
+    assert plan(dict(units(checked(fast))), dict(units(checked(slow)))) == Plan(restart=(("check", "api", "1"),))
+    assert plan(dict(units(RESOLVED)), dict(units(checked(slow)))) == Plan(stop=(("check", "api", "1"),))

@@ -114,7 +114,15 @@ def test_registry_imports_only_what_is_selected() -> None:
         registry.why_missing(Kind.ANNOUNCER, "arp")
         == "announcer 'arp' is installed but not loaded; add it to --plugins"
     )
-    assert registry.why_missing(Kind.ANNOUNCER, "address").endswith("(there is none; not loaded: broken, arp)")
+    assert registry.why_missing(Kind.ANNOUNCER, "address").endswith("not loaded; add arp to --plugins")
+    assert registry.why_missing(Kind.ANNOUNCER, "bgp").endswith("(there is none; not loaded: broken, arp)")
+
+
+def test_hint_names_only_an_extra_that_has_the_provider() -> None:
+    registry = PluginRegistry.load([], origins=[])
+    assert "[checks]" in registry.why_missing(Kind.CHECK, "http")
+    assert "[http]" in registry.why_missing(Kind.PROXY, "http")
+    assert registry.why_missing(Kind.CHECK, "nft") == "no plugin provides the check 'nft' (there is none)"
 
 
 def test_name_selects_every_entry_point_of_that_name() -> None:

@@ -78,6 +78,10 @@ class AnnounceError(KubevipError):
     """An address cannot be raised, kept or announced on this node."""
 
 
+class AddressInUse(AnnounceError):
+    """Another machine, program or instance has the address."""
+
+
 class ProxyError(KubevipError):
     """A listener cannot be opened or kept."""
 

@@ -448,6 +448,15 @@ def test_health_check_becomes_an_instance_with_its_intervals() -> None:
     assert group.health_check == NodeCheck(check="api", interval_seconds=5.0, timeout_seconds=2.0, rise=1, fall=4)
 
 
+def test_list_of_health_checks_becomes_an_instance_each() -> None:
+    checks = [{"type": "process", "name": "nginx"}, {"type": "http", "interval": "500ms"}]
+    desired = read(variant(("groups", "api", "healthCheck"), checks))
+    instances = [(it.name, it.section.provider) for it in desired.instances if it.kind is Kind.CHECK]
+    assert instances == [("api", "process"), ("api#2", "http")]
+    second = NodeCheck(check="api#2", interval_seconds=0.5, timeout_seconds=0.5)
+    assert desired.groups[0].checks == (NodeCheck(check="api"), second)
+
+
 def test_health_check_has_defaults_when_only_its_type_is_given() -> None:
     (group,) = read(variant(("groups", "api", "healthCheck"), {"type": "apiserver"})).groups
     assert group.health_check == NodeCheck(check="api")
@@ -462,6 +471,7 @@ def test_health_check_has_defaults_when_only_its_type_is_given() -> None:
         ({"type": "x", "timeout": "3s"}, "groups.api.healthCheck: expected a timeout of 10ms up to the interval"),
         ({"type": "x", "rise": 0}, "groups.api.healthCheck: expected rise of 1-100, got 0"),
         ({"type": "x", "fall": 101}, "groups.api.healthCheck: expected fall of 1-100, got 101"),
+        ([{"type": "x"}, {}], 'groups.api.healthCheck[1]: missing required key "type"'),
         ("apiserver", "groups.api.healthCheck: expected"),
     ],
 )

@@ -100,7 +100,7 @@ def degraded_by_kind(status: Mapping[str, object]) -> dict[str, list[str]]:
 
 
 def unready(status: Mapping[str, object]) -> list[str]:
-    """Return why the node does not take part, one line each: something it needs is not open, or an election waits.
+    """Return why the node does not take part, one line each: a service is closed or unready, or an election waits.
 
     Nothing else counts, however degraded: a backend that is down, an address or an object that is refused, and a peer
     that is not heard are the same on all nodes, or another's; a roll-out that waited for them would never end.
@@ -110,7 +110,10 @@ def unready(status: Mapping[str, object]) -> list[str]:
         for it in rows(status, "services")
         if text(it, "state", "open") != "open"
     ]
-    return [*_waiting(status), *closed]
+    unread = [
+        f"{text(it, 'name')}: {why}" for it in rows(status, "services") if (why := text(one(it, "detail"), "unready"))
+    ]
+    return [*_waiting(status), *closed, *unread]
 
 
 def _heading(status: Mapping[str, object]) -> Iterator[str]:
@@ -119,7 +122,7 @@ def _heading(status: Mapping[str, object]) -> Iterator[str]:
     parts.append(f"up {span(number(status, 'up_seconds'))}")
     since = number(config, "since")
     now = number(status, "time")
-    digest = text(config, "digest")[:_DIGEST_LENGTH] or "-"
+    digest = (text(config, "text_digest") or text(config, "digest"))[:_DIGEST_LENGTH] or "-"
     parts.append(f"config {digest}" + (f" since {clock(since, now)}" if since is not None else ""))
     if fence := text(status, "fence"):
         parts.append("unfenced" if fence.startswith("unfenced") else f"fence {fence}")

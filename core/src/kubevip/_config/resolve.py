@@ -111,7 +111,7 @@ class _Resolver:
         needed = {vip.group for vip in vips.values()} | {it.group for it in agents if it.group is not None}
         for name in needed:
             self.use(Kind.ELECTION, self._group(name).election)
-            if (check := self._group(name).health_check) is not None:
+            for check in self._group(name).checks:
                 self.use(Kind.CHECK, check.check)
         return Resolved(
             instances=tuple(self.used[key] for key in sorted(self.used, key=self.frame.instances.position)),
@@ -211,10 +211,10 @@ class _Resolver:
                 why = f"it needs election {election!r}"
                 self._leave_out("group", group.name, why, group.places, "election", is_told=True)
                 continue
-            check = group.health_check
-            if check is not None and self.instance(Kind.CHECK, check.check, group.places, "healthCheck") is None:
+            checks = [it.check for it in group.checks]
+            if missing := [it for it in checks if self.instance(Kind.CHECK, it, group.places, "healthCheck") is None]:
                 # Never held unchecked: a node that should not have the address could keep it for ever.
-                why = f"it needs health check {check.check!r}"
+                why = f"it needs health check {missing[0]!r}"
                 self._leave_out("group", group.name, why, group.places, "healthCheck", is_told=True)
                 continue
             if not self._is_incomplete("group", group.name):

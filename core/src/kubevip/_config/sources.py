@@ -120,6 +120,11 @@ class Sources:
         """The newest refusal that no good configuration has followed."""
         return max(self._refused.values(), key=lambda refusal: refusal.at, default=None)
 
+    @property
+    def text_digest(self) -> str:
+        """Names the text of the file that is in force; "" where there is none."""
+        return next((it.text_digest for it in self._merged.values() if it.text_digest), "")
+
     def _judge_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
         """Judge what the source `name` would publish, by what those before it want."""
         said = dict(self._said)

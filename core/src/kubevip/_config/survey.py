@@ -254,17 +254,16 @@ class _Surveyor:
             return WhileLeading(
                 group=group.name, announced=("never here: this node votes, and holds nothing",), served=()
             )
-        served = (*self._served(bound, vips), *self._checked(group))
+        served = (*self._served(bound, vips), *self._checked(group, vips))
         return WhileLeading(group=group.name, announced=tuple(self._announced(vips)), served=served)
 
-    def _checked(self, group: Group) -> Iterator[str]:
+    def _checked(self, group: Group, vips: Sequence[VirtualIP]) -> Iterator[str]:
         """Say when this node gives the group up for the sake of its health."""
-        if (check := group.health_check) is None:
-            return
-        instance = self.resolved.instance(Kind.CHECK, check.check)
-        what = "; ".join(self._ask(instance)) if instance is not None else ""
-        pace = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
-        yield f"unfit after {check.fall} failures of {what or check.check} ({pace}), fit after {check.rise} successes"
+        for check in group.checks:
+            instance = self.resolved.instance(Kind.CHECK, check.check)
+            what = ("; ".join(self._ask(instance, tuple(vips))) if instance is not None else "") or check.check
+            pace = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
+            yield f"unfit after {check.fall} failures of {what} ({pace}), fit after {check.rise} successes"
 
     def _announced(self, vips: Sequence[VirtualIP]) -> Iterator[str]:
         for name in dict.fromkeys(name for vip in vips for name in vip.announcers):

@@ -199,7 +199,8 @@ class Event:
     announced   vip, group, outage_ms (the parts of `Outage`; empty where no takeover ended)
     withdrawn   vip
     health      vip, level ("good", "degraded", "failed")
-    fit, unfit  group
+    fit, unfit  group (one of its health checks begins to pass, or to fail)
+    fitness     group, fitness (0 to 100, for any cause; the message is the reason)
     """
 
     name: str
@@ -221,10 +222,16 @@ class Target:
 
 @frozen(kw_only=True)
 class CheckResult:
-    """The result of one probe."""
+    """The result of one probe.
+
+    A result that `is_certain` counts at once, whatever `rise` and `fall` say. `wait_until_stale()` returns when the
+    result may no longer be true, as when a process ends; the core then probes without waiting for the interval.
+    """
 
     is_good: bool
     reason: str = ""
+    is_certain: bool = False
+    wait_until_stale: Callable[[], Awaitable[None]] | None = field(default=None, eq=False)
 
 
 @frozen(kw_only=True, eq=False)

@@ -94,14 +94,23 @@ class Group:
     """One leadership: its virtual IPs are held together by one node. `election` names an instance.
 
     `is_drained`: this node holds them only while no other node can, as after `kubevip drain`.
+    `is_second_choice`: it holds them only while no node is fully fit. A node is fit for the group while it passes
+    `health_check` and all `further_checks`.
     """
 
     name: str
     election: str
     placement: Placement = Placement()
     health_check: NodeCheck | None = None
+    further_checks: tuple[NodeCheck, ...] = ()
     is_drained: bool = False
+    is_second_choice: bool = False
     places: Places = field(factory=Places, eq=False)
+
+    @property
+    def checks(self) -> tuple[NodeCheck, ...]:
+        """All its checks, in order."""
+        return self.further_checks if self.health_check is None else (self.health_check, *self.further_checks)
 
 
 @frozen(kw_only=True)

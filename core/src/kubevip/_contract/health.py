@@ -27,6 +27,8 @@ class Health:
 
     level: Level = Level.GOOD
     reason: str = ""
+    is_in_use: bool = False
+    """Whether it failed because another machine, program or instance has its address."""
 
 
 @frozen(kw_only=True)

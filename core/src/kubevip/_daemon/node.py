@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import os
+import resource
 import secrets
 import signal
 import sys
@@ -76,6 +77,7 @@ def run(options: Options) -> int:
         registry = load_plugins(options)
         loaded = anyio.run(load, options, registry)
     sys.setswitchinterval(SWITCH_SECONDS)
+    _raise_descriptor_limit()
     link = KeeperLink.from_environment() or NoKeeper()
     try:
         return anyio.run(_Node(options, registry, loaded, link).run)
@@ -85,6 +87,13 @@ def run(options: Options) -> int:
         if len(found := causes(group)) == 1 and isinstance(found[0], KubevipError):
             raise found[0] from None
         raise
+
+
+def _raise_descriptor_limit() -> None:
+    """Allow as many descriptors as the machine does: every listener needs one, and many systems begin with 1,024."""
+    with suppress(OSError, ValueError):
+        _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
 def rehearse(options: Options) -> int:
@@ -238,7 +247,10 @@ class _Node:
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
         """Note everything as it is now; return what makes the status of it, in any thread."""
         services = {(kind.value, name): task.status() for kind, name, task in self._reconciler.services()}
-        return partial(status_of, snapshot, services, since=self._sources.since, refused=self._sources.refused)
+        sources = self._sources
+        return partial(
+            status_of, snapshot, services, since=sources.since, refused=sources.refused, text_digest=sources.text_digest
+        )
 
     def _step_back(self) -> None:
         """Leave the processors to a node that takes over on this machine: the rest of the stop can wait."""

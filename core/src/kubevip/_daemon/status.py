@@ -4,7 +4,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
 
     node, instance, version     text
     time, up_seconds            when this was answered; how long the control process runs
-    config                      {digest, since, refused: null | {at, problems: [text]}}
+    config                      {digest, text_digest, since, refused: null | {at, problems: [text]}}
     fence                       "nft", "unfenced: reason", or null where no announcer says
     elections[]                 {name, provider, state, problem, leader, term, quorum, lease_seconds_left, waiting,
                                 warnings: [text], renewals: {count, sum_seconds, within_seconds},
@@ -64,6 +64,7 @@ def status_of(
     *,
     since: float | None = None,
     refused: Refused | None = None,
+    text_digest: str = "",
     now: float | None = None,
     up_seconds: float | None = None,
 ) -> dict[str, object]:
@@ -72,6 +73,7 @@ def status_of(
     :param services: the status of each open service, by (kind, name).
     :param since: since when the configuration is in force.
     :param refused: the newest configuration that was refused, if no good one has followed.
+    :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
     :param now: the time of now; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
@@ -86,6 +88,7 @@ def status_of(
         "up_seconds": round(time.monotonic() - _STARTED if up_seconds is None else up_seconds, 1),
         "config": {
             "digest": snapshot.config_digest,
+            "text_digest": text_digest,
             "since": since,
             "refused": None if refused is None else {"at": refused.at, "problems": list(map(str, refused.problems))},
         },

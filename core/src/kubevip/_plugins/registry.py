@@ -23,6 +23,9 @@ log = logging.getLogger("kubevip.plugins")
 
 ROOT_DISTRIBUTION = "kubevip"
 
+#: In this group of entry points that distribution names the extra for each provider: "check.http = checks".
+EXTRAS_GROUP = "kubevip.extras"
+
 
 class UnknownPluginError(PluginError):
     """`--plugins` names a plugin that is not installed."""
@@ -133,14 +136,24 @@ class PluginRegistry:
         """Say why a provider that is known to exist is not there, and what would help; "" when none is known."""
         if (conflict := self._conflicts.get((kind.value, name))) is not None:
             return str(conflict)
+        what, extra = f"{kind.value} {name!r}", extra_with(kind, name)
+        plugin = extra or (name if name not in installable() else "")  # a third party's is usually named like it
         for error in self.broken:
-            if error.plugin == name:
-                return f"{kind.value} {name!r} cannot be used: {error}"
-        if any(origin.name == name for origin in self.left_out):
-            return f"{kind.value} {name!r} is installed but not loaded; add it to --plugins"
-        if name in installable():
-            return f"{kind.value} {name!r} is not installed; {how_to_install(name)}"
+            if error.plugin == (plugin or name):
+                return f"{what} cannot be used: {error}"
+        if any(origin.name == plugin for origin in self.left_out):
+            return f"{what} is installed but not loaded; add {'it' if plugin == name else plugin} to --plugins"
+        return f"{what} is not installed; {how_to_install(extra)}" if extra else ""
+
+
+def extra_with(kind: Kind, name: str) -> str:
+    """Return the extra of the distribution `kubevip` that brings a provider; "" if there is none."""
+    try:
+        points = metadata.distribution(ROOT_DISTRIBUTION).entry_points
+    except metadata.PackageNotFoundError:
         return ""
+    found = points.select(group=EXTRAS_GROUP, name=f"{kind.value}.{name}")
+    return next((point.value.replace("_", "-") for point in found), "")
 
 
 def installable() -> frozenset[str]:

@@ -176,5 +176,7 @@ class Context:
     observers: Observers
     rng: Random
     takeovers: Takeovers = field(factory=Takeovers)
-    vacancies: VacancyLog = field(default=Factory(lambda self: VacancyLog(self.board.addresses), takes_self=True))
+    vacancies: VacancyLog = field(
+        default=Factory(lambda self: VacancyLog(self.board.addresses, self.board.node), takes_self=True)
+    )
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])

@@ -150,10 +150,11 @@ class ListenerTask:
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
         backends = self.backends.value
-        self._broken, self._breaks = CancelScope(), None
+        self._broken, self._breaks, self._health = CancelScope(), None, ListenerHealth()
         async with proxy.stand_by(self._listener(backends, None), self._report) as standby:
             self._standby, self._is_down = standby, False
-            self._count("")
+            if not self._health.is_broken:  # the proxy may have said so while it was entered
+                self._count("")
             try:
                 with self._broken:
                     if (tenure := self._tenure) is not None:
@@ -221,7 +222,7 @@ class ListenerTask:
     def _report(self, health: ListenerHealth) -> None:
         self._health = health
         self._show(is_listening=self._serving is not None, health=health)
-        self._count(health.problem)
+        self._count(health.problem, Level.FAILED if health.is_broken else Level.DEGRADED)
 
     def _failed(self, error: BaseException) -> None:
         self._is_down = True
@@ -230,9 +231,9 @@ class ListenerTask:
         self._count(reason)
         self.settled.set()
 
-    def _count(self, problem: str) -> None:
+    def _count(self, problem: str, level: Level = Level.DEGRADED) -> None:
         if not self._is_leaving:
-            self._report_health(Health(level=Level.DEGRADED, reason=problem) if problem else Health())
+            self._report_health(Health(level=level, reason=problem) if problem else Health())
 
     def _forget(self) -> None:
         if not self._is_leaving:

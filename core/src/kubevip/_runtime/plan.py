@@ -48,10 +48,11 @@ class GroupUnit:
 
 @frozen(kw_only=True)
 class CheckUnit:
-    """The check of this node for a group."""
+    """One check of this node for a group; `number` counts the group's checks from 1."""
 
     group: str
     check: NodeCheck
+    number: int = 1
 
 
 @frozen(kw_only=True)
@@ -108,10 +109,10 @@ def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
         announcers.setdefault(vip.group, set()).update(vip.announcers)
     for group in resolved.groups:
         if group.name in announcers:
-            unchecked = group if group.health_check is None else evolve(group, health_check=None)
+            unchecked = group if not group.checks else evolve(group, health_check=None, further_checks=())
             yield ("group", group.name), GroupUnit(group=unchecked, announcers=frozenset(announcers[group.name]))
-            if group.health_check is not None:
-                yield ("check", group.name), CheckUnit(group=group.name, check=group.health_check)
+            for number, check in enumerate(group.checks, 1):
+                yield ("check", group.name, str(number)), CheckUnit(group=group.name, check=check, number=number)
     bound: dict[str, list[LoadBalancer]] = {}
     for balancer in resolved.load_balancers:
         for name in dict.fromkeys(balancer.bind_to):
@@ -158,7 +159,8 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
             same_socket = evolve(wanted.balancer, backends=()) == evolve(running.balancer, backends=())
             return "update" if same_socket else "restart"
         case GroupUnit(), GroupUnit() if wanted != running:
-            is_same = evolve(wanted.group, is_drained=running.group.is_drained) == running.group
+            old = running.group
+            is_same = evolve(wanted.group, is_drained=old.is_drained, is_second_choice=old.is_second_choice) == old
             return "update" if is_same else "restart"
         case _:
             return "none" if wanted == running else "restart"

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from functools import partial
 from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
@@ -20,8 +21,8 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.leadership.fitness import NodeCheckTask
-from kubevip._runtime.leadership.group import GroupTask, Standing
+from kubevip._runtime.leadership.group import GroupTask, Standings
+from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import ListenerTask
 from kubevip._runtime.plan import (
     AgentUnit,
@@ -121,7 +122,7 @@ class Reconciler:
         self._running: dict[Key, Running] = {}
         self._leaving: list[Running] = []  # listeners that nobody wants any more, and whose connections drain
         self._slots: defaultdict[Key, Slot[Any]] = defaultdict(Slot)  # Any: one per kind of service
-        self._standings: dict[str, Standing] = {}
+        self._standings = Standings(context.takeovers)
         self._bound: dict[str, Latest[tuple[BoundListener, ...]]] = {}
         self.is_drained = False
 
@@ -221,19 +222,22 @@ class Reconciler:
     def drain(self, *, undo: bool = False) -> None:
         """Make room for others in every group, those of later configurations included; or take part again."""
         self.is_drained = not undo
-        for standing in self._standings.values():
-            self._apply_drain(standing)
+        self.report_failure("drain", "" if undo else "drained by hand")
 
-    def _apply_drain(self, standing: Standing) -> None:
-        if self.is_drained:
-            standing.fitness.report("drain", Health(level=Level.FAILED, reason="drained by hand"))
-        else:
-            standing.fitness.forget("drain")
+    def report_failure(self, part: str, reason: str) -> None:
+        """Make this node unfit for every group because `part` fails; an empty reason ends that."""
+        self._standings.report_for_all(part, Health(level=Level.FAILED, reason=reason) if reason else Health())
+
+    def _report_unbound(self, name: str, health: Health) -> None:
+        """An unbound listener serves every address, so a broken one makes the node unfit for all."""
+        self.report_failure(f"listener {name}", health.reason if health.level is Level.FAILED else "")
 
     def _apply_group_drain(self, unit: GroupUnit) -> None:
-        fitness = self._standing(unit.group.name).fitness
+        fitness = self._standings[unit.group.name].fitness
         if unit.group.is_drained:
             fitness.report("source", Health(level=Level.FAILED))  # without a reason: it is wanted, and no problem
+        elif unit.group.is_second_choice:
+            fitness.limit("source")
         else:
             fitness.forget("source")
 
@@ -282,6 +286,7 @@ class Reconciler:
         running = self._running.pop(key)
         if isinstance(running.task, ListenerTask):
             running.task.leave()  # closes at once and drains by itself; the next configuration does not wait for it
+            self._report_unbound(key[1], Health())
             self._leaving = [leaving for leaving in self._leaving if not leaving.done.is_set()] + [running]
             return
         await running.stop()
@@ -317,7 +322,7 @@ class Reconciler:
         new = self._start(tg, key, unit)
         assert isinstance(new.task, VirtualIPTask)
         try:
-            if self._standing(unit.vip.group).campaign.tenure.value is not None:
+            if self._standings[unit.vip.group].campaign.tenure.value is not None:
                 with move_on_after(REPLACE_SECONDS):
                     await new.task.settled.wait()
         finally:
@@ -360,13 +365,13 @@ class Reconciler:
                 self._apply_group_drain(unit)
                 election = self._slots[service_key(Kind.ELECTION, group.election)]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in sorted(unit.announcers)]
-                standing = self._standing(group.name)
+                standing = self._standings[group.name]
                 return GroupTask(group, standing, election, announcers, self._context)
-            case CheckUnit(group=group, check=check):
+            case CheckUnit(group=group, check=check, number=number):
                 slot = self._slots[service_key(Kind.CHECK, check.check)]
-                return NodeCheckTask(group, check, slot, self._standing(group).fitness, self._context)
+                return NodeCheckTask(group, check, slot, self._standings[group].fitness, self._context, number)
             case VipUnit(vip=vip):
-                standing = self._standing(vip.group)
+                standing = self._standings[vip.group]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in vip.announcers]
                 bound = self._bound.setdefault(vip.name, Latest(()))
                 bound.set(self._listeners_of(unit))
@@ -379,16 +384,11 @@ class Reconciler:
                     self._context,
                 )
             case ListenerUnit(balancer=balancer):
-                return ListenerTask(balancer, None, self._proxy(balancer), self._context)
+                report = partial(self._report_unbound, balancer.name)
+                return ListenerTask(balancer, None, self._proxy(balancer), self._context, report=report)
             case AgentUnit(agent=agent):
-                campaign = self._standing(agent.group).campaign if agent.group is not None else None
+                campaign = self._standings[agent.group].campaign if agent.group is not None else None
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)
-
-    def _standing(self, group: str) -> Standing:
-        if group not in self._standings:
-            self._standings[group] = Standing(group, self._context.takeovers)
-            self._apply_drain(self._standings[group])
-        return self._standings[group]
 
     def _listeners_of(self, unit: VipUnit) -> tuple[BoundListener, ...]:
         return tuple(BoundListener(balancer=balancer, proxy=self._proxy(balancer)) for balancer in unit.balancers)

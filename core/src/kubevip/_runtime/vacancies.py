@@ -43,6 +43,8 @@ class _Vacancy:
     explain: Callable[[], str]
     is_lost: bool
     """Whether this node held it, and did not mean to give it away."""
+    cause: str = ""
+    """Why this node lost it, if that was known at the time."""
     holder: str | None = None
     """The new holder, if it was known before anything was logged."""
     is_told: bool = False
@@ -72,21 +74,24 @@ class Vacancies:
         self._open: dict[str, _Vacancy] = {}
         self._over: defaultdict[Fate, list[str]] = defaultdict(list)
 
-    def follow(self, group: str, holder: str | None, now: float, explain: Callable[[], str], *, is_lost: bool) -> bool:
+    def follow(
+        self, group: str, holder: str | None, now: float, explain: Callable[[], str], *, is_lost: bool, cause: str = ""
+    ) -> bool:
         """Take note of who holds `group`; return whether there is something to tell, now or later.
 
         :param explain: says why no holder is known, "" if there is nothing to say; asked when that is told.
         :param is_lost: whether this node held it until now, and did not mean to give it away.
+        :param cause: why it lost it, if that is known now.
         """
         vacancy = self._open.get(group)
         if holder is None:
             if vacancy is None or is_lost:
-                self._open[group] = _Vacancy(since=now, explain=explain, is_lost=is_lost)
+                self._open[group] = _Vacancy(since=now, explain=explain, is_lost=is_lost, cause=cause)
             else:
                 vacancy.holder = None
             return True
         if is_lost:  # the holder was known at once
-            vacancy = self._open[group] = _Vacancy(since=now, explain=explain, is_lost=True)
+            vacancy = self._open[group] = _Vacancy(since=now, explain=explain, is_lost=True, cause=cause)
         if vacancy is None:
             return False
         if vacancy.is_lost and not vacancy.is_told:
@@ -107,7 +112,7 @@ class Vacancies:
         for group, vacancy in tuple(self._open.items()):
             if not vacancy.is_told and vacancy.due_at <= now:
                 vacancy.is_told = True
-                reason = vacancy.explain() or (LAPSED if vacancy.is_lost else "")
+                reason = vacancy.cause or vacancy.explain() or (LAPSED if vacancy.is_lost else "")
                 found[Fate(is_lost=vacancy.is_lost, holder=vacancy.holder, reason=reason)].append(group)
                 if vacancy.holder is not None:
                     del self._open[group]
@@ -120,8 +125,8 @@ class Vacancies:
         return min((it.due_at for it in self._open.values() if not it.is_told), default=None)
 
 
-def describe(fate: Fate, groups: Sequence[str], addresses: Mapping[str, Collection[str]]) -> str:
-    """Return the line for groups that had the same fate; `addresses` are those of each group."""
+def describe(fate: Fate, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
+    """Return the line that `node` logs for groups that had the same fate; `addresses` are those of each group."""
     what = (
         _listed([address for group in groups for address in addresses.get(group, ())], "addresses") or "its leadership"
     )
@@ -131,6 +136,8 @@ def describe(fate: Fate, groups: Sequence[str], addresses: Mapping[str, Collecti
         return f"{whose}: {fate.holder} holds {what} now, after {fate.seconds} s"
     if not fate.is_lost:
         return f"{whose}: nobody is known to hold {what}{reason}"
+    if fate.holder == node:
+        return f"{whose}: lost {what} for a moment{reason}"
     return f"{whose}: gave up {what}{f', {fate.holder} has it now' if fate.holder else ''}{reason}"
 
 
@@ -146,12 +153,15 @@ class VacancyLog:
     """Writes the log of vacancies; `addresses_of` returns the addresses of each group."""
 
     addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]]
+    node: str = ""
     _vacancies: Vacancies = field(factory=Vacancies, init=False)
     _changed: Event = field(factory=Event, init=False)
 
-    def follow(self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False) -> None:
+    def follow(
+        self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
+    ) -> None:
         """Take note of who holds `group`; see `Vacancies.follow`."""
-        if self._vacancies.follow(group, holder, current_time(), explain, is_lost=is_lost):
+        if self._vacancies.follow(group, holder, current_time(), explain, is_lost=is_lost, cause=cause):
             self._changed.set()
 
     def forget(self, group: str) -> None:
@@ -170,4 +180,4 @@ class VacancyLog:
                 addresses = await self.addresses_of()
                 for fate, groups in told:
                     level = logging.INFO if fate.seconds is not None else logging.WARNING
-                    logger.log(level, "%s", describe(fate, groups, addresses))
+                    logger.log(level, "%s", describe(fate, groups, addresses, self.node))

@@ -22,10 +22,10 @@ from kubevip._contract.health import Health, Level
 from kubevip._contract.snapshot import Outage, VipStatus
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
-from kubevip._runtime.supervise import describe_error, supervise
+from kubevip._runtime.supervise import causes, describe_error, supervise
 from kubevip._runtime.takeovers import ReadyAddress
 from kubevip.abc import SupportsBatches, SupportsPreparation
-from kubevip.errors import AnnounceError
+from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -228,7 +228,8 @@ class VirtualIPTask:
             self._show_health(health)
 
     def _failed(self, error: BaseException) -> None:
-        health = Health(level=Level.FAILED, reason=describe_error(error))
+        is_in_use = any(isinstance(it, AddressInUse) for it in causes(error))
+        health = Health(level=Level.FAILED, reason=describe_error(error), is_in_use=is_in_use)
         if not self._is_retired:
             self._fitness.refuse(self._part, health.reason, is_foreseen=not self._is_ready)
             self._show_health(health)

@@ -69,6 +69,11 @@ class Campaign:
         """The tenure of now, if this node leads."""
         return self._tenures.content
 
+    @property
+    def is_standing(self) -> bool:
+        """Whether `run` runs, and has not begun to unwind."""
+        return self._tasks is not None
+
     async def run(
         self,
         stand: Callable[[Candidacy], Awaitable[None]],

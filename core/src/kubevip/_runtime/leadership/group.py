@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, create_task_group, move_on_after, sleep
 
 from kubevip._contract.election import Following, Leading
+from kubevip._contract.health import Health
 from kubevip._contract.snapshot import GroupStatus
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.campaign import Campaign
@@ -49,6 +50,34 @@ class Standing:
         self.fitness = Fitness()
 
 
+class Standings(dict[str, Standing]):
+    """The standing in each group, by name; a missing one is made when it is looked up."""
+
+    def __init__(self, takeovers: Takeovers) -> None:
+        self._takeovers = takeovers
+        self._unwell: dict[str, Health] = {}
+
+    def __missing__(self, group: str) -> Standing:
+        standing = self[group] = Standing(group, self._takeovers)
+        for part, health in self._unwell.items():
+            standing.fitness.report(part, health)
+        return standing
+
+    def report_for_all(self, part: str, health: Health) -> None:
+        """Count a part of the node itself for the fitness of every group, future groups included."""
+        if health == self._unwell.get(part, Health()):
+            return
+        if health == Health():
+            del self._unwell[part]
+        else:
+            self._unwell[part] = health
+        for standing in self.values():
+            if part in self._unwell:
+                standing.fitness.report(part, health)
+            else:
+                standing.fitness.forget(part)
+
+
 class GroupTask:
     """Stand for one group until cancelled."""
 
@@ -67,7 +96,7 @@ class GroupTask:
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
         self._told: Leadership = Following()
-        self._untold: list[Leadership] = []
+        self._untold: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
         self._board.groups[group.name] = self._status
 
     async def run(self) -> None:
@@ -84,6 +113,7 @@ class GroupTask:
                 stop_following = fitness.rises.follow(count_rises)
                 count_rises(fitness.rises.value)
                 stop_telling = self._standing.campaign.leadership.follow(self._note_leadership)
+                stop_telling_fitness = fitness.value.follow(self._tell_fitness)
                 try:
                     for announcer in self._announcers:  # each has removed what an earlier process left
                         if announcer.content.value is None:
@@ -98,6 +128,7 @@ class GroupTask:
                 finally:
                     stop_following()
                     stop_telling()
+                    stop_telling_fitness()
                     tg.cancel_scope.cancel()
         finally:
             self._tell_news()
@@ -153,16 +184,31 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
+    def _tell_fitness(self, fitness: int) -> None:
+        reason = self._standing.fitness.reason
+        self._observers.notify("fitness", reason or "is well", group=self._group.name, fitness=fitness)
+        self._board.touch()
+
+    def _why_not_standing(self) -> str:
+        """Say why this node has ended its candidacy; "" while it stands."""
+        if self._standing.campaign.is_standing:
+            return ""
+        if self._election.content.value is None:
+            return f"election {self._group.election} was closed, to be opened again"
+        if self._standing.fitness.value.value == 0:
+            return f"this node is unfit: {self._standing.fitness.reason}"
+        return f"election {self._group.election} failed"
+
     def _note_leadership(self, now: Leadership) -> None:
         if not self.is_stopping:
-            self._untold.append(now)
+            self._untold.append((now, self._why_not_standing()))
             self._takeovers.tell_people(self._group.name, self._tell_news)
 
     def _tell_news(self) -> None:
         while self._untold:
-            self._log_leadership(self._untold.pop(0))
+            self._log_leadership(*self._untold.pop(0))
 
-    def _log_leadership(self, now: Leadership) -> None:
+    def _log_leadership(self, now: Leadership, why_left: str) -> None:
         """Log each change of leadership once, for people."""
         match now:
             case _ if now == self._told:
@@ -176,16 +222,16 @@ class GroupTask:
             case Following(leader=leader):
                 logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")
                 self._observers.notify("following", f"follows {leader}", group=self._group.name, leader=leader)
-        self._follow_holder(self._told, now)
+        self._follow_holder(self._told, now, why_left)
         self._told = now
         self._board.touch()
 
-    def _follow_holder(self, before: Leadership, now: Leadership) -> None:
+    def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
         """Have it told when nobody holds the group, or this node lost it for a moment."""
         holder = self._board.node if isinstance(now, Leading) else now.leader
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
-        self._vacancies.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost)
+        self._vacancies.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
 
     def _why_nobody_leads(self) -> str:
         election = self._election.content.value

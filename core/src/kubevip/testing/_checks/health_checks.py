@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, create_task_group, current_time, fail_after
 
 from kubevip._contract.calls import CheckResult
-from kubevip._runtime.leadership.fitness import HERE
+from kubevip._runtime.leadership.node_check import HERE
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
 if TYPE_CHECKING:

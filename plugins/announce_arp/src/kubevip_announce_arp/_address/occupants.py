@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CancelScope, CapacityLimiter, to_thread
 from attrs import define
 
-from kubevip.errors import AnnounceError
+from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._fence.tables import instance_of, key_of, map_of
 from kubevip_announce_arp._netlink.route import AddressEvent
@@ -112,7 +112,7 @@ class Occupants:
             name = device.name if device is not None else f"device {entry.ifindex}"
             is_machines = entry.is_permanent or entry.prefix_length < vip.address.max_prefixlen
             whose = "as an address of this machine" if is_machines else "put there by another program"
-            raise AnnounceError(
+            raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is already on {name}, {whose}; remove it there, or choose "
                 "another virtual IP"
             )
@@ -123,7 +123,7 @@ class Occupants:
         :raises AnnounceError: naming the instance and the remedy.
         """
         if instance := (await self._looking.submit(vip.address)).get(vip.address):
-            raise AnnounceError(
+            raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
                 "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "
                 f"cleanup --instance {instance}`"

@@ -10,7 +10,7 @@ from anyio import current_time, move_on_at, sleep
 from attrs import define
 
 from kubevip import Latest
-from kubevip.errors import AnnounceError
+from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._arp.frames import show
 
 if TYPE_CHECKING:
@@ -45,7 +45,8 @@ class Question:
         """Take note that a machine has the address, or wants it at the same time."""
         self._refuse(
             f"{self.vip.address} is in use on the network of {self.device.name} by {show(claim.hardware_address)}; "
-            "free it there, or choose another virtual IP"
+            "free it there, or choose another virtual IP",
+            AddressInUse,
         )
 
     def fail(self, error: OSError) -> None:
@@ -57,9 +58,9 @@ class Question:
         """Ask no more, as the tenure is over: the next holder would take the probes for those of a rival."""
         self._refuse("the leadership ended meanwhile")
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, why: str, kind: type[AnnounceError] = AnnounceError) -> None:
         if self.refusal is None:
-            self.refusal = AnnounceError(f"virtual IP {self.vip.name}: {why}")
+            self.refusal = kind(f"virtual IP {self.vip.name}: {why}")
             if self.refused is not None:
                 self.refused()
 

@@ -75,7 +75,7 @@ class _Reader:
         self.problems: list[Problem] = []
         self.members: dict[str, tuple[Member, ...]] = {}
         self.listing: list[str] = []  # the elections that list any, be they wrong
-        self.checks: list[Instance] = []  # those that groups spell out, each named like its group
+        self.checks: list[Instance] = []  # those that groups spell out, named like the group: "web", "web#2"
         self.incomplete: set[tuple[str, str]] = set()
 
     def desired(self, data: Mapping[str, object]) -> Desired:
@@ -157,29 +157,39 @@ class _Reader:
                 election = text_at(data or {}, "election")
                 yield Group(name=name, election=election, places=self.places.below("groups", name))
             else:
+                checks = tuple(self._health_checks(name, group.health_check))
                 yield Group(
                     name=name,
                     election=group.election,
                     placement=group.placement,
-                    health_check=self._health_check(name, group.health_check),
+                    health_check=checks[0] if checks else None,
+                    further_checks=checks[1:],
                     places=self.places.below("groups", name),
                 )
 
-    def _health_check(self, group: str, data: Mapping[str, object] | None) -> NodeCheck | None:
-        """Read `healthCheck: {type: apiserver, interval: 2s, ...}`: an instance of its own, and when to ask it."""
-        if data is None:
-            return None
+    def _health_checks(
+        self, group: str, given: Mapping[str, object] | tuple[Mapping[str, object], ...] | None
+    ) -> Iterator[NodeCheck]:
+        """Read a group's `healthCheck`: one check, or a list of them."""
         path = ("groups", group, "healthCheck")
+        if isinstance(given, Mapping):
+            yield from self._health_check(group, given, *path)
+            return
+        for index, data in enumerate(given or ()):
+            yield from self._health_check(f"{group}#{index + 1}" if index else group, data, *path, index)
+
+    def _health_check(self, name: str, data: Mapping[str, object], *path: str | int) -> Iterator[NodeCheck]:
+        """Read `{type: apiserver, interval: 2s, ...}`: an instance called `name`, and when to ask it."""
         shared = {key: value for key, value in data.items() if key in HEALTH_CHECK_KEYS}
         if (check := self._structured(shared, NativeHealthCheck, *path)) is None:
-            return None
+            return
         own = {key: value for key, value in data.items() if key not in HEALTH_CHECK_KEYS}
         section = Section(provider=check.type, data=own, places=self.places.below(*path))
-        self.checks.append(Instance(kind=Kind.CHECK, name=group, section=section))
-        return NodeCheck(
-            check=group,
+        self.checks.append(Instance(kind=Kind.CHECK, name=name, section=section))
+        yield NodeCheck(
+            check=name,
             interval_seconds=check.interval,
-            timeout_seconds=check.timeout,
+            timeout_seconds=check.timeout or min(1.0, check.interval),
             rise=check.rise,
             fall=check.fall,
         )

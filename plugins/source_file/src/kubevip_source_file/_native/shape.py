@@ -44,7 +44,7 @@ class NativeGroup:
     prefer: tuple[str, ...] = ()
     fail_back: Duration | Literal["never"] = "never"
     weight: int = 1
-    health_check: Mapping[str, object] | None = None
+    health_check: Mapping[str, object] | tuple[Mapping[str, object], ...] | None = None
 
     def __attrs_post_init__(self) -> None:
         if twice := sorted({name for name in self.prefer if self.prefer.count(name) > 1}):
@@ -67,14 +67,14 @@ class NativeHealthCheck:
 
     type: str = field(validator=object_name)
     interval: Duration = field(default=Duration(2.0))
-    timeout: Duration = field(default=Duration(1.0))
+    timeout: Duration | None = None  # 1 s, or the interval if that is shorter
     rise: int = 2
     fall: int = 3
 
     def __attrs_post_init__(self) -> None:
         if not 0.1 <= self.interval <= 3600:
             raise ValueError(f"expected an interval of 100ms-1h, got {self.interval:g} s")
-        if not 0.01 <= self.timeout <= self.interval:
+        if self.timeout is not None and not 0.01 <= self.timeout <= self.interval:
             raise ValueError(f"expected a timeout of 10ms up to the interval, got {self.timeout:g} s")
         for key, count in (("rise", self.rise), ("fall", self.fall)):
             if not 1 <= count <= 100:
