@@ -89,6 +89,7 @@ def whole_files(page: str) -> Iterator[str]:
     [
         "README.md",
         "docs/bare-metal.md",
+        "docs/checks-and-hooks.md",
         "docs/configuration.md",
         "docs/control-plane.md",
         "docs/from-keepalived.md",

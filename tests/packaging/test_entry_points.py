@@ -52,3 +52,17 @@ def test_every_folder_with_an_entry_module_declares_it() -> None:
 def test_each_plugin_loads_and_provides_something(origin: Origin) -> None:
     plugin = load_plugin(origin)
     assert plugin.names
+
+
+def test_root_names_the_extra_of_every_provider() -> None:
+    """Messages advise an extra by this table, and `--plugins` by the same name."""
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    provided = {
+        f"{kind.value}.{provider.name}": origin.name
+        for origin in installed()
+        if ours(origin.distribution) and origin.name != "file"
+        for kind, provider in load_plugin(origin).providers
+    }
+    table = {key: extra.replace("_", "-") for key, extra in project["entry-points"]["kubevip.extras"].items()}
+    assert table == provided
+    assert set(table.values()) <= set(project["optional-dependencies"])

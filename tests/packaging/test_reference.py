@@ -24,7 +24,9 @@ from kubevip_source_file._original.reader import PACKET_KEYS
 from kubevip_source_file.plugin import FileConfig
 
 DOCS = Path(__file__).parents[2] / "docs"
-CONFIGURATION = "\n".join(page.read_text() for page in sorted(DOCS.glob("configuration*.md")))
+CONFIGURATION = "\n".join(
+    page.read_text() for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md")
+)
 COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools")]
 COMMANDS = "\n".join(COMMAND_PAGES)
 

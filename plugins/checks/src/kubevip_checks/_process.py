@@ -1,0 +1,89 @@
+"""The check `process`. The kernel reports the end of the process (pidfd_open(2)), so no interval delays a takeover."""
+
+from __future__ import annotations
+
+import os
+import sys
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from anyio import sleep, wait_readable
+
+from kubevip import CheckResult, in_background
+
+if TYPE_CHECKING:
+    from kubevip import Target
+    from kubevip_checks._config import ProcessConfig
+
+#: The kernel keeps so many bytes of a process's name (TASK_COMM_LEN, less its terminator).
+NAME_BYTES = 15
+
+#: How often a process is looked at where the kernel has no pidfd (before Linux 5.3).
+POLL_SECONDS = 0.05
+
+
+class _NotRunning(Exception):
+    """The process was not found; the message says why."""
+
+
+class ProcessCheck:
+    """Passes while a process of the name runs, or the one that the pid file names."""
+
+    def __init__(self, config: ProcessConfig) -> None:
+        self._config, self._name = config, os.fsencode(config.name)[:NAME_BYTES]
+        self._found: list[int] = []  # by the last search; there is no new one while any of them runs
+
+    async def probe(self, target: Target) -> CheckResult:
+        """Look for the process; a good result goes stale when it ends."""
+        try:
+            pid = await in_background(self._find_pid)
+        except _NotRunning as error:
+            return CheckResult(is_good=False, reason=str(error), is_certain=self._config.immediate)
+        return CheckResult(is_good=True, wait_until_stale=partial(_wait_for_end, pid))
+
+    def _find_pid(self) -> int:
+        if self._config.pid_file is not None:
+            return _read_pid_file(self._config.pid_file)
+        if (pid := next((pid for pid in self._found if _name_of(pid) == self._name), None)) is not None:
+            return pid
+        self._found = [pid for pid in map(int, filter(str.isdigit, os.listdir("/proc"))) if _name_of(pid) == self._name]
+        if not self._found:
+            raise _NotRunning(f"no process is called {self._config.name}")
+        return self._found[0]
+
+
+def _read_pid_file(path: Path) -> int:
+    try:
+        with open(path, "rb", opener=lambda name, flags: os.open(name, flags | os.O_NONBLOCK)) as file:
+            line = file.readline(32).strip()
+    except OSError as error:
+        raise _NotRunning(f"{path}: {error.strerror}") from None
+    if not line.isdigit():
+        raise _NotRunning(f"{path} contains no process id")
+    if _name_of(int(line)) is None:
+        raise _NotRunning(f"process {int(line)} of {path} has ended")
+    return int(line)
+
+
+def _name_of(pid: int) -> bytes | None:
+    """Return the name of a process; None if it has ended, even if its parent has not reaped it yet."""
+    try:
+        before, _, after = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b") ")  # proc_pid_stat(5)
+    except OSError:
+        return None
+    return None if after[:1] in (b"Z", b"X", b"") else before.partition(b"(")[2]
+
+
+async def _wait_for_end(pid: int) -> None:
+    if sys.platform == "linux":
+        try:
+            descriptor = os.pidfd_open(pid)
+        except OSError:  # it has just ended, or the kernel is old
+            while _name_of(pid) is not None:
+                await sleep(POLL_SECONDS)
+            return
+        try:
+            await wait_readable(descriptor)
+        finally:
+            os.close(descriptor)

@@ -1,0 +1,84 @@
+"""The health checks "tcp", "http" and "process", by which an address follows a service of the node."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kubevip import Description, Place, Problem, Provider, hookimpl
+from kubevip_checks._config import HttpConfig, ProcessConfig, TcpConfig, show_server
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterable
+
+    from kubevip import CheckProvider, Host, Outlook
+    from kubevip.abc import Check
+
+
+@asynccontextmanager
+async def open_network_check(config: TcpConfig | HttpConfig, host: Host) -> AsyncGenerator[Check]:
+    """Open the check of a port."""
+    from anyio import to_thread
+
+    await to_thread.run_sync(import_module, "kubevip_checks._network")  # no heartbeat waits for the import
+    from kubevip_checks._network import HttpCheck, TcpCheck
+
+    yield TcpCheck(config) if isinstance(config, TcpConfig) else HttpCheck(config)
+
+
+@asynccontextmanager
+async def open_process_check(config: ProcessConfig, host: Host) -> AsyncGenerator[Check]:
+    """Open the check of a process."""
+    from kubevip_checks._process import ProcessCheck
+
+    yield ProcessCheck(config)
+
+
+def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> Description:
+    """Say what is asked, and refuse to ask a virtual IP."""
+    if isinstance(config, TcpConfig):
+        line = f"a connection to {show_server(config)}"
+    else:
+        line = f"GET {'https' if config.tls else 'http'}://{show_server(config.server)}{config.path}"
+    if all(vip.address != config.address for vip in outlook.vips):
+        return Description(lines=(line,))
+    message = f"{config.address} is a virtual IP, where only the holder answers; check this node's own address"
+    return Description(lines=(line,), problems=(Problem(place=Place(file="", path=("address",)), message=message),))
+
+
+def describe_process_check(config: ProcessConfig, outlook: Outlook) -> Description:
+    """Say which process is looked for."""
+    which = f"process {config.name}" if config.name else f"the process in {config.pid_file}"
+    return Description(lines=(f"{which}, or at once when it ends" if config.immediate else which,))
+
+
+TCP = Provider(
+    name="tcp",
+    summary="Check that a port of this node accepts connections",
+    config=TcpConfig,
+    open=open_network_check,
+    describe=describe_network_check,
+)
+
+HTTP = Provider(
+    name="http",
+    summary="Check that a web server of this node answers with a good status",
+    config=HttpConfig,
+    open=open_network_check,
+    describe=describe_network_check,
+)
+
+PROCESS = Provider(
+    name="process",
+    summary="Check that a process runs on this node, and notice its end at once",
+    config=ProcessConfig,
+    open=open_process_check,
+    describe=describe_process_check,
+)
+
+
+@hookimpl
+def kubevip_checks() -> Iterable[CheckProvider]:
+    """Provide the checks."""
+    yield from (TCP, HTTP, PROCESS)

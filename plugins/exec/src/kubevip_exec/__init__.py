@@ -1,0 +1,1 @@
+"""Commands as health checks, as hooks, and around an address; a plugin of kubevip."""

@@ -1,0 +1,46 @@
+"""Gives up the privileges that it inherited from kubevip, then becomes a command: `_launcher.py PROGRAM WORD...`.
+
+It runs in an interpreter of its own, because a process with threads cannot safely do this between fork and exec.
+The kernel has already reset real-time scheduling (SCHED_RESET_ON_FORK).
+"""
+
+import ctypes
+import os
+import resource
+import signal
+import sys
+
+_PR_SET_NO_NEW_PRIVS = 38  # linux/prctl.h
+_CAPABILITY_VERSION_3 = 0x20080522  # linux/capability.h
+
+
+def drop_privileges() -> None:
+    """Give up all capabilities for good, and the right to real time and to a better niceness.
+
+    Without no_new_privs, root would get its capabilities back at the next exec (capabilities(7)).
+    """
+    if sys.platform == "linux":
+        libc = ctypes.CDLL(None, use_errno=True)
+        header, empty_sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+        if libc.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))) or libc.capset(header, empty_sets):
+            raise OSError(ctypes.get_errno(), "the capabilities cannot be dropped")
+        for limit in (resource.RLIMIT_RTPRIO, resource.RLIMIT_NICE):
+            resource.setrlimit(limit, (0, 0))
+
+
+def reset_signals() -> None:
+    """Restore the signals that kubevip and Python ignore or block: exec would keep them so."""
+    for number in signal.valid_signals():
+        if signal.getsignal(number) == signal.SIG_IGN:
+            signal.signal(number, signal.SIG_DFL)
+    signal.pthread_sigmask(signal.SIG_SETMASK, ())
+
+
+if __name__ == "__main__":
+    try:
+        drop_privileges()
+        reset_signals()
+        os.execv(sys.argv[1], sys.argv[2:])
+    except OSError as error:
+        print(f"cannot be run: {error.strerror}", file=sys.stderr)
+        sys.exit(126)

@@ -1,0 +1,103 @@
+"""The check, the observer and the announcer "exec", which run the user's commands."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from kubevip import Description, Place, Problem, Provider, Severity, hookimpl
+from kubevip_exec._config import AnnouncerConfig, CheckConfig, HookConfig
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterable
+
+    from kubevip import AnnouncerProvider, CheckProvider, Host, ObserverProvider, Outlook
+    from kubevip.abc import Announcer, Check, Observer
+
+
+@asynccontextmanager
+async def open_check(config: CheckConfig, host: Host) -> AsyncGenerator[Check]:
+    """Open the check."""
+    from kubevip_exec._check import CommandCheck
+
+    yield CommandCheck(config, host)
+
+
+@asynccontextmanager
+async def open_hooks(config: HookConfig, host: Host) -> AsyncGenerator[Observer]:
+    """Run the commands for each change of a group, until left."""
+    from kubevip_exec._hooks import Hooks
+    from kubevip_observing.changes import GroupChanges
+
+    changes = GroupChanges(host, Hooks(config, host).deliver, name="exec", groups=config.groups)
+    async with changes.running():
+        yield changes
+
+
+@asynccontextmanager
+async def open_announcer(config: AnnouncerConfig, host: Host) -> AsyncGenerator[Announcer]:
+    """Open the announcer."""
+    from kubevip_exec._announcer import CommandAnnouncer
+
+    announcer = CommandAnnouncer(config, host)
+    async with announcer.running():
+        yield announcer
+
+
+def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook) -> Description:
+    """Name the programs, without their arguments, which may be secret. Refuse unsafe ones, and warn of missing ones."""
+    from kubevip_exec._programs import CommandError, UnsafeProgramError, find_program
+
+    problems: list[Problem] = []
+    for key, words in config.commands.items():
+        try:
+            find_program(words, config.environment)
+        except CommandError as error:
+            severity = Severity.ERROR if isinstance(error, UnsafeProgramError) else Severity.WARNING
+            problems.append(Problem(place=Place(file="", path=(key,)), message=str(error), severity=severity))
+    return Description(
+        lines=tuple(f"{key} {words[0]}" for key, words in config.commands.items()), problems=tuple(problems)
+    )
+
+
+CHECK = Provider(
+    name="exec",
+    summary="Check that a command succeeds on this node",
+    config=CheckConfig,
+    open=open_check,
+    describe=describe_commands,
+)
+
+OBSERVER = Provider(
+    name="exec",
+    summary="Run a command when this node gains or loses a group, or becomes unfit",
+    config=HookConfig,
+    open=open_hooks,
+    describe=describe_commands,
+)
+
+ANNOUNCER = Provider(
+    name="exec",
+    summary="Wait for a command before a group is announced, and after it is withdrawn",
+    config=AnnouncerConfig,
+    open=open_announcer,
+    describe=describe_commands,
+)
+
+
+@hookimpl
+def kubevip_checks() -> Iterable[CheckProvider]:
+    """Provide the check."""
+    yield CHECK
+
+
+@hookimpl
+def kubevip_observers() -> Iterable[ObserverProvider]:
+    """Provide the observer."""
+    yield OBSERVER
+
+
+@hookimpl
+def kubevip_announcers() -> Iterable[AnnouncerProvider]:
+    """Provide the announcer."""
+    yield ANNOUNCER

@@ -1,0 +1,229 @@
+"""Tells an observer, in order, when this node gains or loses a group, or becomes unfit or fit for it.
+
+Events only prompt a look at the status; the changes are the difference from the last look. So an observer that opens
+late misses no state, and each change comes with all facts of its group.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import defaultdict, deque
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, Literal
+
+from anyio import CancelScope, Event, create_task_group, current_time, move_on_after, sleep
+from attrs import asdict, evolve, frozen
+
+from kubevip import Handover, in_background
+from kubevip.errors import KubevipError
+from kubevip_observing.reading import items, number, part, rows, text
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
+
+    import kubevip
+
+#: "started": first seen, and not held here. "stopped": the node stops, or the group has left the configuration.
+EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
+
+_PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
+
+#: The pause before a look, in which a takeover ends; and the longest time before the first look.
+SETTLE_SECONDS, FIRST_LOOK_SECONDS = 0.02, 1.0
+
+#: How long the remaining changes may take when the observer closes. The keeper gives a whole stop 10 s.
+CLOSE_SECONDS = 5.0
+
+#: After an upgrade, how long a group may take to be held again before it counts as lost.
+UPGRADE_SECONDS = 45.0
+
+#: So many changes wait for delivery at most; then the oldest are dropped.
+MOST_WAITING = 10_000
+
+
+@frozen(kw_only=True)
+class GroupState:
+    """A group as this node sees it. `holder` is "" if none is known; `reason` says why the node holds, or is unfit."""
+
+    addresses: tuple[str, ...] = ()
+    is_held: bool = False
+    fitness: int = 100
+    holder: str = ""
+    reason: str = ""
+    is_standing: bool = True
+
+
+@frozen(kw_only=True)
+class Change:
+    """One change of one group, and the state after it. `at` is a wall-clock time in seconds."""
+
+    event: EventName
+    group: str
+    state: GroupState
+    at: float
+
+
+class DeliveryError(KubevipError):
+    """A change was not delivered; the message says why."""
+
+
+def read_groups(status: Mapping[str, object]) -> dict[str, GroupState]:
+    """Return the state of each group that has addresses."""
+    vips: defaultdict[str, list[Mapping[str, object]]] = defaultdict(list)
+    for vip in rows(status, "vips"):
+        vips[text(vip, "group")].append(vip)
+    groups = {text(it, "name"): it for it in rows(status, "groups")}
+    states: dict[str, GroupState] = {}
+    for name, own in vips.items():
+        group = groups.get(name, {})
+        held = next((vip for vip in own if vip.get("is_held")), None)
+        fitness = number(group, "fitness")
+        states[name] = GroupState(
+            addresses=tuple(sorted(text(vip, "address") for vip in own)),
+            is_held=held is not None,
+            fitness=100 if fitness is None else int(fitness),
+            holder=text(held or own[0], "holder"),
+            reason=text(group, "problem") or text(held or {}, "why"),
+            is_standing=name in groups,
+        )
+    return states
+
+
+def compare(before: GroupState | None, now: GroupState) -> Iterator[tuple[EventName, GroupState]]:
+    """Yield the events that lead from `before` (None: the group is new) to `now`, each with the state after it."""
+    was_held, was_fit = (False, True) if before is None else (before.is_held, before.fitness > 0)
+    if before is None and not now.is_held:
+        yield "started", now
+    if was_fit != (now.fitness > 0):
+        yield "unfit" if was_fit else "fit", evolve(now, is_held=was_held)
+    if was_held != now.is_held:
+        yield "lost" if was_held else "gained", now
+
+
+class GroupChanges:
+    """An observer that awaits `deliver(change)` for one change after the other; `deliver` raises `DeliveryError`.
+
+    :param groups: the groups of interest; empty: all.
+    """
+
+    def __init__(
+        self, host: kubevip.Host, deliver: Callable[[Change], Awaitable[None]], *, name: str, groups: Collection[str]
+    ) -> None:
+        self._host, self._deliver, self._groups = host, deliver, groups
+        self._logger = logging.getLogger(f"kubevip.{name}")
+        before = host.handed_over.state if host.handed_over is not None else {}
+        self._known = {name: _restore(part(before, name)) for name in before}
+        self._resuming = set(self._known)  # groups that the version before knew, and this one has yet to pick up
+        self._resume_by = current_time() + UPGRADE_SECONDS
+        self._waiting: deque[Change] = deque(maxlen=MOST_WAITING)
+        self._is_prompted, self._has_waiting = Event(), Event()
+        self._is_closing = self._is_delivering = False
+        self._problem = ""
+
+    def notify(self, event: kubevip.Event) -> None:
+        """Look at the status soon, if `event` may have changed a group."""
+        if event.name in _PROMPTS:
+            self._is_prompted.set()
+
+    def status(self) -> Mapping[str, object]:
+        """Return how many changes wait, and why the last delivery failed."""
+        return {"waiting": len(self._waiting), "problems": [self._problem] if self._problem else []}
+
+    @asynccontextmanager
+    async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
+        """Pass on what was delivered, so that an upgrade repeats nothing; see `kubevip.abc.SupportsHandover`."""
+
+        def describe() -> Handover:
+            if self._waiting or self._is_delivering:
+                raise BlockingIOError("a hook is running")
+            return Handover(state={name: asdict(state) for name, state in self._known.items()})
+
+        yield describe
+
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Deliver changes while the body runs, and the last ones for up to `CLOSE_SECONDS` after it."""
+        delivering = CancelScope(shield=True)
+        async with create_task_group() as tg:
+            tg.start_soon(self._keep_delivering, delivering)
+            try:
+                async with create_task_group() as looking:
+                    looking.start_soon(self._keep_looking)
+                    yield
+                    looking.cancel_scope.cancel()
+            finally:
+                delivering.deadline = current_time() + CLOSE_SECONDS
+                with CancelScope(deadline=delivering.deadline, shield=True):
+                    await self._look(is_last=True)
+                self._is_closing = True
+                self._has_waiting.set()
+
+    async def _keep_looking(self) -> None:
+        patience: float | None = FIRST_LOOK_SECONDS
+        while True:
+            with move_on_after(patience):
+                await self._is_prompted.wait()
+            await sleep(SETTLE_SECONDS)
+            self._is_prompted = Event()
+            await self._look(is_last=False)
+            patience = FIRST_LOOK_SECONDS if self._resuming else None
+
+    async def _look(self, *, is_last: bool) -> None:
+        status = await self._host.status()
+        found = await in_background(lambda: read_groups(status))
+        if is_last or current_time() >= self._resume_by:
+            self._resuming.clear()
+        for group in {**self._known, **found}:
+            before, now = self._known.get(group), found.get(group)
+            if self._groups and group not in self._groups:
+                continue
+            if group in self._resuming and (now is None or not now.holder):
+                continue
+            self._resuming.discard(group)
+            if now is not None and now.is_standing:
+                self._known[group] = now
+                self._add(group, compare(before, now))
+            elif before is not None and (now is None or is_last):  # else its candidacy is only being restarted
+                gone = evolve(self._known.pop(group), is_held=False, holder="", reason="", is_standing=False)
+                self._add(group, (*compare(before, gone), ("stopped", gone)))
+
+    def _add(self, group: str, events: Iterable[tuple[EventName, GroupState]]) -> None:
+        at = time.time()  # noqa: TID251 -- shown to people, decides nothing
+        for event, state in events:
+            if len(self._waiting) == MOST_WAITING - 1:
+                self._logger.warning("%d changes wait for delivery: the oldest are dropped", MOST_WAITING)
+            self._waiting.append(Change(event=event, group=group, state=state, at=at))
+            self._has_waiting.set()
+
+    async def _keep_delivering(self, scope: CancelScope) -> None:
+        with scope:
+            while self._waiting or not self._is_closing:
+                if self._waiting:
+                    await self._deliver_one(self._waiting.popleft())
+                else:
+                    self._has_waiting = Event()
+                    await self._has_waiting.wait()
+        if scope.cancelled_caught:
+            self._logger.warning(
+                "closed after %g s; %d changes were not delivered", CLOSE_SECONDS, len(self._waiting) + 1
+            )
+
+    async def _deliver_one(self, change: Change) -> None:
+        self._is_delivering = True
+        try:
+            await self._deliver(change)
+            self._problem = ""
+        except DeliveryError as error:
+            self._problem = f"event {change.event} of group {change.group}: {error}"
+            self._logger.error("%s", self._problem)
+        finally:
+            self._is_delivering = False
+
+
+def _restore(state: Mapping[str, object]) -> GroupState:
+    return GroupState(
+        addresses=tuple(map(str, items(state, "addresses"))),
+        is_held=state.get("is_held") is True,
+        fitness=int(number(state, "fitness") or 0),
+    )

@@ -1,0 +1,122 @@
+"""Posts changes as JSON. urllib does it in a thread, and honours `https_proxy` and `no_proxy`."""
+
+from __future__ import annotations
+
+import json
+import ssl
+from datetime import UTC, datetime
+from http.client import HTTPException
+from typing import TYPE_CHECKING
+from urllib.error import URLError
+from urllib.request import HTTPHandler, HTTPSHandler, OpenerDirector, ProxyHandler, Request
+
+from anyio import move_on_after, sleep, to_thread
+
+from kubevip_observing.changes import DeliveryError
+
+if TYPE_CHECKING:
+    from kubevip import Host
+    from kubevip_observing.changes import Change
+    from kubevip_webhook._config import WebhookConfig
+
+#: The pause before each attempt.
+PAUSES_SECONDS = (0.0, 1.0, 4.0)
+
+TOKEN_LIMIT = 8192
+
+_VERBS = {
+    "started": "stands by for",
+    "gained": "holds",
+    "lost": "no longer holds",
+    "unfit": "is unfit for",
+    "fit": "is fit again for",
+    "stopped": "no longer stands for",
+}
+
+
+def describe_change(change: Change, host: Host) -> dict[str, object]:
+    """Return the body of a request. Chat services show its `text`."""
+    state = change.state
+    text = f"{host.node_name} {_VERBS[change.event]} {change.group} ({_list_some(state.addresses)})"
+    return {
+        "event": change.event,
+        "group": change.group,
+        "addresses": state.addresses,
+        "node": host.node_name,
+        "instance": host.instance,
+        "holder": state.holder or None,
+        "reason": state.reason,
+        "time": datetime.fromtimestamp(change.at, UTC).isoformat(timespec="milliseconds"),
+        "text": f"{text}: {state.reason}" if state.reason else text,
+    }
+
+
+def _list_some(addresses: tuple[str, ...]) -> str:
+    return ", ".join(addresses) if len(addresses) <= 3 else f"{len(addresses)} addresses"
+
+
+class Webhook:
+    """One URL."""
+
+    def __init__(self, config: WebhookConfig, host: Host) -> None:
+        self._config, self._host = config, host
+        self._opener: OpenerDirector | None = None
+
+    async def deliver(self, change: Change) -> None:
+        """Post `change` if it is of interest; try again while the server is away or overloaded.
+
+        :raises DeliveryError: when the server refuses it, or all attempts have failed.
+        """
+        if change.event not in self._config.events:
+            return
+        body, problem = json.dumps(describe_change(change, self._host)).encode(), ""
+        for pause in PAUSES_SECONDS:
+            await sleep(pause)
+            problem = f"no answer within {self._config.timeout:g} s"
+            with move_on_after(self._config.timeout):
+                try:
+                    status = await to_thread.run_sync(self._post, body, abandon_on_cancel=True)
+                except (OSError, HTTPException) as error:
+                    self._opener, problem = None, _explain(error)  # the next attempt reads the authorities again
+                    continue
+                if 200 <= status <= 299:
+                    return
+                problem = f"status {status}"
+                if status < 500 and status != 429:
+                    break
+        raise DeliveryError(f"{self._config.server}: {problem}")
+
+    def _post(self, body: bytes) -> int:
+        """Send one request and return its status; the body of the answer is not read."""
+        headers = {"Content-Type": "application/json", "User-Agent": "kubevip"}
+        if self._config.token_file is not None:
+            with self._config.token_file.open(encoding="ascii", errors="replace") as file:
+                token = file.readline(TOKEN_LIMIT).strip()
+            if not (token and token.isascii() and token.isprintable()):
+                raise DeliveryError(f"{self._config.token_file}: expected a token in the first line")
+            headers["Authorization"] = f"Bearer {token}"
+        opener = self._opener = self._opener or self._make_opener()
+        with opener.open(Request(self._config.url, body, headers), timeout=self._config.timeout) as answer:
+            return int(answer.status)
+
+    def _make_opener(self) -> OpenerDirector:
+        """Return an opener that follows no redirect: that would send the token elsewhere."""
+        opener = OpenerDirector()
+        opener.add_handler(ProxyHandler())
+        opener.add_handler(HTTPHandler())
+        opener.add_handler(HTTPSHandler(context=ssl.create_default_context(cafile=self._config.ca_file)))
+        return opener
+
+
+def _explain(error: BaseException | str) -> str:
+    match error:
+        case URLError():
+            return _explain(error.reason)
+        case OSError(filename=str(file)):
+            return f"{file}: {error.strerror}"
+        case OSError():
+            return error.strerror or str(error)
+        case HTTPException():
+            return "the answer is not HTTP"
+        case _:
+            return str(error)

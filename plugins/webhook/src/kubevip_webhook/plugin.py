@@ -1,0 +1,50 @@
+"""The observer "webhook": posts JSON when this node gains or loses a group, or becomes unfit for it."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from importlib import import_module
+from typing import TYPE_CHECKING
+
+from kubevip import Description, Provider, hookimpl
+from kubevip_webhook._config import WebhookConfig
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterable
+
+    from kubevip import Host, ObserverProvider, Outlook
+    from kubevip.abc import Observer
+
+
+@asynccontextmanager
+async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Observer]:
+    """Post each change of a group, until left."""
+    from anyio import to_thread
+
+    await to_thread.run_sync(import_module, "kubevip_webhook._posting")  # no heartbeat waits for the import
+    from kubevip_observing.changes import GroupChanges
+    from kubevip_webhook._posting import Webhook
+
+    changes = GroupChanges(host, Webhook(config, host).deliver, name="webhook", groups=config.groups)
+    async with changes.running():
+        yield changes
+
+
+def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
+    """Say what is posted, and to which server."""
+    return Description(lines=(f"posts {', '.join(config.events)} to {config.server}",))
+
+
+WEBHOOK = Provider(
+    name="webhook",
+    summary="Post JSON to a URL when this node gains or loses a group, or becomes unfit",
+    config=WebhookConfig,
+    open=open_webhook,
+    describe=describe_webhook,
+)
+
+
+@hookimpl
+def kubevip_observers() -> Iterable[ObserverProvider]:
+    """Provide the observer."""
+    yield WEBHOOK
