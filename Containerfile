@@ -1,4 +1,4 @@
-# The image of kubevip, for `kubevip manifest`:  podman build -t kubevip:0.1.0 .
+# The image of kubevip, for `kubevip manifest`. `make image` builds it as kubevip:0.1.0
 # For all platforms, with qemu-user-static:
 #   podman build --platform linux/amd64,linux/arm64,linux/arm/v7 --manifest kubevip:0.1.0 .
 #

@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports wheels reference site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports wheels image reference site simulate constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -21,7 +21,8 @@ armhf:           ## Unpack a Python for 32-bit ARM and what emulates it, outside
 setup:           ## Make .venv with everything that development needs
 	@tools/setup
 
-demo: setup      ## Three machines in network namespaces, their leader killed, frozen, cut off and stopped
+demo:            ## Three machines in network namespaces, their leader killed, frozen, cut off and stopped
+	@tools/setup run
 	@$(BIN)/kubevip lab demo $(ARGS)
 
 test: setup      ## Run the test suite, side by side; ARGS="-k name" for a part of it, one after another
@@ -57,8 +58,12 @@ build/checked/pyright: $(TYPED)
 	$(BIN)/pyright
 	@mv $@.begun $@
 
-wheels: setup    ## Build the distributions into dist/
+wheels:          ## Build the distributions into dist/
+	@tools/setup build
 	@tools/wheels dist
+
+image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it
+	@tools/image "$(IMAGE)" $(ARGS)
 
 reference: setup ## Write docs/metrics.md from the code
 	$(BIN)/python tools/reference.py metrics >docs/metrics.md

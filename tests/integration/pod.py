@@ -34,6 +34,9 @@ def make_disk(pod: Any, container: Any, disk: Path) -> None:
         if "downwardAPI" in source:
             write_fields(source["downwardAPI"]["items"], pod["metadata"], target)
             continue
+        if "emptyDir" in source:
+            mount("-t", "tmpfs", "tmpfs", str(target))
+            continue
         given = source["hostPath"]
         source = disk / given["path"].lstrip("/")
         if given["type"] == "DirectoryOrCreate":

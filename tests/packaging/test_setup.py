@@ -82,9 +82,11 @@ def plugins_of(checkout: Path) -> set[str]:
 
 
 def test_setup_installs_every_plugin_of_the_checkout(small: Path, index: None) -> None:
-    result = set_up(small, environment())
-    assert result.returncode == 0, result.stderr
-    assert plugins_of(small) == {"raft", "file"}
+    for purpose, plugins in (("build", set()), ("run", {"raft", "file"})):
+        result = run(small / "tools" / "setup", purpose, env=environment())
+        assert result.returncode == 0, result.stderr
+        assert plugins_of(small) == plugins
+    assert not list(small.glob(".venv/lib/*/site-packages/iniconfig"))  # the demo needs no tool of development
     code = "import kubevip; print(kubevip.__file__)"
     found = run(small / ".venv" / "bin" / "python", "-I", "-c", code).stdout
     assert Path(found.strip()) == small / "core" / "src" / "kubevip" / "__init__.py"

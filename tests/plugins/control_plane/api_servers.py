@@ -26,16 +26,18 @@ ILL = (
 
 
 class Authority:
-    """A CA and the files it signed, in `folder`."""
+    """A CA and the files it signed, in `folder`. With `root` it is an intermediate CA."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, root: Authority | None = None) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self.folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
-        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes")])
-        certificate = self._sign(self._name, self._key, [], is_ca=True)
+        self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "kubernetes" if root else "root")])
+        certificate = (root or self)._sign(self._name, self._key, [], is_ca=True)
         self.ca = folder / "ca.crt"
         self.ca.write_bytes(certificate.public_bytes(Encoding.PEM))
+        self.key = folder / "ca.key"
+        self.key.write_bytes(self._key.private_bytes(Encoding.PEM, PrivateFormat.TraditionalOpenSSL, NoEncryption()))
 
     def issue(self, file: str, *names: str) -> tuple[Path, Path]:
         """Make FILE.crt and FILE.key for `names`, the first of which is its common name."""

@@ -48,6 +48,13 @@ async def test_check_passes_when_the_server_is_ready(authority: Authority) -> No
     assert server.clients == []
 
 
+async def test_check_trusts_an_intermediate_ca(tmp_path: Path) -> None:
+    authority = Authority(tmp_path / "pki", root=Authority(tmp_path / "root"))
+    server = ApiServer(authority)
+    async with server.running():
+        assert (await check_of(server, authority).probe(HERE)).is_good
+
+
 async def test_check_names_what_fails_on_the_server(authority: Authority) -> None:
     server = ApiServer(authority)
     server.answer = ILL

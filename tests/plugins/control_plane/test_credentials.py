@@ -14,10 +14,24 @@ from kubevip_control_plane._config import ApiServerConfig
 
 
 def test_files_of_kubeadm_come_first() -> None:
-    kubeadm, k3s, rke2 = candidates(ApiServerConfig())
+    kubeadm, k3s, *_, account = candidates(ApiServerConfig())
     assert kubeadm == TlsFiles(ca=Path("/etc/kubernetes/pki/ca.crt"))
     assert k3s.cert == Path("/var/lib/rancher/k3s/server/tls/client-admin.crt")
-    assert rke2.ca == Path("/var/lib/rancher/rke2/server/tls/server-ca.crt")
+    assert account.token == Path("/var/run/secrets/kubernetes.io/serviceaccount/token")
+
+
+def test_candidate_without_its_certificate_is_passed_over(tmp_path: Path) -> None:
+    """A Pod sees the CA of k3s, but not the administrator's certificate."""
+    authority = Authority(tmp_path)
+    hidden = TlsFiles(ca=authority.ca, cert=tmp_path / "admin.crt", key=tmp_path / "admin.key")
+    (tmp_path / "token").write_text("first\n")
+    credentials = Credentials([hidden, TlsFiles(ca=authority.ca, token=tmp_path / "token")])
+    assert credentials.read().token == "first"
+    (tmp_path / "token").write_text("second")
+    assert credentials.read().token == "second"
+    (tmp_path / "token").write_text("a\r\nHost: b")
+    with pytest.raises(CredentialsError, match="token: expected one line"):
+        credentials.read()
 
 
 def test_configured_files_are_the_only_ones(tmp_path: Path) -> None:
@@ -29,22 +43,22 @@ def test_first_file_that_appears_is_used(tmp_path: Path) -> None:
     first, second = tmp_path / "1" / "ca.crt", tmp_path / "2" / "ca.crt"
     credentials = Credentials([TlsFiles(ca=first), TlsFiles(ca=second)])
     with pytest.raises(CredentialsError, match=f"{first}, {second}: not there yet"):
-        credentials.context()
+        credentials.read()
     Authority(second.parent)
-    late = credentials.context()
+    late = credentials.read().context
     Authority(first.parent)
-    assert credentials.context() is not late
+    assert credentials.read().context is not late
 
 
 def test_renewed_files_are_read_again(tmp_path: Path) -> None:
     authority = Authority(tmp_path)
     cert, key = authority.issue("client", "admin")
     credentials = Credentials([TlsFiles(ca=authority.ca, cert=cert, key=key)])
-    before = credentials.context()
-    assert credentials.context() is before
+    before = credentials.read().context
+    assert credentials.read().context is before
     authority.issue("client", "admin")
     os.utime(key, ns=(0, 1))
-    assert credentials.context() is not before
+    assert credentials.read().context is not before
 
 
 def test_half_renewed_files_are_told_until_they_are_whole(tmp_path: Path) -> None:
@@ -54,12 +68,12 @@ def test_half_renewed_files_are_told_until_they_are_whole(tmp_path: Path) -> Non
     credentials = Credentials([TlsFiles(ca=authority.ca, cert=cert, key=key)])
     key.unlink()
     with pytest.raises(CredentialsError, match=r"client\.key: No such file"):
-        credentials.context()
+        credentials.read()
     key.write_bytes(authority.issue("other", "other")[1].read_bytes())
     with pytest.raises(CredentialsError, match=r"client\.key: .*mismatch"):
-        credentials.context()
+        credentials.read()
     shutil.copy(kept, key)
-    credentials.context()
+    credentials.read()
 
 
 @pytest.mark.parametrize(
@@ -68,4 +82,4 @@ def test_half_renewed_files_are_told_until_they_are_whole(tmp_path: Path) -> Non
 def test_broken_ca_is_named(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "ca.crt").write_bytes(content)
     with pytest.raises(CredentialsError, match=r"ca\.crt: "):
-        Credentials([TlsFiles(ca=tmp_path / "ca.crt")]).context()
+        Credentials([TlsFiles(ca=tmp_path / "ca.crt")]).read()

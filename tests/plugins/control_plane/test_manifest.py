@@ -17,15 +17,16 @@ from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._check import credentials as _credentials
+from kubevip_control_plane._config import ApiServerConfig
+from kubevip_control_plane._installers import INSTALLERS
 from kubevip_control_plane._manifest.command import _wanted, configure
-from kubevip_control_plane._manifest.installers import INSTALLERS
 from kubevip_control_plane._manifest.pod import CAPABILITIES
 from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, config_map_rights, election_rights
 from kubevip_election_k8s._config import LeaseConfig
 from kubevip_election_raft._config import RaftConfig
 from kubevip_keeper._state.place import instance_name
 from kubevip_metrics._config import MetricsConfig
-from kubevip_source_file._reading import read_configuration
+from kubevip_source_file._reading import digest_of_text, read_configuration
 from kubevip_source_k8s._config import K8sSourceConfig, Mode
 
 ROOT = Path(__file__).parents[3]
@@ -40,7 +41,10 @@ EVERY = [
     ("pod", "--vip", "192.168.0.75", "--first"),
     ("pod", "--vip", "192.168.0.75", "--vip", "2001:db8::75", "--installer", "k3s"),
     ("pod", "--vip", "192.168.0.75", "--election", "k8s"),
+    ("pod", "--vip", "192.168.0.75/24", "--installer", "k0s", "--timing", "relaxed", "--api-port", "7443"),
     ("daemonset",),
+    (*K8S, "--installer", "talos"),
+    (*RAFT, "--installer", "rke2"),
     K8S,
     RAFT,
     ("daemonset", *SERVICES),
@@ -175,6 +179,9 @@ def test_roll_out_waits_for_a_pod_that_is_not_ready(arguments: tuple[str, ...]) 
     objects = manifest(*arguments)
     (container,) = pod_of(objects)["containers"]
     assert container["readinessProbe"]["exec"]["command"] == ["kubevip", "status", "--ready"]
+    assert container["startupProbe"]["exec"] == container["readinessProbe"]["exec"]
+    assert container["startupProbe"]["periodSeconds"] <= 2
+    assert container["readinessProbe"]["periodSeconds"] <= 10  # a new kubelet may wait so long before its first probe
     assert "livenessProbe" not in container
     for kind, strategy in (("DaemonSet", "updateStrategy"), ("Deployment", "strategy")):
         if kind in objects:
@@ -191,7 +198,7 @@ def test_pod_may_change_the_network_only(arguments: tuple[str, ...]) -> None:
     assert "privileged" not in security
     assert spec["hostNetwork"] is True
     assert not {"hostPID", "hostIPC"} & spec.keys()
-    assert [it["name"] for it in container["volumeMounts"] if not it.get("readOnly")] == ["state"]
+    assert {it["name"] for it in container["volumeMounts"] if not it.get("readOnly")} - {"no-keys"} == {"state"}
 
 
 def test_pod_has_the_capabilities_of_the_systemd_unit() -> None:
@@ -224,7 +231,7 @@ def test_static_pod_refers_to_no_object_of_the_api() -> None:
         spec = pod_of(objects)
         assert "serviceAccountName" not in spec
         assert spec["automountServiceAccountToken"] is False
-        assert all("hostPath" in volume or "downwardAPI" in volume for volume in spec["volumes"])
+        assert all(volume.keys() & {"hostPath", "downwardAPI", "emptyDir"} for volume in spec["volumes"])
 
 
 @pytest.mark.parametrize("installer", list(INSTALLERS))
@@ -237,7 +244,7 @@ def test_static_pod_brings_its_configuration_along(installer: str) -> None:
         (instance,) = (it for it in desired.instances if it.kind is Kind.ELECTION)
         raft = structure(instance.section, RaftConfig)
         assert (warnings, str(raft.join), raft.first) == ((), "192.168.0.75", bool(options))
-        (container,), (maker,) = pod["spec"]["containers"], pod["spec"]["initContainers"]
+        (container,), (maker, *_) = pod["spec"]["containers"], pod["spec"]["initContainers"]
         key, folder = maker["args"][3], maker["args"][-1]
         assert (str(raft.pki), key) == (folder, INSTALLERS[installer].ca_key)
         assert key in {it["mountPath"] for it in maker["volumeMounts"]}
@@ -253,25 +260,122 @@ def test_manifest_switches_metrics_on() -> None:
         desired, warnings = read_configuration(text.encode(), "config.yaml", {})
         (observer,) = (it for it in desired.instances if it.kind is Kind.OBSERVER)
         assert (warnings, structure(observer.section, MetricsConfig).port) == ((), 2114)
+        told.pop("kubevip.io/config-digest", None)
         assert told == {"prometheus.io/scrape": "true", "prometheus.io/port": "2114"}
+
+
+def text_of(*arguments: str) -> str:
+    """Return the configuration that a manifest brings along."""
+    objects = manifest(*arguments)
+    if "Pod" in objects:
+        return objects["Pod"]["metadata"]["annotations"]["kubevip.io/config.yaml"]
+    return objects["ConfigMap"]["data"]["config.yaml"]
+
+
+def test_two_pods_of_a_node_serve_metrics_on_two_ports() -> None:
+    texts = text_of("pod", "--vip", "192.168.0.75", "--metrics"), text_of("daemonset", "--services", "--metrics")
+    assert [yaml.safe_load(it)["observers"]["metrics"]["listen"] for it in texts] == ["0.0.0.0:2112", "0.0.0.0:2114"]
+
+
+def sees(spec: dict[str, Any], path: str) -> bool:
+    """Say whether the container that speaks to the network sees a file of the node."""
+    mounts = [it for it in spec["containers"][0]["volumeMounts"] if Path(path).is_relative_to(it["mountPath"])]
+    innermost = max(mounts, key=lambda it: len(it["mountPath"]), default={"name": ""})
+    return any(it["name"] == innermost["name"] and "hostPath" in it for it in spec["volumes"])
 
 
 @pytest.mark.parametrize("installer", list(INSTALLERS))
 def test_pod_mounts_each_file_of_the_health_check(installer: str) -> None:
     spec = pod_of(manifest("pod", "--installer", installer))
-    mounted = {it["mountPath"] for it in spec["containers"][0]["volumeMounts"]}
-    (files,) = (it for it in _credentials.INSTALLERS if str(it.ca) in mounted)
-    assert {str(path) for path in files.paths} <= mounted
+    (files,) = (it for it in _credentials.candidates(ApiServerConfig()) if all(sees(spec, str(p)) for p in it.paths))
     paths = {it["hostPath"]["path"]: it["hostPath"]["type"] for it in spec["volumes"]}
-    assert {paths[str(path)] for path in files.paths} == {"File"}  # a folder made for want of it would break kubeadm
+    assert paths[str(files.ca)] == "File"  # a folder made for want of it would break kubeadm
 
 
-@pytest.mark.parametrize(("installer", "folder"), [("kubeadm", "/etc/kubernetes"), ("k3s", "/etc/rancher/k3s")])
-def test_static_pod_sees_every_kubeconfig_that_may_come(installer: str, folder: str) -> None:
-    spec = pod_of(manifest("pod", "--election", "k8s", "--installer", installer))
-    mounted = [it["mountPath"] for it in spec["containers"][0]["volumeMounts"]]
-    assert folder in mounted
-    assert ("/etc/kubernetes/pki/ca.crt" in mounted) is False  # it is in that folder, or of another installer
+@pytest.mark.parametrize("installer", list(INSTALLERS))
+@pytest.mark.parametrize(
+    "arguments", [("pod",), ("pod", "--election", "k8s"), ("pod", "--vip", "192.168.0.75"), K8S, RAFT], ids=words
+)
+def test_network_container_sees_no_key_of_the_cluster(installer: str, arguments: tuple[str, ...]) -> None:
+    spec, way = pod_of(manifest(*arguments, "--installer", installer)), INSTALLERS[installer]
+    secrets = [way.ca_key, "/etc/kubernetes/pki/sa.key", f"/etc/rancher/{installer}/{installer}.yaml"]
+    if way.client is not None:
+        secrets += [way.client.ca_key, way.client.admin_key, way.client.auto_deploy]
+    assert [path for path in secrets if sees(spec, path)] == []
+
+
+def test_static_pod_sees_every_kubeconfig_that_may_come() -> None:
+    spec = pod_of(manifest("pod", "--election", "k8s"))
+    assert all(sees(spec, f"/etc/kubernetes/{name}") for name in ("admin.conf", "super-admin.conf", "pki/ca.crt"))
+
+
+@pytest.mark.parametrize("installer", ["k3s", "talos"])
+def test_daemonset_checks_with_its_token(installer: str) -> None:
+    spec = pod_of(manifest(*K8S, "--installer", installer))
+    assert spec["automountServiceAccountToken"] is True
+    assert [it["name"] for it in spec["volumes"]] == ["state", "config"]
+
+
+def test_keys_come_from_the_shared_key_without_ca_key() -> None:
+    spec = pod_of(manifest("pod", "--vip", "192.168.0.75", "--shared-key", "/etc/kubernetes/pki/sa.key"))
+    assert "/etc/kubernetes/pki/sa.key" in spec["initContainers"][0]["args"]
+    assert "ca.key" not in str(spec)
+
+
+@pytest.mark.parametrize("arguments", [("pod", "--vip", "192.168.0.75"), RAFT, ("daemonset", "--services")], ids=words)
+def test_timing_reaches_the_election(arguments: tuple[str, ...]) -> None:
+    assert "timing" not in text_of(*arguments)
+    assert yaml.safe_load(text_of(*arguments, "--timing", "relaxed"))["elections"]["raft"]["timing"] == "relaxed"
+    assert pod_of(manifest(*arguments))["containers"][0]["resources"]["requests"]["cpu"] == "250m"
+
+
+def test_api_port_reaches_check_lease_and_services() -> None:
+    text = text_of(*K8S, "--services", "--existing-pools", "--api-port", "7443")
+    desired, warnings = read_configuration(text.encode(), "config.yaml", {})
+    assert (warnings, resolve((desired,), PluginRegistry.load(None)).problems) == ((), ())
+    written = yaml.safe_load(text)
+    assert written["groups"]["api"]["healthCheck"]["port"] == 7443
+    servers = {it["server"] for part in ("elections", "sources", "agents") for it in written[part].values()}
+    assert servers == {"https://127.0.0.1:7443"}
+
+
+def test_address_keeps_its_prefix_but_join_has_none() -> None:
+    written = yaml.safe_load(text_of("pod", "--vip", "10.84.0.50/24", "--vip", "fd84::50", "--interface", "eth1"))
+    assert [it["address"] for it in written["virtualIPs"]] == ["10.84.0.50/24", "fd84::50"]
+    assert written["elections"]["raft"]["join"] == "10.84.0.50"
+
+
+@pytest.mark.parametrize("name", ["n", "1e234567", "08", "0o7"])
+def test_text_that_kubernetes_would_misread_is_quoted(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert main(["manifest", "rbac", "--namespace", name]) == 0
+    assert f"namespace: '{name}'" in capsys.readouterr().out
+
+
+def test_another_setting_begins_a_roll_out() -> None:
+    digests = set()
+    for more in ((), ("--timing", "relaxed"), ("--last-resort",), ("--balance", "kubevip")):
+        template = manifest("daemonset", "--services", *more)["DaemonSet"]["spec"]["template"]
+        digests.add(digest := template["metadata"]["annotations"]["kubevip.io/config-digest"])
+        assert digest == digest_of_text(text_of("daemonset", "--services", *more).encode())
+    assert len(digests) == 4
+    (mount,) = (it for it in template["spec"]["containers"][0]["volumeMounts"] if it["name"] == "config")
+    assert mount["subPath"] == "config.yaml"  # or the old Pods would change, too, each at its own time
+
+
+@pytest.mark.parametrize(
+    ("options", "policy"),
+    [((), "Never"), (("--image", "kubevip"), "Never"), (("--image", "registry.example/kubevip:1"), None)],
+)
+def test_node_pulls_only_an_image_that_the_user_named(options: tuple[str, ...], policy: str | None) -> None:
+    spec = pod_of(manifest("pod", "--vip", "192.168.0.75", "--installer", "k3s", *options))
+    assert [it.get("imagePullPolicy") for it in (*spec["containers"], *spec["initContainers"])] == [policy] * 3
+
+
+def test_pods_select_linux_and_a_deployment_leaves_dead_nodes() -> None:
+    for arguments in (K8S, ("daemonset", "--services"), ("deployment",)):
+        assert pod_of(manifest(*arguments))["nodeSelector"] == {"kubernetes.io/os": "linux"}
+    seconds = {it["key"]: it.get("tolerationSeconds") for it in pod_of(manifest("deployment"))["tolerations"]}
+    assert (seconds["node.kubernetes.io/unreachable"], seconds["node.kubernetes.io/not-ready"]) == (30, 30)
 
 
 def configuration(*arguments: str) -> Desired:
@@ -430,6 +534,17 @@ def test_deployment_has_one_pod_a_node() -> None:
         (("daemonset", "--metrics"), "--metrics: use it together with --vip or --services"),
         (("pod", "--vip", "10.0.0.9", "--metrics", "2112"), "--metrics: expected ADDRESS:PORT"),
         (("daemonset", "--members", ""), "--members: got an empty value"),
+        (("pod", "--timing", "relaxed"), "--timing: use it together with --vip or --services"),
+        ((*K8S, "--timing", "relaxed"), "and with --election raft"),
+        (("pod", "--vip", "10.0.0.9/33"), "--vip: expected an IPv4 or IPv6 address, with or without a prefix"),
+        (("pod", "--vip", "10.0.0.9/24", "--vip", "10.0.0.9"), "--vip: 10.0.0.9 is given twice"),
+        (("pod", "--vip", "10.0.0.9", "--api-port", "0"), "--api-port: expected 1-65535"),
+        (("pod", "--api-port", "443"), "--api-port: use it together with --vip"),
+        (("pod", "--shared-key", "/k"), "--shared-key: use it together with --vip"),
+        (("pod", "--vip", "10.0.0.9", "--shared-key", "sa.key"), "--shared-key: expected an absolute path"),
+        (("pod", "--vip", "10.0.0.9", "--shared-key", "/a/../k"), "--shared-key: expected an absolute path"),
+        (("pod", "--vip", "10.0.0.9", "--installer", "talos"), "use `kubevip manifest daemonset --installer talos"),
+        ((*RAFT, "--installer", "talos"), "--installer talos: Pods cannot read keys"),
         (("pod", "--image", ""), "--image: got an empty value"),
         (("daemonset", "--vip", "10.0.0.9", "--members", "a;b=10.0.0.1"), "--members: expected names of nodes"),
     ],

@@ -64,7 +64,7 @@ def test_pools_become_the_config_map_that_everybody_reads():
 
 @pytest.mark.parametrize("more", [(), RAFT, ("--namespace", "lb"), ("--vip", "192.168.0.75", "--election", "k8s")])
 def test_agents_run_beside_what_serves_the_services(more):
-    found = resolved(*POOLS, *more)
+    found = resolved(*POOLS, "--balance", "kubevip", *more)
     agents = {agent.name: agent.group for agent in found.agents}
     assert agents.pop("k8s-group", "by itself") == ("by itself" if "--vip" in more else None)
     assert agents == {"cloud-provider": "cloud-provider", "starboard": None}
@@ -84,11 +84,16 @@ def test_agents_run_beside_what_serves_the_services(more):
 
 def test_starboard_stays_out_where_kube_proxy_balances():
     """Its rules would lead clients past kube-proxy to where nobody listens."""
-    found = resolved(*POOLS, "--balance", "kube-proxy")
+    found = resolved(*POOLS)
     assert [agent.name for agent in found.agents] == ["k8s-group", "cloud-provider"]
     assert not found.of_kind(Kind.SOURCE)[0].config.balances
     assert resolved("--balance", "kubevip").of_kind(Kind.SOURCE)[0].config.balances
     assert not resolved().of_kind(Kind.SOURCE)[0].config.balances
+
+
+def test_existing_pools_are_used_and_left_alone():
+    without, with_pools = manifest("--existing-pools"), manifest(*POOLS)
+    assert without == {key: it for key, it in with_pools.items() if key != ("ConfigMap", "plndr")}
 
 
 @pytest.mark.parametrize("election", ["raft", "k8s"])
@@ -119,6 +124,7 @@ def test_each_right_is_narrow_and_says_why():
         (("--services", "--pool", "shop=10.0.0.0/29,fe80::/64"), "--pool: shop contains fe80::, which no load"),
         (("--services", "--pool", "shop=0.0.0.0/0"), "--pool: shop contains 0.0.0.0, which no load balancer can have"),
         (("--pool", "shop=10.0.0.0/24"), "--pool: use it together with --services"),
+        (("--existing-pools",), "--existing-pools: use it together with --services"),
         (("--last-resort",), "--last-resort: use it together with --services"),
         (("--balance", "kubevip"), "--balance: use it together with --services"),
         (

@@ -23,11 +23,12 @@ class ApiServerConfig:
     server_name: str = "kubernetes"
     """The name that its certificate has to bear; every installer's does bear this one."""
     ca_file: Path | None = None
-    """The CA of its certificate. Default: the first there is of kubeadm's, k3s' and rke2's. A file that is not there
-    yet is awaited, one that was renewed is read again; the node is unfit meanwhile."""
+    """The CA of its certificate. Default: that of kubeadm, k3s, rke2 or k0s, or else that of the Pod's service account,
+    with its token. A file that is not there yet is awaited, one that was renewed is read again; the node is unfit
+    meanwhile."""
     cert_file: Path | None = None
-    """A client certificate, where anonymous requests are refused. Default: none for kubeadm, that of the
-    administrator for k3s and rke2."""
+    """A client certificate, where anonymous requests are refused. Default: none for kubeadm; for k3s, rke2 and k0s that
+    of the administrator, or else that of `kubevip client-certificate`."""
     key_file: Path | None = None
     """Its key; both or none."""
 

@@ -46,6 +46,27 @@ def run_manifest(args: argparse.Namespace, client: Client) -> int:
     return run(args, client)
 
 
+def configure_certificate(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `kubevip client-certificate`."""
+    from kubevip_control_plane._client.command import configure
+
+    configure(parser)
+
+
+def run_certificate(args: argparse.Namespace, client: Client) -> int:
+    """Write the certificate."""
+    from kubevip_control_plane._client.command import run
+
+    return run(args, client)
+
+
+CLIENT_CERTIFICATE = Command(
+    name="client-certificate",
+    summary="Make the certificate with which kubevip logs in to the API server of k3s, rke2 or k0s",
+    configure=configure_certificate,
+    run=run_certificate,
+)
+
 MANIFEST = Command(
     name="manifest",
     summary="Print the Kubernetes objects that run kubevip in a cluster",
@@ -70,5 +91,6 @@ def kubevip_checks() -> Iterable[CheckProvider]:
 
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
-    """Provide `kubevip manifest`."""
+    """Provide `kubevip manifest`, and the command that its static Pods run first."""
     yield MANIFEST
+    yield CLIENT_CERTIFICATE

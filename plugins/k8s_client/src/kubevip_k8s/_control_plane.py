@@ -22,12 +22,13 @@ from kubevip_k8s._reachability import SupportsRecovery
 
 SERVER, SERVER_NAME = "https://127.0.0.1:6443", "kubernetes"
 
-#: kubeadm's, then k3s' and rke2's; before all of them comes the service account of a Pod.
+#: kubeadm's, then those of k3s, rke2 and k0s; before all of them comes the service account of a Pod.
 KUBECONFIGS = (
     Path("/etc/kubernetes/admin.conf"),
     Path("/etc/kubernetes/super-admin.conf"),
     Path("/etc/rancher/k3s/k3s.yaml"),
     Path("/etc/rancher/rke2/rke2.yaml"),
+    Path("/var/lib/k0s/pki/admin.conf"),
 )
 
 #: A login that was refused is not tried again for so long, while there is another one.

@@ -36,10 +36,11 @@ class Answer:
         return self.status == 200
 
 
-def request(path: str, server_name: str) -> bytes:
+def request(path: str, server_name: str, token: str = "") -> bytes:
     """Return the question. The connection ends with the answer, so that nothing is kept open on a server that dies."""
     lines = (f"GET {path} HTTP/1.1", f"Host: {server_name}", "User-Agent: kubevip", "Accept: */*", "Connection: close")
-    return "".join(f"{line}\r\n" for line in (*lines, "")).encode("ascii")
+    login = (f"Authorization: Bearer {token}",) if token else ()
+    return "".join(f"{line}\r\n" for line in (*lines, *login, "")).encode("ascii")
 
 
 def read_answer(received: bytes, *, is_all: bool) -> Answer | None:

@@ -46,12 +46,12 @@ class ApiServerCheck:
         return self._bad(f"{answer.status}{f': {answer.reason}' if answer.reason else ''}")
 
     async def _ask(self) -> Answer:
-        context = await to_thread.run_sync(self._credentials.context, abandon_on_cancel=True, limiter=self._disk)
+        login = await to_thread.run_sync(self._credentials.read, abandon_on_cancel=True, limiter=self._disk)
         async with await connect_tcp(str(self._config.address), self._config.port) as plain:
             stream = await TLSStream.wrap(
-                plain, hostname=self._config.server_name, ssl_context=context, standard_compatible=False
+                plain, hostname=self._config.server_name, ssl_context=login.context, standard_compatible=False
             )
-            await stream.send(request(self._config.path, self._config.server_name))
+            await stream.send(request(self._config.path, self._config.server_name, login.token))
             return await _receive(stream)
 
     def _bad(self, reason: str) -> CheckResult:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from attrs import frozen
+from attrs import field, frozen
 
 from kubevip_control_plane._config import ApiServerConfig
+from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS, Installer
 
-_KUBEADM = Path("/etc/kubernetes/pki")
-_RANCHER = (Path("/var/lib/rancher/k3s/server/tls"), Path("/var/lib/rancher/rke2/server/tls"))
+_SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 class CredentialsError(Exception):
@@ -25,28 +25,38 @@ class TlsFiles:
     ca: Path
     cert: Path | None = None
     key: Path | None = None
+    token: Path | None = None
 
     @property
     def paths(self) -> tuple[Path, ...]:
-        """All of them."""
+        """The files that a TLS context is made of."""
         return tuple(path for path in (self.ca, self.cert, self.key) if path is not None)
 
 
-#: Where installers put them. k3s and rke2 refuse anonymous requests.
-INSTALLERS: tuple[TlsFiles, ...] = (
-    TlsFiles(ca=_KUBEADM / "ca.crt"),
-    *(
-        TlsFiles(ca=tls / "server-ca.crt", cert=tls / "client-admin.crt", key=tls / "client-admin.key")
-        for tls in _RANCHER
-    ),
-)
+@frozen(kw_only=True)
+class Login:
+    """The credentials for one request."""
+
+    context: ssl.SSLContext
+    token: str = field(default="", repr=False)
 
 
 def candidates(config: ApiServerConfig) -> tuple[TlsFiles, ...]:
-    """Return what may be used, best first."""
+    """Return the files that may be used, best first."""
     if config.ca_file is not None:
         return (TlsFiles(ca=config.ca_file, cert=config.cert_file, key=config.key_file),)
-    return INSTALLERS
+    of_installers = (files for installer in INSTALLERS.values() for files in _files_of(installer))
+    return (*of_installers, TlsFiles(ca=_SERVICE_ACCOUNT / "ca.crt", token=_SERVICE_ACCOUNT / "token"))
+
+
+def _files_of(installer: Installer) -> Iterator[TlsFiles]:
+    """Yield the files that a service of systemd sees, then those that a static Pod sees."""
+    ca = Path(installer.ca_cert)
+    if installer.client is None:
+        yield TlsFiles(ca=ca)
+        return
+    yield TlsFiles(ca=ca, cert=Path(installer.client.admin_cert), key=Path(installer.client.admin_key))
+    yield TlsFiles(ca=ca, cert=Path(CLIENT_FOLDER, "tls.crt"), key=Path(CLIENT_FOLDER, "tls.key"))
 
 
 class Credentials:
@@ -60,30 +70,43 @@ class Credentials:
         self._made_of: object = None
         self._context: ssl.SSLContext | None = None
 
-    def context(self) -> ssl.SSLContext:
-        """Return the context for one connection. Reads the disk, which may stall: call it from a thread.
+    def read(self) -> Login:
+        """Return the credentials for one connection. Reads the disk, which may stall: call it from a thread.
 
         :raises CredentialsError: naming the file and what is wrong with it.
         """
         files: TlsFiles | None = None
         try:
-            files = next((it for it in self._files if it.ca.exists()), None)
-            if files is None:
-                raise CredentialsError(f"{', '.join(str(it.ca) for it in self._files)}: not there yet")
+            files = self._choose()
             stats = [path.stat() for path in files.paths]
             made_of = [(path, it.st_ino, it.st_mtime_ns) for path, it in zip(files.paths, stats, strict=True)]
             if self._context is None or made_of != self._made_of:
                 self._context, self._made_of = _make(files), made_of
+            return Login(context=self._context, token=_read_token(files.token) if files.token is not None else "")
         except OSError as error:  # ssl.SSLError is one, and names no file
             self._context = None
             named = error.filename or ", ".join(map(str, files.paths if files is not None else ()))
             raise CredentialsError(f"{named}: {error.strerror or error}") from error
-        return self._context
+
+    def _choose(self) -> TlsFiles:
+        """Return the first candidate whose files are all there, or else the first whose CA is."""
+        begun = [it for it in self._files if it.ca.exists()]
+        if not begun:
+            raise CredentialsError(f"{', '.join(dict.fromkeys(str(it.ca) for it in self._files))}: not there yet")
+        return next((it for it in begun if all(path.exists() for path in it.paths)), begun[0])
+
+
+def _read_token(path: Path) -> str:
+    token = path.read_text(encoding="ascii", errors="replace").strip()
+    if not (token.isascii() and token.isprintable()):
+        raise CredentialsError(f"{path}: expected one line of ASCII text")
+    return token
 
 
 def _make(files: TlsFiles) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
     context.set_alpn_protocols(["http/1.1"])
     context.load_verify_locations(files.ca)
     if files.cert is not None:

@@ -6,13 +6,13 @@ import argparse
 import sys
 from collections.abc import Callable, Mapping
 from importlib import metadata
-from ipaddress import ip_address, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING
 
-from kubevip_control_plane._manifest.installers import INSTALLERS
+from kubevip_control_plane._installers import INSTALLERS, TALOS
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
-from kubevip_control_plane._manifest.wanted import BALANCES, METRICS, Wanted, Ways
+from kubevip_control_plane._manifest.wanted import API_PORT, BALANCES, METRICS, SERVICES_METRICS, TIMINGS, Wanted, Ways
 
 if TYPE_CHECKING:
     from kubevip import IPAddress
@@ -47,16 +47,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
             it.add_argument("--replicas", metavar="N", type=int, default=3, help="how many Pods to run (default: 3)")
             _add_interface(it)
         else:
-            names = list(INSTALLERS)
             _add_metrics(it)
-            it.add_argument(
-                "--installer", choices=names, default=names[0], help=f"the cluster's installer (default: {names[0]})"
-            )
+            _add_cluster(it)
         if kind == "pod":
             _add_vip(it)
             _add_interface(it)
             purpose = "this is the first node of the control plane: it holds the address alone until others join"
             it.add_argument("--first", action="store_true", help=purpose)
+            purpose = "a private key that all nodes of the control plane have, and no others (default: that of the CA)"
+            it.add_argument("--shared-key", metavar="FILE", help=purpose)
         if kind == "daemonset":
             _add_addresses(it)
 
@@ -81,6 +80,27 @@ def _add_common(parser: argparse.ArgumentParser, kind: str, version: str) -> Non
     )
 
 
+def _add_cluster(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--installer",
+        choices=[*INSTALLERS, TALOS],
+        default="kubeadm",
+        help="the cluster's installer (default: kubeadm)",
+    )
+    parser.add_argument(
+        "--api-port",
+        metavar="PORT",
+        type=int,
+        default=API_PORT,
+        help=f"with --vip: the port of the API servers (default: {API_PORT})",
+    )
+    parser.add_argument(
+        "--timing",
+        choices=TIMINGS,
+        help="with raft: how soon a silent node is replaced; relaxed suits slow or overloaded nodes (default: default)",
+    )
+
+
 def _add_interface(parser: argparse.ArgumentParser) -> None:
     purpose = "the network device of the addresses (default: auto, the device whose subnet has the address)"
     parser.add_argument("--interface", metavar="DEVICE", default="auto", help=purpose)
@@ -90,9 +110,12 @@ def _add_metrics(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--metrics",
         nargs="?",
-        const=METRICS,
+        const=True,
         metavar="ADDRESS:PORT",
-        help=f"serve metrics for Prometheus on every node, to everybody who reaches it (default: no; alone: {METRICS})",
+        help=(
+            "serve metrics for Prometheus on every node, to everybody who reaches it "
+            f"(default: no; alone: {METRICS} with --vip, else {SERVICES_METRICS})"
+        ),
     )
 
 
@@ -100,7 +123,7 @@ def _add_vip(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--vip",
         action="append",
-        metavar="ADDRESS",
+        metavar="ADDRESS[/PREFIX]",
         help="a virtual IP of the API servers; may be repeated (default: each node reads /etc/kubevip/config.yaml)",
     )
 
@@ -122,7 +145,7 @@ def _add_addresses(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--balance",
         choices=BALANCES,
-        help="with --services: the balancer of the endpoints (default: kube-proxy; with --pool: kubevip)",
+        help="with --services: the balancer of the endpoints (default: kube-proxy)",
     )
     parser.add_argument(
         "--last-resort",
@@ -139,6 +162,11 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
         action="append",
         metavar="NAMESPACE=RANGE",
         help="give Services of a namespace (global: of the others) addresses of this network; may be repeated",
+    )
+    parser.add_argument(
+        "--existing-pools",
+        action="store_true",
+        help="give Services addresses of the pools that the cluster has already, and leave their ConfigMap alone",
     )
     purpose = f"also serve Services of externalTrafficPolicy Local{otherwise}"
     rights = "grants rights to all Leases of the namespace"
@@ -184,12 +212,20 @@ def _wanted(args: argparse.Namespace) -> Wanted:
         )
     if args.kind == "rbac" and election is Ways.RAFT and args.local_policy:
         raise ValueError("--local-policy: leave it out; it grants rights to Leases, and --election raft needs none")
+    vips = [_virtual_ip(text) for text in getattr(args, "vip", None) or ()]
+    metrics = getattr(args, "metrics", None)
+    if metrics is True:
+        metrics = METRICS if vips else SERVICES_METRICS
     return Wanted(
         election=election,
         namespace=args.namespace,
         image=args.image,
         installer=getattr(args, "installer", "kubeadm"),
-        vips=tuple(_address("--vip", text) for text in getattr(args, "vip", None) or ()),
+        vips=tuple(address for address, _ in vips),
+        prefixes=tuple(length for _, length in vips),
+        timing=getattr(args, "timing", None),
+        api_port=getattr(args, "api_port", API_PORT),
+        shared_key=getattr(args, "shared_key", None),
         interface=getattr(args, "interface", "auto"),
         members=tuple(_members(getattr(args, "members", None) or "")),
         config_map=getattr(args, "configmap", "plndr"),
@@ -199,10 +235,11 @@ def _wanted(args: argparse.Namespace) -> Wanted:
         is_services=getattr(args, "services", args.kind == "rbac"),
         addresses=tuple(_networks(getattr(args, "addresses", None) or "")),
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
+        uses_existing_pools=getattr(args, "existing_pools", False),
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),
-        metrics=getattr(args, "metrics", None),
+        metrics=metrics,
     )
 
 
@@ -237,6 +274,15 @@ def _networks(text: str) -> list[Network]:
         except ValueError as error:
             raise ValueError(f"--addresses: expected NETWORK,... such as 192.168.0.64/27: {error}") from None
     return networks
+
+
+def _virtual_ip(text: str) -> tuple[IPAddress, int | None]:
+    """Return the address, and the length of its prefix if `text` has one."""
+    try:
+        found = ip_interface(text)
+    except ValueError:
+        raise ValueError(f"--vip: expected an IPv4 or IPv6 address, with or without a prefix, got {text!r}") from None
+    return found.ip, found.network.prefixlen if "/" in text else None
 
 
 def _address(option: str, text: str) -> IPAddress:

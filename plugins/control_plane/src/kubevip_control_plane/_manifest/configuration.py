@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from itertools import zip_longest
+
 from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_FOLDER, Json
-from kubevip_control_plane._manifest.wanted import Wanted, Ways
+from kubevip_control_plane._manifest.wanted import API_PORT, Wanted, Ways
 
 #: kube-vip's names of the Leases, so that whoever replaces it does not get a second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
@@ -20,11 +22,11 @@ def configuration(wanted: Wanted) -> Json:
         written |= _control_plane(wanted)
     if wanted.finds_nodes:
         file = f"{STATE_FOLDER}/group.json"
-        written["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT}}
+        written["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(wanted)}}
         written["agents"] = {"k8s-group": {"secret": f"{wanted.namespace}/{GROUP_SECRET}", "file": file}}
     if wanted.is_services:
         written["sources"] = {"k8s": _services(wanted)}
-    if wanted.pools:
+    if wanted.gives_addresses:
         _add_agents(written, wanted)
     if wanted.metrics is not None:
         written["observers"] = {"metrics": {"listen": wanted.metrics}}
@@ -35,22 +37,32 @@ def _control_plane(wanted: Wanted) -> Json:
     """Write virtual IPs in front of the API servers, without a balancer: each has the port on all its addresses."""
     if wanted.finds_members:
         found = {"first": True} if wanted.is_first else {}
-        election: Json = {"raft": {"join": str(wanted.vips[0]), **found, "pki": OWN_KEYS}}
+        election: Json = {"raft": {"join": str(wanted.vips[0]), **found, "pki": OWN_KEYS, **_timing(wanted)}}
     elif wanted.election is Ways.RAFT:
         members = [{"name": name, "address": str(address)} for name, address in wanted.members]
-        election = {"raft": {"members": members, "pki": "/etc/kubevip-keys"}}
+        election = {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(wanted)}}
     else:
         # controlPlane: not through the virtual IP that this is about, nor the cluster IP, which comes after it
         election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
+        if wanted.api_port != API_PORT:
+            election["k8s"] |= _own_server(wanted)
+    check = {"type": "apiserver", **({"port": wanted.api_port} if wanted.api_port != API_PORT else {})}
+    addresses = [
+        str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(wanted.vips, wanted.prefixes)
+    ]
     names = [f"api{index or ''}" for index in range(len(wanted.vips))]
     return {
         "elections": election,
-        "groups": {"api": {"election": wanted.election.value, "healthCheck": {"type": "apiserver"}}},
+        "groups": {"api": {"election": wanted.election.value, "healthCheck": check}},
         "virtualIPs": [
-            {"name": name, "address": str(vip), "interface": wanted.interface, "group": "api"}
-            for name, vip in zip(names, wanted.vips, strict=True)
+            {"name": name, "address": address, "interface": wanted.interface, "group": "api"}
+            for name, address in zip(names, addresses, strict=True)
         ],
     }
+
+
+def _timing(wanted: Wanted) -> Json:
+    return {} if wanted.timing is None else {"timing": wanted.timing}
 
 
 def _add_agents(written: Json, wanted: Wanted) -> None:
@@ -74,12 +86,12 @@ def _add_agents(written: Json, wanted: Wanted) -> None:
 
 def _own_server(wanted: Wanted) -> Json:
     """Return the way to a control-plane node's own API server, which needs neither kube-proxy nor the virtual IP."""
-    return {"server": "https://127.0.0.1:6443", "tlsServerName": "kubernetes"} if wanted.vips else {}
+    return {"server": f"https://127.0.0.1:{wanted.api_port}", "tlsServerName": "kubernetes"} if wanted.vips else {}
 
 
 def _services(wanted: Wanted) -> Json:
     source: Json = {"mode": "services"}
-    if wanted.pools:
+    if wanted.gives_addresses:
         source["onlyAllocated"] = True
     if wanted.is_balanced_by_kubevip:
         source["balance"] = "kubevip"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
 from kubevip_control_plane._manifest.configuration import (
@@ -17,10 +18,12 @@ from kubevip_control_plane._manifest.parts import (
     NAMESPACE_LEASE,
     SERVICES,
     STATIC_POD,
+    STATIC_POD_USER,
     Part,
 )
 from kubevip_control_plane._manifest.pod import (
     CONFIGURATION,
+    DIGEST,
     Json,
     config_map_spec,
     control_plane_spec,
@@ -59,16 +62,20 @@ def daemonset(wanted: Wanted) -> list[Json]:
     """Return what runs kubevip on every node of the control plane; for Services alone, on every node."""
     part = SERVICES if wanted.is_services and not wanted.vips else CONTROL_PLANE
     objects: list[Json] = []
+    annotations = wanted.annotations
     if wanted.needs_account:
         objects += [_account(wanted, part), *_roles(wanted, part)]
+    elif wanted.checks_with_token:
+        objects.append(_account(wanted, part))
     if wanted.has_configuration:
-        data = {"config.yaml": render(configuration(wanted))}
-        objects.append(_object("v1", "ConfigMap", wanted, part) | {"data": data})
+        text = render(configuration(wanted))
+        objects.append(_object("v1", "ConfigMap", wanted, part) | {"data": {"config.yaml": text}})
+        annotations |= {DIGEST: sha256(text.encode()).hexdigest()[:8]}  # another configuration begins a roll-out
     spec: Json = {
         "selector": {"matchLabels": part.labels},
         "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": 1}},
         "template": {
-            "metadata": {"labels": part.labels, **({"annotations": wanted.annotations} if wanted.annotations else {})},
+            "metadata": {"labels": part.labels, **({"annotations": annotations} if annotations else {})},
             "spec": services_spec(wanted) if part is SERVICES else control_plane_spec(wanted),
         },
     }
@@ -103,6 +110,14 @@ def rbac(wanted: Wanted) -> list[Json]:
     return [_account(wanted, ACCOUNT), *roles, *_pools(wanted, ACCOUNT)]
 
 
+def static_pod_rights(namespace: str) -> list[Json]:
+    """Return the rights of `rbac` for the user in the client certificate of a static Pod that elects by a Lease."""
+    wanted = Wanted(election=Ways.K8S, namespace=namespace, image="none", is_services=True)
+    user = {"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": STATIC_POD_USER.name}
+    roles = _service_roles(wanted, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
+    return [it | {"subjects": [user]} if "subjects" in it else it for it in roles]
+
+
 def _account(wanted: Wanted, part: Part) -> Json:
     return _object("v1", "ServiceAccount", wanted, part)
 
@@ -128,7 +143,7 @@ def _service_roles(wanted: Wanted, part: Part, leases: Sequence[str]) -> tuple[J
 
 
 def _rights_to_services(wanted: Wanted) -> tuple[Right, ...]:
-    return (*SERVICE_RIGHTS, *(pool_rights(POOLS) if wanted.pools else ()))
+    return (*SERVICE_RIGHTS, *(pool_rights(POOLS) if wanted.gives_addresses else ()))
 
 
 def _pools(wanted: Wanted, part: Part) -> tuple[Json, ...]:

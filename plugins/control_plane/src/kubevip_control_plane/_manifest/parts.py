@@ -32,6 +32,8 @@ CONTROL_PLANE = Part(name="kubevip-control-plane", instance="kube-api")
 SERVICES = Part(name="kubevip-services", instance="kube-svc")
 CONFIG_MAP = Part(name="kubevip-configmap")
 ACCOUNT = Part(name="kubevip")
+#: The user in the client certificate of a static Pod, and the name of its roles.
+STATIC_POD_USER = Part(name="kubevip-static-pod")
 
 #: The Lease of the Pods of CONFIG_MAP in their namespace.
 NAMESPACE_LEASE = "plunder-lock"

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Sequence
 from typing import Any
 
+from kubevip_control_plane._installers import CLIENT_FOLDER
 from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Part
 from kubevip_control_plane._manifest.wanted import Wanted, Ways
 
@@ -20,37 +22,72 @@ OWN_KEYS = f"{STATE_FOLDER}/raft-keys"
 #: The annotation that has the configuration of a static Pod, which can refer to no ConfigMap.
 CONFIGURATION = "kubevip.io/config.yaml"
 
+#: The annotation that names the configuration of a DaemonSet's Pod, as `kubevip status` does.
+DIGEST = "kubevip.io/config-digest"
+
 #: Objects of the Kubernetes API, as they are written in YAML. Any: their shape is the API's.
 Json = dict[str, Any]
+
+#: A volume of a Pod, and its mount in a container.
+Volume = tuple[Json, Json]
 
 _NODE_NAME: Json = {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
 
 
 def static_spec(wanted: Wanted) -> Json:
-    """Return the spec of a static Pod on a node of the control plane, which can refer to no object of the API."""
+    """Return the spec of a static Pod on a node of the control plane, which can refer to no object of the API.
+
+    Only init containers see the private key of a CA. They open no connection, and leave their work in the state folder.
+    """
+    installer, by_lease = wanted.way, wanted.election is Ways.K8S
     volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_FOLDER, "Directory")]
-    folder = wanted.way.kubeconfigs if wanted.election is Ways.K8S else None
-    if folder is not None:  # these kubeconfigs grant everything, so hiding the files beside them is pointless
-        volumes.append(_host("kubeconfigs", folder, "Directory"))
-    spec = _spec(wanted, STATIC_POD, [*volumes, *_check_files(wanted, besides=folder)])
+    environment: dict[str, str] = {}
+    if by_lease and installer.client is None:
+        volumes += _kubeadm_kubeconfigs()
+    elif by_lease:
+        environment["KUBECONFIG"] = f"{CLIENT_FOLDER}/kubeconfig"
+    spec = _spec(wanted, STATIC_POD, [*volumes, _file(installer.ca_cert)], environment=environment)
     spec["automountServiceAccountToken"] = False
     if wanted.finds_members:
-        volume, mount = _file(wanted.way.ca_key)
-        spec["volumes"].append(volume)
-        spec["initContainers"] = [_key_maker(wanted, [volumes[0][1], mount])]
+        key = wanted.shared_key or installer.ca_key
+        arguments = ["raft", "keys", "derive", key, "--name", "$(NODE_NAME)", "--out", OWN_KEYS]
+        _add_init_container(spec, "keys", arguments, [_file(key, name="shared-key")])
+    if (client := installer.client) is not None:
+        arguments = ["client-certificate", "--installer", wanted.installer]
+        files = [_file(client.ca_cert), _file(client.ca_key)]
+        if by_lease:
+            arguments += ["--grant", wanted.namespace]
+            files.append(_host("auto-deploy", client.auto_deploy, "DirectoryOrCreate", is_writable=True))
+        _add_init_container(spec, "client-certificate", arguments, files)
     return spec
 
 
-def _key_maker(wanted: Wanted, mounts: Sequence[Json]) -> Json:
-    """Return the container that makes the node's keys, so that the container on the network never sees the CA's key."""
-    return {
-        "name": "keys",
-        "image": wanted.image,
-        "args": ["raft", "keys", "derive", wanted.way.ca_key, "--name", "$(NODE_NAME)", "--out", OWN_KEYS],
+def _kubeadm_kubeconfigs() -> list[Volume]:
+    """Return kubeadm's folder with an empty folder over its keys.
+
+    It is the whole folder because kubeadm replaces admin.conf, and only the first node has a super-admin.conf. The
+    empty folder is writable so that the runtime can mount ca.crt in it.
+    """
+    empty = {"name": "no-keys", "emptyDir": {"medium": "Memory", "sizeLimit": "1Mi"}}
+    return [
+        _host("kubeconfigs", "/etc/kubernetes", "Directory"),
+        (empty, _mount("no-keys", "/etc/kubernetes/pki", is_writable=True)),
+    ]
+
+
+def _add_init_container(spec: Json, name: str, arguments: Sequence[str], volumes: Sequence[Volume]) -> None:
+    """Add a container that runs before kubevip, with its image, its state folder and these volumes."""
+    (main,) = spec["containers"]
+    container = {
+        "name": name,
+        **_image(main["image"]),
+        "args": list(arguments),
         "env": [_NODE_NAME],
         "securityContext": _security(),
-        "volumeMounts": list(mounts),
+        "volumeMounts": [_state()[1], *(mount for _, mount in volumes)],
     }
+    spec.setdefault("initContainers", []).append(container)
+    spec["volumes"] += [volume for volume, _ in volumes if volume not in spec["volumes"]]
 
 
 def control_plane_spec(wanted: Wanted) -> Json:
@@ -62,10 +99,12 @@ def control_plane_spec(wanted: Wanted) -> Json:
             volumes.append(_host("keys", f"{CONFIG_FOLDER}/pki", "Directory", at="/etc/kubevip-keys"))
     else:
         volumes.append(_host("config", CONFIG_FOLDER, "Directory"))
-    spec = _spec(wanted, CONTROL_PLANE, [*volumes, *_check_files(wanted)])
-    spec["automountServiceAccountToken"] = wanted.needs_account
+    if not wanted.checks_with_token:
+        volumes.append(_file(wanted.way.ca_cert))
+    spec = _spec(wanted, CONTROL_PLANE, volumes)
+    spec["automountServiceAccountToken"] = has_account = wanted.needs_account or wanted.checks_with_token
     spec["affinity"] = {"nodeAffinity": _on_control_plane()}
-    if wanted.needs_account:
+    if has_account:
         spec["serviceAccountName"] = CONTROL_PLANE.name
     return spec
 
@@ -87,6 +126,7 @@ def config_map_spec(wanted: Wanted) -> Json:
     volumes = [_state(wanted.namespace)]
     spec = _spec(wanted, CONFIG_MAP, volumes, arguments=arguments, environment=environment)
     spec["serviceAccountName"] = CONFIG_MAP.name
+    spec["tolerations"] = _tolerations_of_deployment()
     spec["affinity"] = {
         "podAntiAffinity": {
             "requiredDuringSchedulingIgnoredDuringExecution": [
@@ -100,14 +140,14 @@ def config_map_spec(wanted: Wanted) -> Json:
 def _spec(
     wanted: Wanted,
     part: Part,
-    volumes: Sequence[tuple[Json, Json]],
+    volumes: Sequence[Volume],
     *,
     arguments: Sequence[str] = (),
     environment: dict[str, str] | None = None,
 ) -> Json:
     container: Json = {
         "name": "kubevip",
-        "image": wanted.image,
+        **_image(wanted.image),
         "args": ["run", *arguments],
         "env": [
             _NODE_NAME,
@@ -116,26 +156,17 @@ def _spec(
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
         "securityContext": _security(*CAPABILITIES),
-        # Whether it answers at all, once. No liveness probe: the parent process replaces a child that hangs, and a
-        # probe that a busy node answers late would take the address away from it.
-        "startupProbe": {
-            "exec": {"command": ["kubevip", "status"]},
-            "periodSeconds": 3,
-            "timeoutSeconds": 3,
-            "failureThreshold": 40,
-        },
-        # For those who look, and for a roll-out, which waits here rather than take a second node away. Nothing is sent
-        # to the Pod for it, so that an answer that is late costs nothing.
-        "readinessProbe": {
-            "exec": {"command": ["kubevip", "status", "--ready"]},
-            "periodSeconds": 60,  # each takes 0.3 s of a processor
-            "timeoutSeconds": 10,
-            "failureThreshold": 2,
-        },
-        "resources": {"requests": {"cpu": "50m", "memory": "64Mi"}},
+        # Both probes ask the same, each time for 0.1 s of a processor: often until the Pod is ready, seldom from then
+        # on. A roll-out waits for them; traffic does not. A Pod may wait for other nodes for days, so the first never
+        # gives up. No liveness probe: the parent process replaces a child that hangs.
+        "startupProbe": _probe(period_seconds=2, failures=1_000_000),
+        "readinessProbe": _probe(period_seconds=10, failures=3),
+        "resources": {"requests": _requests(wanted)},
         "volumeMounts": [mount for _, mount in volumes],
     }
     return {
+        # A static Pod is on its node already.
+        **({} if wanted.is_static else {"nodeSelector": {"kubernetes.io/os": "linux"}}),
         "hostNetwork": True,
         "dnsPolicy": "Default",  # the cluster's own names may need the virtual IP that this Pod is to bring up
         "enableServiceLinks": False,
@@ -145,6 +176,30 @@ def _spec(
         "containers": [container],
         "volumes": [volume for volume, _ in volumes],
     }
+
+
+def _image(reference: str) -> Json:
+    """Name the image. A runtime would look for the bare name `kubevip` on Docker Hub, where it is not ours."""
+    is_bare = re.split("[:@]", reference)[0] == "kubevip"
+    return {"image": reference, **({"imagePullPolicy": "Never"} if is_bare else {})}
+
+
+def _probe(*, period_seconds: int, failures: int) -> Json:
+    return {
+        "exec": {"command": ["kubevip", "status", "--ready"]},
+        "periodSeconds": period_seconds,
+        "timeoutSeconds": 10,
+        "failureThreshold": failures,
+    }
+
+
+def _requests(wanted: Wanted) -> Json:
+    """Return the requests of a Pod.
+
+    Raft uses far less of a processor than this. But the request is also the Pod's weight against busy neighbours, and a
+    late heartbeat costs the address; so it weighs as much as kubeadm's API server. A Lease allows seconds of delay.
+    """
+    return {"cpu": "250m" if wanted.election is Ways.RAFT else "50m", "memory": "128Mi"}
 
 
 def _security(*capabilities: str) -> Json:
@@ -159,35 +214,30 @@ def _security(*capabilities: str) -> Json:
     }
 
 
-def _state(instance: str = "") -> tuple[Json, Json]:
+def _state(instance: str = "") -> Volume:
     """Return the volume of what the node has to remember for an instance."""
     path = f"{STATE_FOLDER}-{instance}" if instance else STATE_FOLDER
     return _host("state", path, "DirectoryOrCreate", at=STATE_FOLDER, is_writable=True)
 
 
-def _configuration(part: Part) -> tuple[Json, Json]:
-    return {"name": "config", "configMap": {"name": part.name}}, _mount("config", CONFIG_FOLDER)
+def _configuration(part: Part) -> Volume:
+    """Return the volume of the ConfigMap. The kubelet never updates a subPath, so only a roll-out changes a Pod."""
+    mount = _mount("config", f"{CONFIG_FOLDER}/config.yaml") | {"subPath": "config.yaml"}
+    return {"name": "config", "configMap": {"name": part.name}}, mount
 
 
-def _annotation() -> tuple[Json, Json]:
+def _annotation() -> Volume:
     """Return the volume with the configuration that the Pod itself bears."""
     item = {"path": "config.yaml", "fieldRef": {"fieldPath": f"metadata.annotations['{CONFIGURATION}']"}}
     return {"name": "config", "downwardAPI": {"items": [item]}}, _mount("config", CONFIG_FOLDER)
 
 
-def _file(path: str) -> tuple[Json, Json]:
+def _file(path: str, *, name: str = "") -> Volume:
     """Return the volume of one file, for which the kubelet waits, without what is beside it."""
-    return _host(path.rpartition("/")[2].replace(".", "-"), path, "File")
+    return _host(name or path.rpartition("/")[2].replace(".", "-"), path, "File")
 
 
-def _check_files(wanted: Wanted, *, besides: str | None = None) -> Iterator[tuple[Json, Json]]:
-    """Yield a volume for each file that the check of the API server reads, but for those in a folder that is there."""
-    for file in wanted.way.check_files:
-        if besides is None or not file.startswith(f"{besides}/"):
-            yield _file(file)
-
-
-def _host(name: str, path: str, kind: str, *, at: str | None = None, is_writable: bool = False) -> tuple[Json, Json]:
+def _host(name: str, path: str, kind: str, *, at: str | None = None, is_writable: bool = False) -> Volume:
     """Return a volume of the node's own disk and how it is mounted."""
     volume = {"name": name, "hostPath": {"path": path, "type": kind}}
     return volume, _mount(name, at or path, is_writable=is_writable)
@@ -195,6 +245,16 @@ def _host(name: str, path: str, kind: str, *, at: str | None = None, is_writable
 
 def _mount(name: str, path: str, *, is_writable: bool = False) -> Json:
     return {"name": name, "mountPath": path} | ({} if is_writable else {"readOnly": True})
+
+
+def _tolerations_of_deployment() -> list[Json]:
+    """Let a Pod run on the control plane, and leave a node that is drained, or dead for half a minute."""
+    welcome = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master", "CriticalAddonsOnly")
+    dead = ("node.kubernetes.io/not-ready", "node.kubernetes.io/unreachable")
+    return [
+        *({"key": key, "operator": "Exists"} for key in welcome),
+        *({"key": key, "operator": "Exists", "effect": "NoExecute", "tolerationSeconds": 30} for key in dead),
+    ]
 
 
 def _on_control_plane() -> Json:

@@ -6,20 +6,26 @@ import re
 from enum import Enum
 from ipaddress import ip_address
 
-from attrs import field, frozen
+from attrs import frozen
 
 from kubevip import IPAddress
-from kubevip_control_plane._manifest.installers import INSTALLERS, Installer
+from kubevip_control_plane._installers import INSTALLERS, TALOS, Installer
 from kubevip_control_plane._manifest.parts import INSTANCES
 from kubevip_control_plane._manifest.pools import Network, Pool
 
 #: The load balancers for Services.
 BALANCES = ("kube-proxy", "kubevip")
 
-#: Where metrics are, unless somebody says otherwise: Prometheus runs on another node.
-METRICS = "0.0.0.0:2112"
+#: The profiles of raft's `timing`.
+TIMINGS = ("default", "fast", "relaxed")
 
-_LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
+#: The default places of metrics; Prometheus runs on another node. A node of the control plane runs both Pods, and 2113
+#: is the port of the web page.
+METRICS, SERVICES_METRICS = "0.0.0.0:2112", "0.0.0.0:2114"
+
+API_PORT = 6443
+
+LABEL = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _NODE = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 #: As the formats of the configuration have it; the kernel's limit is 15 bytes.
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
@@ -34,35 +40,42 @@ class Ways(Enum):
 
 @frozen(kw_only=True)
 class Wanted:
-    """One order. Without `vips` the nodes read /etc/kubevip/config.yaml, each its own.
-
-    `members` are names of nodes and their addresses. `config_map` is what the Pods of a Deployment follow. `is_static`:
-    the Pod is a static one, which finds the other members itself; `is_first`: it founds the group. `is_services`: hold
-    the addresses of the Services of the cluster, of `addresses` only where there are some. `pools`: give them addresses
-    of these. `balance`: the balancer of Services, if the user chose one. `is_local_policy`: some Services are of
-    externalTrafficPolicy Local, each of which has a Lease of its own, or had one before the nodes elected among
-    themselves. `is_last_resort`: cordoned and excluded nodes hold the addresses that no other node can hold. `metrics`:
-    where each Pod serves them, as "0.0.0.0:2112"; None: nowhere.
-    """
+    """The options of one manifest."""
 
     election: Ways = Ways.RAFT
     namespace: str = "kube-system"
     image: str
     installer: str = "kubeadm"
     vips: tuple[IPAddress, ...] = ()
+    """The addresses of the API servers. Without any, and without Services, each node reads /etc/kubevip/config.yaml."""
+    prefixes: tuple[int | None, ...] = ()
+    """For each of `vips` the length of its prefix, if the user gave one."""
     interface: str = "auto"
     members: tuple[tuple[str, IPAddress], ...] = ()
+    """The names and addresses of the nodes."""
+    timing: str | None = None
+    api_port: int = API_PORT
+    shared_key: str | None = None
+    """The file from which static Pods derive their keys, if it is not the key of the cluster's CA."""
     config_map: str = "plndr"
-    replicas: int = field(default=3)
+    """The ConfigMap that the Pods of a Deployment follow."""
+    replicas: int = 3
     is_static: bool = False
     is_first: bool = False
+    """This static Pod founds the group."""
     is_services: bool = False
     addresses: tuple[Network, ...] = ()
+    """Services may ask for addresses of these networks only; empty: of all."""
     pools: tuple[Pool, ...] = ()
+    uses_existing_pools: bool = False
+    """Give Services addresses of the pools that the cluster has already."""
     balance: str | None = None
     is_local_policy: bool = False
+    """Each Service of externalTrafficPolicy Local has a Lease of its own, or had one before the change to raft."""
     is_last_resort: bool = False
+    """Cordoned and excluded nodes hold the addresses that no other node can hold."""
     metrics: str | None = None
+    """The address and port at which each Pod serves metrics."""
 
     def __attrs_post_init__(self) -> None:
         """Check what the parts have to do with each other.
@@ -70,7 +83,7 @@ class Wanted:
         :raises ValueError: naming the option and the remedy.
         """
         for option, name in (("--namespace", self.namespace), ("--configmap", self.config_map)):
-            if not _LABEL.fullmatch(name):
+            if not LABEL.fullmatch(name):
                 raise ValueError(f"{option}: expected up to 63 of a-z, 0-9 and dashes, got {name!r}")
         if self.namespace in INSTANCES:
             raise ValueError(f"--namespace: {self.namespace} is what an instance of kubevip is called; name another")
@@ -94,12 +107,39 @@ class Wanted:
             raise ValueError("--addresses: use it together with --services")
         if self.pools and not self.is_services:
             raise ValueError("--pool: use it together with --services")
+        if self.uses_existing_pools and not self.is_services:
+            raise ValueError("--existing-pools: use it together with --services")
+        if self.timing is not None and not (self.has_configuration and self.election is Ways.RAFT):
+            raise ValueError("--timing: use it together with --vip or --services, and with --election raft")
+        self._check_cluster()
         if self.is_last_resort and not self.finds_nodes:
             raise ValueError("--last-resort: use it together with --services and raft, and without --vip")
         self._check_pools()
         self._check_metrics()
         if not 1 <= self.replicas <= 100:
             raise ValueError(f"--replicas: expected 1-100, got {self.replicas}")
+
+    def _check_cluster(self) -> None:
+        """Check the options that describe the control plane.
+
+        :raises ValueError: naming the option and the remedy.
+        """
+        if not 1 <= self.api_port <= 65535:
+            raise ValueError(f"--api-port: expected 1-65535, got {self.api_port}")
+        if self.api_port != API_PORT and not self.vips:
+            raise ValueError("--api-port: use it together with --vip")
+        if self.shared_key is not None and not self.finds_members:
+            raise ValueError("--shared-key: use it together with --vip and --election raft")
+        if self.shared_key is not None and not re.fullmatch(r"(/[\w@+-][\w.@+-]*)+", self.shared_key, re.ASCII):
+            raise ValueError(
+                f"--shared-key: expected an absolute path such as /etc/kubernetes/pki/sa.key, got {self.shared_key!r}"
+            )
+        needs_files = self.is_static or not self.has_configuration or bool(self.members)
+        if self.installer == TALOS and needs_files:
+            raise ValueError(
+                "--installer talos: Pods cannot read keys or a configuration from its nodes; "
+                "use `kubevip manifest daemonset --installer talos --election k8s --vip ADDRESS`"
+            )
 
     def _check_pools(self) -> None:
         """Check that no Service can get an address that is somebody else's.
@@ -175,15 +215,25 @@ class Wanted:
 
     @property
     def needs_account(self) -> bool:
-        """Whether a DaemonSet asks anything of the API."""
+        """Whether a DaemonSet needs rights in the API."""
         return self.election is Ways.K8S or self.is_services
 
     @property
+    def checks_with_token(self) -> bool:
+        """Whether the health check of a DaemonSet logs in as its service account: anonymous requests are refused."""
+        return self.installer == TALOS or self.way.client is not None
+
+    @property
+    def gives_addresses(self) -> bool:
+        """Whether kubevip gives Services their addresses."""
+        return bool(self.pools) or self.uses_existing_pools
+
+    @property
     def is_balanced_by_kubevip(self) -> bool:
-        """Whether kubevip's listeners balance Services: where it also gives the addresses, unless somebody said no."""
-        return self.balance == "kubevip" or (self.balance is None and bool(self.pools))
+        """Whether kubevip's listeners balance Services in the place of kube-proxy."""
+        return self.balance == "kubevip"
 
     @property
     def way(self) -> Installer:
-        """The folders and files of the installer."""
+        """The folders and files of the installer; Talos has none."""
         return INSTALLERS[self.installer]

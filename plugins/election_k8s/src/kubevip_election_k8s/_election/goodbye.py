@@ -90,6 +90,7 @@ def _connect(access: Mapping[str, str]) -> socket.socket:
 
 def _context(access: Mapping[str, str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
     if access.get("is_unverified"):  # the user's own word, in the kubeconfig
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

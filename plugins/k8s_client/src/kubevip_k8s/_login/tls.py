@@ -25,6 +25,7 @@ def tls_context(credentials: Credentials) -> ssl.SSLContext:
     context = ssl.create_default_context(cadata=credentials.authority or None)
     # Python 3.13 asks for key identifiers that the CAs of many clusters lack; Go's clients do not.
     context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
     if credentials.certificate:
         # OpenSSL takes certificates of a client from a file only
         with _in_memory(credentials.certificate) as certificate, _in_memory(credentials.key) as key:

@@ -1,0 +1,66 @@
+"""`kubevip client-certificate`: the init container of a static Pod on k3s, rke2 and k0s.
+
+Their API servers refuse anonymous requests. This command sees the CA's key and opens no connection; the container that
+speaks to the network gets a certificate that grants next to nothing.
+"""
+
+from __future__ import annotations
+
+import argparse
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kubevip.errors import KubevipError, how_to_install
+from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS
+from kubevip_control_plane._manifest.objects import static_pod_rights
+from kubevip_control_plane._manifest.parts import STATIC_POD_USER
+from kubevip_control_plane._manifest.text import render
+from kubevip_control_plane._manifest.wanted import LABEL
+
+if TYPE_CHECKING:
+    from kubevip.control import Client
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the options."""
+    names = [name for name, installer in INSTALLERS.items() if installer.client is not None]
+    parser.add_argument("--installer", choices=names, required=True, help="the cluster's installer")
+    parser.add_argument(
+        "--out", metavar="DIR", default=CLIENT_FOLDER, help=f"the folder to write to (default: {CLIENT_FOLDER})"
+    )
+    parser.add_argument(
+        "--grant",
+        metavar="NAMESPACE",
+        help="let the installer grant it the rights of `kubevip manifest rbac` in this namespace (default: no rights)",
+    )
+
+
+def run(args: argparse.Namespace, client: Client) -> int:
+    """Write the certificate, and the manifest of its rights if it is to have any.
+
+    :raises KubevipError: a file cannot be read or written, or the CA cannot sign.
+    """
+    try:
+        from kubevip_control_plane._client.certificate import replace_file, sign_certificate, write_login
+    except ImportError:
+        raise KubevipError(f"signing needs the library cryptography: {how_to_install('keys')}") from None
+    installer = INSTALLERS[args.installer]
+    files = installer.client
+    assert files is not None  # argparse has checked the choice
+    if args.grant is not None and not LABEL.fullmatch(args.grant):
+        raise KubevipError(f"--grant: expected the name of a namespace, got {args.grant!r}")
+    try:
+        certificate, key = sign_certificate(
+            STATIC_POD_USER.name, Path(files.ca_cert).read_bytes(), Path(files.ca_key).read_bytes()
+        )
+        write_login(Path(args.out), certificate, key, installer.ca_cert)
+        if args.grant is not None:
+            rights = render(*static_pod_rights(args.grant))
+            Path(files.auto_deploy).mkdir(exist_ok=True)
+            replace_file(Path(files.auto_deploy, f"{STATIC_POD_USER.name}.yaml"), rights.encode())
+    except OSError as error:
+        raise KubevipError(f"{error.filename}: {error.strerror}") from None
+    except ValueError as error:
+        raise KubevipError(f"cannot sign with {files.ca_cert} and {files.ca_key}: {error}") from None
+    print(f"{args.out}: for the user {STATIC_POD_USER.name}")
+    return 0

@@ -1,0 +1,82 @@
+"""The folders and files that each installer of Kubernetes keeps on a node of the control plane."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from attrs import frozen
+
+#: `kubevip client-certificate` writes here in a static Pod, and the check of the API server looks here.
+CLIENT_FOLDER = "/var/lib/kubevip/client"
+
+
+@frozen(kw_only=True)
+class ClientFiles:
+    """The files by which a client logs in, where the API server refuses anonymous requests."""
+
+    ca_cert: str
+    """The CA that signs the certificates of clients."""
+    ca_key: str
+    admin_cert: str
+    """The administrator's certificate. A service of systemd may use it; no Pod mounts it."""
+    admin_key: str
+    auto_deploy: str
+    """The installer applies every manifest in this folder to the cluster."""
+
+
+@frozen(kw_only=True)
+class Installer:
+    """One way to set up a control plane. Pods mount its files one by one: their folder has the keys of the cluster."""
+
+    static_pods: str
+    """The kubelet runs the Pods in this folder without any API."""
+    ca_cert: str
+    """The CA of the API server's own certificate."""
+    ca_key: str
+    """Its private key, which all nodes of the control plane have, and no other node."""
+    client: ClientFiles | None = None
+    """None for kubeadm, whose API server answers /readyz to everybody."""
+
+
+def _rancher(name: str) -> Installer:
+    home = f"/var/lib/rancher/{name}"
+    tls = f"{home}/server/tls"
+    client = ClientFiles(
+        ca_cert=f"{tls}/client-ca.crt",
+        ca_key=f"{tls}/client-ca.key",
+        admin_cert=f"{tls}/client-admin.crt",
+        admin_key=f"{tls}/client-admin.key",
+        auto_deploy=f"{home}/server/manifests",
+    )
+    return Installer(
+        static_pods=f"{home}/agent/pod-manifests",
+        ca_cert=f"{tls}/server-ca.crt",
+        ca_key=f"{tls}/server-ca.key",
+        client=client,
+    )
+
+
+INSTALLERS: Mapping[str, Installer] = {
+    "kubeadm": Installer(
+        static_pods="/etc/kubernetes/manifests",
+        ca_cert="/etc/kubernetes/pki/ca.crt",
+        ca_key="/etc/kubernetes/pki/ca.key",
+    ),
+    "k3s": _rancher("k3s"),
+    "rke2": _rancher("rke2"),
+    "k0s": Installer(
+        static_pods="/etc/k0s/pod-manifests",  # k0s has no such folder: the user names this one to the kubelet
+        ca_cert="/var/lib/k0s/pki/ca.crt",
+        ca_key="/var/lib/k0s/pki/ca.key",
+        client=ClientFiles(
+            ca_cert="/var/lib/k0s/pki/ca.crt",
+            ca_key="/var/lib/k0s/pki/ca.key",
+            admin_cert="/var/lib/k0s/pki/admin.crt",
+            admin_key="/var/lib/k0s/pki/admin.key",
+            auto_deploy="/var/lib/k0s/manifests/kubevip",
+        ),
+    ),
+}
+
+#: Talos lets Pods read none of these files, and lets nobody write a file for kubevip. It runs a DaemonSet.
+TALOS = "talos"
