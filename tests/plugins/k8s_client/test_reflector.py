@@ -10,8 +10,19 @@ import pytest
 from anyio import Event, create_task_group, current_time, move_on_after, sleep, sleep_forever
 from anyio.lowlevel import checkpoint
 
-from kubevip_k8s import CONFIG_MAPS, Forbidden, Gone, Reflector, ServerError, TimedOut, TooManyRequests, Unreachable
+from kubevip_k8s import (
+    CONFIG_MAPS,
+    BadAnswer,
+    Forbidden,
+    Gone,
+    Reflector,
+    ServerError,
+    TimedOut,
+    TooManyRequests,
+    Unreachable,
+)
 from kubevip_k8s._copies.reflector import SLICE_CHANGES
+from kubevip_k8s._errors import TooLarge
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
@@ -101,6 +112,14 @@ async def test_reflector_watches_from_the_version_of_the_list() -> None:
     assert reflector.synced.value
     assert [query.get("resourceVersion") for _, query in script.asked] == [None, "5"]
     assert script.asked[1][1]["allowWatchBookmarks"] == "true"
+
+
+async def test_reflector_lists_in_smaller_pages_after_a_bad_answer() -> None:
+    script = Script((0.1, BadAnswer("a line that is too long")), FOR_EVER)
+    script.lists = [TooLarge("too long"), TooLarge("too long")]
+    reflector, told = await follow(script, 5)
+    assert [query.get("limit") for _, query in script.asked] == ["500", "62", "7", None, "14", None]
+    assert (told, reflector.problem) == ([("added", "a")], "")
 
 
 async def test_reflector_pauses_while_it_tells_a_long_list() -> None:

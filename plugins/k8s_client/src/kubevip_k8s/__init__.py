@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kubevip_k8s._access import Access, Credentials, SupportsCredentials
-    from kubevip_k8s._api import JSON, JSON_PATCH, MERGE_PATCH, Api, CountsAnswers, JsonObject
+    from kubevip_k8s._api import JSON, JSON_PATCH, MERGE_PATCH, STRATEGIC_MERGE_PATCH, Api, CountsAnswers, JsonObject
     from kubevip_k8s._control_plane import open_control_plane_api, own_server
+    from kubevip_k8s._copies.pool_maps import PoolMaps
     from kubevip_k8s._copies.reflection import Change, ChangeKind, Key
     from kubevip_k8s._copies.reflector import Reflector
     from kubevip_k8s._errors import (
@@ -49,6 +50,7 @@ if TYPE_CHECKING:
         SERVICES,
         Resource,
     )
+    from kubevip_k8s._retries import Retries, may_concern_one_object
     from kubevip_k8s._stand_in import StandIn
 
 __all__ = [
@@ -66,6 +68,7 @@ __all__ = [
     "PODS",
     "SECRETS",
     "SERVICES",
+    "STRATEGIC_MERGE_PATCH",
     "Access",
     "AlreadyExists",
     "Api",
@@ -86,9 +89,11 @@ __all__ = [
     "NoAccess",
     "NotFound",
     "Notice",
+    "PoolMaps",
     "Reflector",
     "Refused",
     "Resource",
+    "Retries",
     "ServerError",
     "StandIn",
     "SupportsCredentials",
@@ -102,6 +107,7 @@ __all__ = [
     "as_text",
     "error_of_event",
     "error_of_status",
+    "may_concern_one_object",
     "open_api",
     "open_control_plane_api",
     "own_server",
@@ -112,7 +118,7 @@ _HOMES = {
     name: module
     for module, names in {
         "kubevip_k8s._access": "Access Credentials SupportsCredentials",
-        "kubevip_k8s._api": "JSON JSON_PATCH MERGE_PATCH Api CountsAnswers JsonObject",
+        "kubevip_k8s._api": "JSON JSON_PATCH MERGE_PATCH STRATEGIC_MERGE_PATCH Api CountsAnswers JsonObject",
         "kubevip_k8s._control_plane": "open_control_plane_api own_server",
         "kubevip_k8s._errors": (
             "AlreadyExists ApiError BadAnswer Conflict Forbidden Gone Invalid NoAccess NotFound Refused"
@@ -123,11 +129,13 @@ _HOMES = {
         "kubevip_k8s._http.client": "HttpApi open_api",
         "kubevip_k8s._json": "as_mapping as_sequence as_text",
         "kubevip_k8s._reachability": "SupportsRecovery",
+        "kubevip_k8s._copies.pool_maps": "PoolMaps",
         "kubevip_k8s._copies.reflection": "Change ChangeKind Key",
         "kubevip_k8s._copies.reflector": "Reflector",
         "kubevip_k8s._resources": (
             "CONFIG_MAPS ENDPOINT_SLICES ENDPOINTS EVENTS LEASES NAMESPACES NODES PODS SECRETS SERVICES Resource"
         ),
+        "kubevip_k8s._retries": "Retries may_concern_one_object",
         "kubevip_k8s._stand_in": "StandIn",
     }.items()
     for name in names.split()

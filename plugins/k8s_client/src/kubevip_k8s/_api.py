@@ -19,6 +19,7 @@ NO_QUERY: Mapping[str, str] = MappingProxyType({})
 JSON = "application/json"
 JSON_PATCH = "application/json-patch+json"
 MERGE_PATCH = "application/merge-patch+json"
+STRATEGIC_MERGE_PATCH = "application/strategic-merge-patch+json"
 
 
 @runtime_checkable

@@ -33,6 +33,10 @@ class BadAnswer(ApiError):
     """The answer is not one of the API: an error page of a proxy, broken JSON, more than the bound."""
 
 
+class TooLarge(BadAnswer):
+    """The answer is longer than the bound."""
+
+
 class Refused(ApiError):
     """The API refused, with an HTTP status.
 

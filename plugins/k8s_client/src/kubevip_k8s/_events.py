@@ -11,7 +11,7 @@ import zlib
 from collections import OrderedDict
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import define, frozen
 
 from kubevip_k8s._json import as_mapping, as_text
 
@@ -20,8 +20,11 @@ if TYPE_CHECKING:
 
 #: events.k8s.io/v1 takes 1024 bytes of note.
 LONGEST_NOTE = 1000
-#: At most so many at once, and so many a second after that: 5,000 Services may change their holder in one moment.
+#: At most so many at once in a namespace, and so many a second after that: 5,000 Services may change their holder in
+#: one moment.
 EVENT_BURST, PER_SECOND = 25, 1.0
+#: All namespaces together may send as many as this number of them, so that one cannot use up the Events of the others.
+SHARES = 4
 #: So many that were said are remembered, in order not to ask the server for each; for so long, as the server does.
 MOST_REMEMBERED, REMEMBERED_SECONDS = 10_000, 3600.0
 
@@ -72,12 +75,27 @@ def identity_of(found: JsonObject) -> tuple[str, str, str]:
     return namespace, name, uid
 
 
+@define
+class _Bucket:
+    """A token bucket, as large and as quick as those of `shares` namespaces."""
+
+    shares: int = 1
+    tokens: float = math.inf
+    at: float = 0.0
+
+    def has_token(self, now: float) -> bool:
+        refilled = self.tokens + (now - self.at) * PER_SECOND * self.shares
+        self.tokens, self.at = min(float(EVENT_BURST * self.shares), refilled), now
+        return self.tokens >= 1
+
+
 class EventLimit:
     """Remembers which Events were sent, and limits how many more may be."""
 
     def __init__(self) -> None:
         self._said: OrderedDict[tuple[str, str, str, str], float] = OrderedDict()
-        self._tokens, self._at = float(EVENT_BURST), 0.0
+        self._all = _Bucket(SHARES)
+        self._namespaces: dict[str, _Bucket] = {}
         self.dropped = 0
         """How many were not told because there were too many."""
 
@@ -87,12 +105,15 @@ class EventLimit:
         key = (uid or f"{namespace}/{name}", notice.reason, notice.note, notice.when)
         if now - self._said.get(key, -math.inf) < REMEMBERED_SECONDS:
             return False
-        self._tokens = min(float(EVENT_BURST), self._tokens + (now - self._at) * PER_SECOND)
-        self._at = now
-        if self._tokens < 1:
+        own = self._namespaces.pop(namespace, None) or _Bucket()
+        self._namespaces[namespace] = own
+        if len(self._namespaces) > MOST_REMEMBERED:
+            del self._namespaces[next(iter(self._namespaces))]
+        if not (own.has_token(now) and self._all.has_token(now)):
             self.dropped += 1
             return False
-        self._tokens -= 1
+        own.tokens -= 1
+        self._all.tokens -= 1
         self._said[key] = now
         self._said.move_to_end(key)
         if len(self._said) > MOST_REMEMBERED:

@@ -19,6 +19,9 @@ SUBDOMAIN = rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*"
 #: The parts of a Lease's name may be longer than a label.
 LEASE_NAME, LONGEST_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*", 253
 
+#: The ConfigMap of `kubevip manifest --pool`. `plndr` and `kubevip` belong to the administrator.
+MANIFEST_POOLS = "kubevip-pools"
+
 
 @frozen
 class LeaseName:
@@ -108,7 +111,7 @@ class PoolOptions(ApiOptions):
 
     namespace: str = field(default="kube-system", validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
-    config_maps: tuple[str, ...] = field(default=("plndr", "kubevip"), validator=_check_config_maps)
+    config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
     """Their names. All that are there count; of a key that is in several, that of the first."""
 
     @property

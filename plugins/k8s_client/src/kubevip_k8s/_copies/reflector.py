@@ -13,11 +13,13 @@ from kubevip import Backoff, Latest
 from kubevip_k8s._copies.reflection import Change, KeptT, Key, Reflection
 from kubevip_k8s._errors import (
     ApiError,
+    BadAnswer,
     Forbidden,
     Gone,
     NotFound,
     ServerError,
     TimedOut,
+    TooLarge,
     TooManyRequests,
     Unreachable,
 )
@@ -33,6 +35,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.k8s")
 
 PAGE_OBJECTS = 500
+#: A page that is too large or too slow is asked for again with a part of its objects. Each good page doubles the next.
+PAGE_SHRINKS = 8
 LIST_SECONDS = 30.0
 #: The server sends a bookmark about once a minute, but none of a kind of which nothing has changed since it started. So
 #: more silence than this may be a connection that is dead, or nothing: the watch is opened again, which tells.
@@ -61,6 +65,7 @@ class Reflector(Generic[KeptT]):
     :param keep: returns what is kept of an object; the rest, most of which nobody reads, is forgotten at once. Pure.
     :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at the
         start; the changes since then are reported when it does.
+    :param is_optional: a collection that is forbidden from the start counts as empty, and is no problem.
     """
 
     def __init__(
@@ -74,6 +79,7 @@ class Reflector(Generic[KeptT]):
         field_selector: str = "",
         label_selector: str = "",
         recall: Callable[[], tuple[str, Mapping[Key, KeptT]] | None] = lambda: None,
+        is_optional: bool = False,
     ) -> None:
         self.synced = Latest(False)
         self.problem = ""
@@ -89,6 +95,8 @@ class Reflector(Generic[KeptT]):
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         self._woken_at = -math.inf
         self._has_been_away = False
+        self._is_optional = is_optional
+        self._page_objects = PAGE_OBJECTS
 
     @property
     def objects(self) -> Mapping[Key, KeptT]:
@@ -122,14 +130,9 @@ class Reflector(Generic[KeptT]):
                 self._reflection.begin_list()
                 pause = self._next_pause()
             except ApiError as error:
-                if not self.problem:
-                    log.warning("cannot follow %s: %s", self._path, error)
-                self.problem, is_outage = str(error), isinstance(error, Unreachable | ServerError)
+                is_outage = isinstance(error, Unreachable | ServerError)
                 self._has_been_away |= is_outage
-                if not self.synced.value:  # after a refusal, too: a process that runs also goes on with what it knows
-                    await self._begin_with_copy(on_changes)
-                if isinstance(error, Forbidden | NotFound) and self.refusal.value != self.problem:
-                    self.refusal.set(self.problem)
+                await self._note_failure(error, on_changes)
                 pause = self._next_pause()
                 if isinstance(error, TooManyRequests) and error.retry_after_seconds is not None:
                     pause = max(pause, error.retry_after_seconds)
@@ -137,22 +140,52 @@ class Reflector(Generic[KeptT]):
                 pause = 0.0 if current_time() - began >= SHORTEST_WATCH_SECONDS else self._next_pause()
             await self._wait(pause, is_outage=is_outage)
 
+    async def _note_failure(self, error: ApiError, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
+        if self._is_optional and isinstance(error, Forbidden) and not self.objects:
+            self.problem = ""
+            if not self.synced.value:
+                await self._report_changes([], on_changes)
+            return
+        if not self.problem:
+            log.warning("cannot follow %s: %s", self._path, error)
+        self.problem = str(error)
+        if isinstance(error, BadAnswer):  # a watch from the same version would send it again
+            self._reflection.begin_list()
+        if not self.synced.value:  # after a refusal, too: a process that runs also goes on with what it knows
+            await self._begin_with_copy(on_changes)
+        if isinstance(error, Forbidden | NotFound) and self.refusal.value != self.problem:
+            self.refusal.set(self.problem)
+
     async def _list(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
         self._reflection.begin_list()
-        query = {**self._selectors, "limit": str(PAGE_OBJECTS)}
+        query = dict(self._selectors)
         seconds = LIST_SECONDS if self.synced.value or self._recall() is None else RECALL_SECONDS
-        while True:
-            self.requests += 1
-            page = await self._api.request(
-                "GET", self._path, query=query, timeout_seconds=seconds, each=self._reflection.add_item
-            )
-            token = self._reflection.end_page(page)
-            if token is None:
-                break
+        while (token := self._reflection.end_page(await self._read_page(query, seconds))) is not None:
             query["continue"] = token
         changes = self._reflection.end_list()
         self._note_success()
         await self._report_changes(changes, on_changes)
+
+    async def _read_page(self, query: Mapping[str, str], seconds: float) -> JsonObject:
+        """Read the next page of a list, with as many objects as fit into an answer."""
+        while True:
+            self.requests += 1
+            limit = self._page_objects
+            try:
+                page = await self._api.request(
+                    "GET",
+                    self._path,
+                    query={**query, "limit": str(limit)},
+                    timeout_seconds=seconds,
+                    each=self._reflection.add_item,
+                )
+            except (BadAnswer, TimedOut) as error:
+                self._page_objects = max(1, limit // PAGE_SHRINKS)
+                if limit == 1 or not isinstance(error, TooLarge):
+                    raise
+            else:
+                self._page_objects = min(PAGE_OBJECTS, 2 * limit)
+                return page
 
     async def _begin_with_copy(self, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
         if (copy := self._recall()) is None:

@@ -12,7 +12,7 @@ from anyio import create_task_group, fail_after
 from anyio.lowlevel import checkpoint
 
 from kubevip_k8s._api import JSON, NO_QUERY, JsonObject
-from kubevip_k8s._errors import BadAnswer, TimedOut, Unauthorized, Unreachable, error_of_status
+from kubevip_k8s._errors import BadAnswer, TimedOut, TooLarge, Unauthorized, Unreachable, error_of_status
 from kubevip_k8s._http.lines import Lines
 from kubevip_k8s._http.listing import Listing
 from kubevip_k8s._http.session import Sessions
@@ -25,8 +25,9 @@ if TYPE_CHECKING:
 
     from kubevip_k8s._access import Access, Credentials
 
-#: An answer is a page of a list at most. An event is one object: etcd stores 1.5 MiB of it, JSON may be longer.
-MOST_ANSWER_BYTES, MOST_EVENT_BYTES, MOST_REFUSAL_BYTES = 64 * 2**20, 8 * 2**20, 2**20
+#: Each has room for the largest object. The server takes requests of 3 MiB (etcd by default 1.5 MiB), and its JSON
+#: writes a character such as "<" as six bytes. A page of a list that is longer is asked for again in parts.
+MOST_ANSWER_BYTES, MOST_EVENT_BYTES, MOST_REFUSAL_BYTES = 24 * 2**20, 24 * 2**20, 2**20
 _CHUNK_BYTES = 2**16
 #: A server accepts a watch at once if it can; it may have to wait for a list that the server makes of etcd first.
 ACCEPT_SECONDS = 30.0
@@ -154,7 +155,10 @@ class HttpApi:
 
     async def _refuse(self, what: str, response: aiohttp.ClientResponse) -> None:
         """Raise what the answer's status stands for."""
-        text = await _read_whole(what, response, MOST_REFUSAL_BYTES)
+        try:
+            text = await _read_whole(what, response, MOST_REFUSAL_BYTES)
+        except TooLarge:  # the refusal of a large object may quote it
+            text = b""
         try:
             answer: object = json.loads(text)
         except (ValueError, RecursionError):
@@ -216,7 +220,7 @@ async def _read_whole(what: str, response: aiohttp.ClientResponse, most_bytes: i
         async for part in response.content.iter_chunked(_CHUNK_BYTES):
             size += len(part)
             if size > most_bytes:
-                raise BadAnswer(f"{what}: the answer has more than {most_bytes} bytes")
+                raise TooLarge(f"{what}: the answer has more than {most_bytes} bytes")
             parts.append(part)
     return b"".join(parts)
 

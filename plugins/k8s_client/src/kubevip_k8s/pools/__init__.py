@@ -16,7 +16,14 @@ A namespace has one pool, the first that is there of `cidr-NAMESPACE`, `cidr-glo
 192.168.0.208 to 192.168.0.215.
 """
 
-from kubevip_k8s.pools._condition import ALLOCATED, allocated_addresses, allocation_of
+from kubevip_k8s.pools._condition import (
+    ALLOCATED,
+    IN_USE,
+    allocated_addresses,
+    allocation_of,
+    condition_of,
+    ingress_addresses,
+)
 from kubevip_k8s.pools._pools import GLOBAL, Pool, Pools
 from kubevip_k8s.pools._ranges import AddressRange, Network
 from kubevip_k8s.pools._reading import CONFIG_MAPS, NAMESPACE, read_pools
@@ -25,6 +32,7 @@ __all__ = [
     "ALLOCATED",
     "CONFIG_MAPS",
     "GLOBAL",
+    "IN_USE",
     "NAMESPACE",
     "AddressRange",
     "Network",
@@ -32,5 +40,7 @@ __all__ = [
     "Pools",
     "allocated_addresses",
     "allocation_of",
+    "condition_of",
+    "ingress_addresses",
     "read_pools",
 ]

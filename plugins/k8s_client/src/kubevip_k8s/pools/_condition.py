@@ -1,23 +1,44 @@
-"""The addresses that the cloud provider gave a Service: a status condition, which its users cannot write."""
+"""The addresses in the status of a Service, which its users cannot write."""
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from kubevip_k8s._json import as_mapping, as_sequence, as_text
 
 if TYPE_CHECKING:
+    from kubevip import IPAddress
     from kubevip_k8s._api import JsonObject
 
 #: The type of the condition. While it is "True" its message is the addresses, separated by commas; else it says why the
 #: Service has none.
 ALLOCATED = "kubevip.io/Allocated"
+#: A node adds this condition when another machine answers for allocated addresses, which its message lists. The cloud
+#: provider then gives the Service others, and removes the condition.
+IN_USE = "kubevip.io/AddressInUse"
+
+
+def condition_of(service: JsonObject, kind: str) -> JsonObject:
+    """Return the condition of a Service that has the type `kind`; an empty object where there is none."""
+    conditions = map(as_mapping, as_sequence(as_mapping(service.get("status")).get("conditions")))
+    return next((it for it in conditions if it.get("type") == kind), as_mapping(None))
 
 
 def allocation_of(service: JsonObject) -> JsonObject:
-    """Return the condition of a Service; an empty object where there is none."""
-    conditions = map(as_mapping, as_sequence(as_mapping(service.get("status")).get("conditions")))
-    return next((it for it in conditions if it.get("type") == ALLOCATED), as_mapping(None))
+    """Return the condition `ALLOCATED` of a Service; an empty object where there is none."""
+    return condition_of(service, ALLOCATED)
+
+
+def ingress_addresses(service: JsonObject) -> tuple[IPAddress, ...]:
+    """Return the addresses in `status.loadBalancer`, whichever load balancer wrote them."""
+    ingress = as_sequence(as_mapping(as_mapping(service.get("status")).get("loadBalancer")).get("ingress"))
+    found: dict[IPAddress, None] = {}
+    for item in ingress:
+        with suppress(ValueError):  # an item may have a host name alone
+            found[ip_address(as_text(as_mapping(item).get("ip")))] = None
+    return tuple(found)
 
 
 def allocated_addresses(service: JsonObject) -> str:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 #: Where the pools are: of the original cloud provider, and of today's.
 NAMESPACE = "kube-system"
-CONFIG_MAPS = ("plndr", "kubevip")
+CONFIG_MAPS = ("kubevip-pools", "plndr", "kubevip")
 
 #: The key that the cloud provider itself writes into a ConfigMap of the same name, in the namespace of each Service.
 _SERVICES_KEY = "plndr-services"
@@ -52,6 +52,8 @@ class _Reader:
         places = Places(root=Place(file=owner))
         for key, value in as_mapping(config_map.get("data")).items():
             if key == _SERVICES_KEY:
+                continue
+            if self._texts.get(key) == as_text(value).strip():
                 continue
             if key in self._texts:
                 message = f"is left out: {self._places[key].root.file} has this key, too, and comes first"

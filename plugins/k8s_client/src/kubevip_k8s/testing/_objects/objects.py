@@ -12,6 +12,7 @@ from kubevip_k8s._resources import NAMESPACES
 from kubevip_k8s.testing._objects.defaults import complete
 from kubevip_k8s.testing._objects.document import Document, mapping, metadata_of
 from kubevip_k8s.testing._objects.kinds import KINDS, full_name
+from kubevip_k8s.testing._objects.owners import record_owners
 from kubevip_k8s.testing._objects.patches import APPLY_PATCH, patched
 from kubevip_k8s.testing._objects.status import Refusal, bad_request
 from kubevip_k8s.testing._objects.store import Change, Key, Store
@@ -83,6 +84,7 @@ class Objects:
         key = Key(resource=resource, namespace=metadata.get("namespace", ""), name=metadata["name"])
         old = self._store.get(key)
         self._dress(KINDS[resource], document, old)
+        record_owners(document, old, "")
         self.write(key, document)
         return document
 
@@ -244,6 +246,7 @@ class Objects:
                 document.pop("status", None)
         check(resource, document, old)
         self._dress(kind, document, old)
+        record_owners(document, old, request.query.get("fieldManager", ""))
         if _same(document, old):  # a write that changes nothing has no version
             return copy.deepcopy(old)
         if not request.query.get("dryRun"):

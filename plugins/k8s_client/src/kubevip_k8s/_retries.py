@@ -1,0 +1,80 @@
+"""Tries the writes of single objects again, so that an object that the server refuses delays no other."""
+
+from __future__ import annotations
+
+import math
+from heapq import heappop, heappush
+from itertools import islice
+from typing import TYPE_CHECKING
+
+from anyio import Event, current_time, move_on_at, sleep
+
+from kubevip import Backoff
+from kubevip_k8s._errors import ApiError, Refused, TimedOut
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+    from random import Random
+
+    from kubevip_k8s._copies.reflection import Key
+
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+#: The pause after an attempt that failed again: any number of refused objects cost five requests a second.
+SPACING_SECONDS = 0.2
+
+_MOST_PROBLEMS = 5
+#: These say that the credentials, the server or a proxy before it fail for every object.
+_GENERAL_STATUSES = (401, 429, 502, 503, 504)
+
+
+def may_concern_one_object(error: ApiError) -> bool:
+    """Say whether writes of other objects may succeed after `error`.
+
+    etcd refuses a large object with 500, and an admission webhook may refuse with any status, or hang.
+    """
+    return isinstance(error, TimedOut) or (isinstance(error, Refused) and error.status not in _GENERAL_STATUSES)
+
+
+class Retries:
+    """The objects whose last write failed, each with a backoff of its own. Their writers leave them to `run`."""
+
+    def __init__(self, rng: Random) -> None:
+        self._rng = rng
+        self._failed: dict[Key, tuple[Backoff, str]] = {}
+        self._due: list[tuple[float, Key]] = []
+        self._news = Event()
+
+    def __contains__(self, key: Key) -> bool:
+        return key in self._failed
+
+    @property
+    def problems(self) -> list[str]:
+        """The first few objects, each with its error."""
+        found = islice(self._failed.items(), _MOST_PROBLEMS)
+        return [f"cannot write {'/'.join(key)}: {why}" for key, (_, why) in found]
+
+    def add(self, key: Key, error: ApiError) -> None:
+        """Note that the write of an object failed for the first time."""
+        if key not in self._failed:
+            self._postpone(key, Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), error)
+
+    async def run(self, write: Callable[[Key], Awaitable[object]]) -> None:
+        """Call `write` for one object at a time until it raises no `ApiError`; runs until cancelled."""
+        while True:
+            self._news = Event()
+            with move_on_at(self._due[0][0] if self._due else math.inf):
+                await self._news.wait()
+                continue
+            _, key = heappop(self._due)
+            try:
+                await write(key)
+            except ApiError as error:
+                self._postpone(key, self._failed[key][0], error)
+                await sleep(SPACING_SECONDS)
+            else:
+                del self._failed[key]
+
+    def _postpone(self, key: Key, backoff: Backoff, error: ApiError) -> None:
+        self._failed[key] = backoff, str(error)
+        heappush(self._due, (current_time() + backoff.next(self._rng.random()), key))
+        self._news.set()
