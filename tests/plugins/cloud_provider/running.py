@@ -8,7 +8,7 @@ from anyio import create_task_group, sleep
 from kubevip_cloud_provider._allocation.claim import Rules, read_claim
 from kubevip_cloud_provider._cluster.agent import CloudProvider
 from kubevip_cloud_provider._config import CloudProviderConfig
-from kubevip_k8s import CONFIG_MAPS, NAMESPACES, SERVICES
+from kubevip_k8s import CONFIG_MAPS, MERGE_PATCH, NAMESPACES, SERVICES
 from kubevip_k8s.pools import ALLOCATED
 from kubevip_k8s.testing import FakeCluster
 
@@ -38,6 +38,20 @@ def put_service(cluster, name, **spec):
 
 def service(cluster, name):
     return cluster.get(SERVICES, *name.split("/"))
+
+
+def show(cluster, name, *shown):
+    """Write addresses into the status of a Service, as any load balancer does."""
+    found = service(cluster, name)
+    found.setdefault("status", {})["loadBalancer"] = {"ingress": [{"ip": address} for address in shown]}
+    cluster.put(SERVICES, found)
+
+
+async def change(cluster, name, patch):
+    """Patch a Service as its user does, and give the cloud provider time."""
+    path = SERVICES.path(*name.split("/"))
+    await cluster.api().request("PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=1)
+    await sleep(3)
 
 
 def addresses(cluster, *names):

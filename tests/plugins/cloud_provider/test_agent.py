@@ -47,7 +47,7 @@ async def test_service_gets_its_address_where_consumers_look():
     put_service(cluster, "shop/web", ports=TWO_PORTS)
     async with providing(cluster) as agent:
         found = service(cluster, "shop/web")
-        assert found["spec"]["loadBalancerIP"] == "192.168.0.200"
+        assert "loadBalancerIP" not in found["spec"]
         assert found["metadata"]["annotations"] == {
             "kube-vip.io/loadbalancerIPs": "192.168.0.200",
             "kube-vip.io/serviceInterface": "eth1",
@@ -107,12 +107,11 @@ async def test_address_is_released_when_the_service_is_deleted():
         assert addresses(cluster, "blog/b") == "192.168.0.200"
         put_service(cluster, "shop/c")
         spec = {"type": "ClusterIP", "ports": [{"port": 80}]}
-        cluster.put(SERVICES, {**service(cluster, "blog/b"), "spec": spec | {"loadBalancerIP": "192.168.0.200"}})
+        cluster.put(SERVICES, {**service(cluster, "blog/b"), "spec": spec})
         await sleep(4)
         assert addresses(cluster, "blog/b", "shop/c") == ["", "192.168.0.200"]
         found = service(cluster, "blog/b")
         assert "finalizers" not in found["metadata"]
-        assert "loadBalancerIP" not in found["spec"]
         assert not found["metadata"].get("annotations")
 
 
@@ -265,7 +264,9 @@ async def test_missing_right_is_reported_and_recovers():
     rule = cluster.fail(forbidden, when=lambda it: it.method == "PUT" or it.method == "POST")
     put_service(cluster, "shop/a")
     async with providing(cluster) as agent:
-        assert agent.problem == "403 Forbidden: may not"
+        assert agent.problem == (
+            "ConfigMap kube-system/kubevip-reservations is missing; apply the manifest again: 403 Forbidden: may not"
+        )
         assert agent.reports[-1].reason == agent.problem
         assert addresses(cluster, "shop/a") == ""
         cluster.heal()

@@ -5,7 +5,7 @@ from random import Random
 
 import anyio
 import pytest
-from tests.plugins.cloud_provider.running import cluster_with, providing, put_pools, put_service
+from tests.plugins.cloud_provider.running import cluster_with, providing, put_pools, put_service, show
 
 from kubevip._cli.main import main
 from kubevip_cloud_provider._allocation.allocator import Allocator
@@ -65,6 +65,7 @@ async def test_pools_show_their_use_and_their_services():
         "outside": [{"address": "192.168.0.200", "service": "shop/a", "ports": ["80/TCP"]}],
         "others": [],
         "waiting": [{"service": "shop/c", "reason": waits}],
+        "changes": [],
         "problems": [str(problem) for problem in found.problems],
     }
     assert json.loads(json.dumps(as_json(found))) == as_json(found)
@@ -117,3 +118,19 @@ def test_pools_command_says_what_is_wrong(arguments, problem, capsys):
     assert said.out == ""
     assert said.err.startswith("kubevip pools: ")
     assert problem in said.err
+
+
+async def test_pools_say_beforehand_which_addresses_would_change():
+    cluster = cluster_with(cidr_global="192.168.0.200/29")
+    put_service(cluster, "shop/kept")
+    show(cluster, "shop/kept", "10.0.0.1")
+    assert [*as_lines(await overview_of(cluster), "")][-1].endswith("load balancer: 1. Each keeps its address.")
+    cluster.put(NODES, {"metadata": {"name": "n1"}, "status": {"addresses": [{"address": "192.168.0.70"}]}})
+    put_service(cluster, "shop/k3s")
+    show(cluster, "shop/k3s", "192.168.0.70")
+    found = await overview_of(cluster)
+    why = "192.168.0.70 is in use by node n1"
+    assert as_json(found)["changes"] == [
+        {"service": "shop/k3s", "from": ["192.168.0.70"], "to": ["192.168.0.200"], "reason": why}
+    ]
+    assert [*as_lines(found, "")][-1] == f"shop/k3s      192.168.0.70  192.168.0.200  {why}"

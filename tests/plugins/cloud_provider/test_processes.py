@@ -57,7 +57,7 @@ def test_two_processes_give_each_service_its_own_address(api_server, tmp_path):
         deadline = time.monotonic() + DEADLINE_SECONDS
         while True:
             claims = [read_claim(found, Rules()) for found in services(server)]
-            if all(claim.given and claim.specified for claim in claims):
+            if all(claim.given and claim.annotation for claim in claims):
                 break
             assert time.monotonic() < deadline, log.read_text()
             time.sleep(0.2)  # noqa: TID251 -- another process works

@@ -3,7 +3,8 @@
 Pure, and driven by what the cluster says: each change marks the Services that it is about, and `settle` decides on
 these, first on those that have or ask for an address, then on the others, the oldest first. Rules:
 
-- A Service keeps its address while it wants one, also when the pool shrinks or goes.
+- A Service keeps its address while it wants one, also when the pool shrinks or goes, and whoever gave it.
+- An address that another machine answers for is taken back before it stands in the status, and is skipped for a while.
 - A requested address is given or refused. While it is refused the Service keeps what it has; one that has nothing gets
   nothing else.
 - Each family that a Service wants gets an address. `RequireDualStack` gets both or none.
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
+from kubevip import why_unusable
 from kubevip_cloud_provider._allocation.holdings import Holdings
 from kubevip_cloud_provider._allocation.space import Space
 from kubevip_cloud_provider._allocation.waiting import Waiting
@@ -31,6 +33,7 @@ if TYPE_CHECKING:
     from kubevip_k8s.pools import Pool
 
 _NONE: frozenset[IPAddress] = frozenset()
+_STRANGER = "another machine, which answers for it"
 
 
 @frozen(kw_only=True)
@@ -66,6 +69,7 @@ class Allocator:
         self._early = dict(reserved or {})
         self._reserved: dict[Key, tuple[IPAddress, ...]] = {}
         self._nodes: dict[str, frozenset[IPAddress]] = {}
+        self._strangers: dict[IPAddress, float] = {}
         self._due: list[tuple[bool, tuple[str, Key], Key]] = []
         self._marked: set[Key] = set()
         self._is_any_free = False
@@ -82,7 +86,7 @@ class Allocator:
 
     def addresses_of(self, key: Key) -> tuple[IPAddress, ...]:
         """Return the addresses that the last decision gave to a Service."""
-        return self._reserved.get(key) or self._claims[key].given
+        return self._reserved.get(key) or self._claims[key].current
 
     def given_in(self, namespace: str) -> list[tuple[Claim, tuple[IPAddress, ...]]]:
         """Return the Services of a namespace that want and have addresses, the oldest first."""
@@ -112,6 +116,20 @@ class Allocator:
             self.holdings.remove_other(address, f"node {name}")
             self._note_free(address)
 
+    def skip_address(self, address: IPAddress, *, until: float) -> None:
+        """Give nobody an address that another machine answers for, until `forget_strangers` is told that time."""
+        self._strangers[address] = until
+        self.holdings.add_other(address, _STRANGER)
+
+    def forget_strangers(self, now: float) -> bool:
+        """Try the skipped addresses again whose time is over; return whether there were any."""
+        over = [address for address, until in self._strangers.items() if until <= now]
+        for address in over:
+            del self._strangers[address]
+            self.holdings.remove_other(address, _STRANGER)
+            self._note_free(address)
+        return bool(over)
+
     def set_claim(self, key: Key, claim: Claim | None) -> None:
         """Take over what a Service says now; None: it is gone."""
         before, had = self._claims.get(key), self._has(key)
@@ -137,7 +155,7 @@ class Allocator:
     def _has(self, key: Key) -> set[IPAddress]:
         """Return the addresses that are a Service's: given and seen, or given and on the way."""
         claim = self._claims.get(key)
-        return {*claim.given, *self._reserved.get(key, ())} if claim is not None else set()
+        return {*claim.current, *self._reserved.get(key, ())} if claim is not None else set()
 
     def _take_over(self, key: Key, had: set[IPAddress], has: set[IPAddress]) -> None:
         for address in has:
@@ -155,6 +173,10 @@ class Allocator:
         for address in old - new:
             self.holdings.remove_other(address, user)
             self._note_free(address)
+        for address in claim.external if claim is not None else ():
+            self.holdings.add_external(address)
+        for address in before.external if before is not None else ():
+            self.holdings.remove_external(address)
 
     # Services that need a decision
 
@@ -185,7 +207,7 @@ class Allocator:
 
     def _has_free(self, pool: str, version: int) -> bool:
         found = self.pools.pools.get(pool)
-        return found is not None and self.holdings.space.first_free(found.usable, version) is not None
+        return found is not None and self.holdings.first_free(found, version) is not None
 
     def _next(self) -> Claim | None:
         """Return the Service to decide on next; when there is no other, one that waits and for which there is room."""
@@ -232,14 +254,15 @@ class Allocator:
         return Outcome(claim=claim, addresses=addresses, problem=problem, is_news=is_news, interface=interface)
 
     def _decide(self, claim: Claim) -> tuple[tuple[IPAddress, ...], str]:
-        current = tuple(address for address in self.addresses_of(claim.key) if self._may_keep(claim, address))
+        current = tuple(address for address in self.addresses_of(claim.key) if not self.why_lost(claim, address))
         problem = claim.asked_badly
-        if claim.asked and not set(claim.asked) <= set(current):
-            if problem := self._why_not(claim, claim.asked):
-                self.waiting.wait_for(claim, claim.asked)
+        asked = claim.asked or (() if problem else claim.pinned)
+        if not set(asked) <= set(current):
+            if problem := self._why_not(claim, asked):
+                self.waiting.wait_for(claim, asked)
             else:
-                versions = {address.version for address in claim.asked}
-                current = (*claim.asked, *(address for address in current if address.version not in versions))
+                versions = {address.version for address in asked}
+                current = (*asked, *(address for address in current if address.version not in versions))
         elif claim.before and not current and not self._why_not(claim, claim.before):
             current = claim.before
         if problem and not current:
@@ -247,17 +270,27 @@ class Allocator:
         addresses, lack = self._complete(claim, current)
         return addresses, problem or lack
 
-    def _may_keep(self, claim: Claim, address: IPAddress) -> bool:
-        """Say whether a Service keeps an address: of two that clash the older one does, and the other is looked at."""
+    def why_lost(self, claim: Claim, address: IPAddress) -> str:
+        """Return why a Service cannot keep an address; "" if it can.
+
+        Of two that clash, the one that was given the address keeps it, else the older. The other is decided on again.
+        """
         if claim.versions and address.version not in claim.versions:
-            return False
-        is_first = True
+            return f"the Service has no IPv{address.version}"
+        if address in claim.in_use:
+            return f"{address} is in use by {_STRANGER}"
+        if address not in claim.given:
+            if why := why_unusable(address):
+                return f"{address} {why}"
+            if user := self.holdings.other_user(address):  # k3s' ServiceLB writes the addresses of nodes
+                return f"{address} is in use by {user}"
+        why = ""
         for other in self.holdings.clashing(claim, address):
-            if other.rank < claim.rank:
-                is_first = False
+            if (address not in other.given, other.rank) < (address not in claim.given, claim.rank):
+                why = f"Service {other.name} has the same port on {address}"
             else:
                 self._mark(other.key)
-        return is_first
+        return why
 
     def _why_not(self, claim: Claim, addresses: tuple[IPAddress, ...]) -> str:
         """Return why a Service cannot get these addresses, "" if it can."""
@@ -308,7 +341,7 @@ class Allocator:
         is_shared = self.pools.is_shared(claim.key[0])
         if is_shared and (found := self.holdings.shareable(claim, self.pools, version, is_full=False)) is not None:
             return found
-        found = self.holdings.space.first_free(pool.usable, version)
+        found = self.holdings.first_free(pool, version)
         if found is None and is_shared:
             return self.holdings.shareable(claim, self.pools, version, is_full=True)
         return found

@@ -2,7 +2,7 @@
 
 The addresses of a Service stand in a condition of its status, "kubevip.io/Allocated". A user who may write Services can
 ask for any address in the annotation or the specification, but cannot write the status: an address in the status was
-given.
+given. The server records who wrote each field (`managedFields`), which tells a user's request from kubevip's own notes.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from kubevip_k8s import as_mapping, as_sequence, as_text
-from kubevip_k8s.pools import ALLOCATED, allocated_addresses
+from kubevip_k8s.pools import ALLOCATED, IN_USE, allocated_addresses, condition_of, ingress_addresses
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -27,7 +27,10 @@ ADDRESSES, INTERFACE, IGNORE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInte
 #: Kubernetes' own name for what a cloud provider has to do before a Service is gone; kube-vip's writes it, too.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
-#: More addresses than a dual-stack Service can use are a mistake.
+#: The name by which the server records kubevip's writes. Without a `fieldManager` it takes the same from User-Agent.
+MANAGER = "kubevip"
+
+#: No more addresses are read of a field that users write.
 MOST_ADDRESSES = 16
 
 _NOTHING: Mapping[str, object] = MappingProxyType({})
@@ -49,11 +52,16 @@ class Claim:
     """The fields of a Service that the allocator needs.
 
     `is_ours`: it is for us to care for; unless `is_deleted`, it wants addresses. `versions` are the families that it
-    wants, none if it does not say; `needs_all`: all of them or nothing. `asked` are the addresses that somebody wrote
-    into it, and `given` those that it has been given; `before` are those of an earlier cloud provider, which it gets
-    again if it can. `elsewhere` are addresses that it uses without us.
+    wants, none if it does not say; `needs_all`: all of them or nothing. `pinned` are the addresses that a user wrote
+    into it, and `asked` the same while it lacks one of them.
 
-    The other fields are needed to write: the version of the object, and its current values.
+    `given` are those that it has been given. Until then, `inherited` are those that another load balancer left in its
+    status, which it keeps; and `before` those in the list of its namespace, which it gets again if it can.
+    `in_use` are given addresses that another machine answers for. `elsewhere` are those that another load balancer
+    serves for it, and `external` its `externalIPs`.
+
+    The other fields are needed to write: the version of the object, and its current values. `written` are the
+    annotations that kubevip alone wrote.
     """
 
     key: Key
@@ -65,15 +73,20 @@ class Claim:
     versions: tuple[int, ...] = ()
     needs_all: bool = False
     is_local: bool = False
+    selector: frozenset[tuple[str, str]] = frozenset()
     ports: tuple[Port, ...] = ()
     asked: tuple[IPAddress, ...] = ()
     asked_badly: str = ""
+    pinned: tuple[IPAddress, ...] = ()
     given: tuple[IPAddress, ...] = ()
+    inherited: tuple[IPAddress, ...] = ()
     before: tuple[IPAddress, ...] = ()
+    in_use: tuple[IPAddress, ...] = ()
     elsewhere: tuple[IPAddress, ...] = ()
+    external: tuple[IPAddress, ...] = ()
     annotation: str = ""
-    specified: str = ""
     interface: str = ""
+    written: tuple[str, ...] = ()
     finalizers: tuple[str, ...] = ()
     conditions: tuple[JsonObject, ...] = field(default=(), repr=False)
 
@@ -81,6 +94,11 @@ class Claim:
     def is_served(self) -> bool:
         """Whether it wants addresses from us, now."""
         return self.is_ours and not self.is_deleted
+
+    @property
+    def current(self) -> tuple[IPAddress, ...]:
+        """The addresses that its status gives it."""
+        return self.given or self.inherited
 
     @property
     def name(self) -> str:
@@ -105,9 +123,15 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     is_deleted = bool(metadata.get("deletionTimestamp"))
     is_ours = _is_ours(spec, annotations, rules)
     annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
+    written = tuple(name for name in (ADDRESSES, INTERFACE) if _is_written(metadata, "metadata", "annotations", name))
     conditions = tuple(as_mapping(it) for it in as_sequence(status.get("conditions")))
-    given = tuple(read_addresses(allocated_addresses(service).split(",")))
-    asked, asked_badly = _asked(annotation, specified, given) if is_ours else ((), "")
+    given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
+    inherited = shown if is_ours and not given else ()
+    where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
+    if not request and not _is_written(metadata, "spec", "loadBalancerIP"):  # earlier releases wrote it
+        where, request = "spec.loadBalancerIP", specified
+    asked, asked_badly = _asked(where, request, given or inherited) if is_ours else ((), "")
+    in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
     return Claim(
         key=(as_text(metadata.get("namespace")), as_text(metadata.get("name"))),
         uid=as_text(metadata.get("uid")),
@@ -118,18 +142,19 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         versions=tuple({"IPv4": 4, "IPv6": 6}.get(as_text(it), 4) for it in as_sequence(spec.get("ipFamilies"))),
         needs_all=spec.get("ipFamilyPolicy") == "RequireDualStack",
         is_local=spec.get("externalTrafficPolicy") == "Local",
+        selector=frozenset((name, as_text(value)) for name, value in as_mapping(spec.get("selector")).items()),
         ports=tuple(_ports(spec)),
         asked=asked,
         asked_badly=asked_badly,
+        pinned=tuple(read_addresses(request.split(",")[:MOST_ADDRESSES])),
         given=given,
-        elsewhere=tuple(
-            address
-            for address in _elsewhere(spec, status, is_ours=is_ours or bool(given))
-            if address not in (*given, *asked)
-        ),
+        inherited=inherited,
+        in_use=tuple(address for address in in_use if address in given and address not in shown),
+        elsewhere=() if is_ours or given else shown,
+        external=tuple(read_addresses(map(as_text, as_sequence(spec.get("externalIPs"))[:MOST_ADDRESSES]))),
         annotation=annotation,
-        specified=specified,
         interface=as_text(annotations.get(INTERFACE)).strip(),
+        written=written,
         finalizers=tuple(as_text(it) for it in as_sequence(metadata.get("finalizers"))),
         conditions=conditions,
     )
@@ -153,32 +178,35 @@ def _ports(spec: JsonObject) -> Iterator[Port]:
             yield as_text(port.get("protocol")) or "TCP", number
 
 
-def _asked(annotation: str, specified: str, given: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
-    """Return the addresses that somebody asks for, and what is wrong with what is written.
-
-    The given addresses stand in both places, too. Any other address was written by somebody else, and the annotation
-    comes first: it has room for both families.
-    """
-    for where, text in ((f"annotation {ADDRESSES}", annotation), ("spec.loadBalancerIP", specified)):
-        parts = [part.strip() for part in text.split(",") if part.strip()]
-        if len(parts) > MOST_ADDRESSES:
-            return (), f"{where}: expected at most {MOST_ADDRESSES} addresses, got {len(parts)}"
-        asked: dict[IPAddress, None] = {}
-        for part in parts:
-            try:
-                asked[ip_address(part)] = None
-            except ValueError:
-                return (), f'{where}: expected an IPv4 or IPv6 address, got "{part[:80]}"'
-        if asked and not asked.keys() <= set(given):
-            return tuple(asked), ""
-    return (), ""
+def _is_written(metadata: JsonObject, *path: str) -> bool:
+    """Say whether kubevip wrote the field at `path`, and nobody else has set it since."""
+    managers: set[object] = set()
+    for entry in map(as_mapping, as_sequence(metadata.get("managedFields"))):
+        fields = as_mapping(entry.get("fieldsV1"))
+        for step in path[:-1]:
+            fields = as_mapping(fields.get(f"f:{step}"))
+        if f"f:{path[-1]}" in fields:
+            managers.add(entry.get("manager"))
+    return managers == {MANAGER}
 
 
-def _elsewhere(spec: JsonObject, status: JsonObject, *, is_ours: bool) -> Iterator[IPAddress]:
-    yield from read_addresses(map(as_text, as_sequence(spec.get("externalIPs"))))
-    if not is_ours:  # another load balancer's
-        ingress = as_sequence(as_mapping(status.get("loadBalancer")).get("ingress"))
-        yield from read_addresses(as_text(as_mapping(it).get("ip")) for it in ingress)
+def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
+    """Return the addresses that a user asks for, none if the Service has them; and what is wrong with the request."""
+    parts = [part.strip() for part in text.split(",") if part.strip()]
+    too_many = f"{where}: expected at most one IPv4 and one IPv6 address, got {len(parts)}"
+    if len(parts) > MOST_ADDRESSES:
+        return (), too_many
+    asked: dict[IPAddress, None] = {}
+    for part in parts:
+        try:
+            asked[ip_address(part)] = None
+        except ValueError:
+            return (), f'{where}: expected an IPv4 or IPv6 address, got "{part[:80]}"'
+    if asked.keys() <= set(current):
+        return (), ""
+    if len({address.version for address in asked}) < len(asked):
+        return (), too_many
+    return tuple(asked), ""
 
 
 def read_addresses(texts: Iterable[str]) -> Iterator[IPAddress]:

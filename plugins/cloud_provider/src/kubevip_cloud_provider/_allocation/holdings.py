@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from itertools import islice
 from typing import TYPE_CHECKING
 
@@ -13,7 +14,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s import Key
-    from kubevip_k8s.pools import Pools
+    from kubevip_k8s.pools import Pool, Pools
 
 _NOBODY: Mapping[Key, Claim] = {}
 
@@ -24,19 +25,21 @@ MOST_LOOKED_AT = 8
 class Holdings:
     """The Services that have an address, and whatever else uses it: a node, another load balancer.
 
-    `space` knows which addresses of the pools are free.
+    `space` knows which addresses of the pools are free. Any user may write any address into `externalIPs`, so such an
+    address is only the last choice of its pool.
     """
 
     def __init__(self) -> None:
         self.space = Space()
         self._services: dict[IPAddress, dict[Key, Claim]] = {}
         self._others: dict[IPAddress, dict[str, None]] = {}
+        self._external: Counter[IPAddress] = Counter()
         self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
 
     def set_space(self, space: Space) -> None:
         """Take over other pools; taken addresses stay taken."""
         self.space = space
-        for address in self._services.keys() | self._others.keys():
+        for address in {*self.taken(), *self._external}:
             space.take_address(address)
 
     def taken(self) -> Iterable[IPAddress]:
@@ -91,8 +94,32 @@ class Holdings:
             del self._others[address]
             self._release(address)
 
+    def add_external(self, address: IPAddress) -> None:
+        """Note that a Service has an address among its `externalIPs`."""
+        if not self._is_taken(address):
+            self.space.take_address(address)
+        self._external[address] += 1
+
+    def remove_external(self, address: IPAddress) -> None:
+        """Note that it has not any more."""
+        self._external[address] -= 1
+        if not self._external[address]:
+            del self._external[address]
+            self._release(address)
+
+    def first_free(self, pool: Pool, version: int) -> IPAddress | None:
+        """Return the address that a pool gives next; None: it is full."""
+        if (found := self.space.first_free(pool.usable, version)) is not None:
+            return found
+        spare = (it for it in self._external if it not in self._services and it not in self._others)
+        return next((it for it in spare if it.version == version and any(it in each for each in pool.usable)), None)
+
+    def other_user(self, address: IPAddress) -> str:
+        """Return what uses an address besides the Services that have it, such as "node n1"; "" if nothing does."""
+        return next(iter(self._others.get(address, ())), "")
+
     def _is_taken(self, address: IPAddress) -> bool:
-        return address in self._services or address in self._others
+        return address in self._services or address in self._others or address in self._external
 
     def _release(self, address: IPAddress) -> None:
         if not self._is_taken(address):
@@ -100,15 +127,15 @@ class Holdings:
 
     def why_not(self, claim: Claim, address: IPAddress, pools: Pools) -> str:
         """Return why a Service that does not have an address cannot get it, "" if it can."""
-        if others := self._others.get(address):
-            return f"{address} is in use by {next(iter(others))}"
+        if user := self.other_user(address):
+            return f"{address} is in use by {user}"
         for key, other in self.services(address).items():
             if key == claim.key:
                 continue
             user = f"Service {other.name}"
             if key[0] != claim.key[0]:
                 return f"{address} is in use by {user}, of another namespace"
-            if not pools.is_shared(key[0]):
+            if not pools.is_shared(key[0]) and not (address in claim.asked and address in other.pinned):
                 return f"{address} is in use by {user}; allow-share-{key[0]}: true would let both have it"
             if why := _why_apart(claim, other, pools.interface_of(key[0])):
                 return f"{address} is in use by {user}, {why}"
@@ -117,8 +144,8 @@ class Holdings:
     def shareable(self, claim: Claim, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
         """Return an address that Services of the same namespace have, and that this one can have as well."""
         pool = pools.pool_of(claim.key[0])
-        if claim.is_local or pool is None:
-            return None  # only nodes with an endpoint of each of them could hold it
+        if pool is None:
+            return None
         known = reversed(self._of_namespace.get((claim.key[0], version), {}))
         for address in known if is_full else islice(known, MOST_LOOKED_AT):
             is_inside = any(address in found for found in pool.usable)
@@ -127,9 +154,13 @@ class Holdings:
         return None
 
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
-        """Yield the other Services that cannot have an address together with this one, which has it."""
+        """Yield the other Services that cannot have an address together with this one, which has it.
+
+        Services of several namespaces have one address only if another load balancer gave it to them.
+        """
+        ports = set(claim.ports)
         for key, other in self.services(address).items():
-            if key != claim.key and (key[0] != claim.key[0] or set(claim.ports) & set(other.ports)):
+            if key != claim.key and not ports.isdisjoint(other.ports):
                 yield other
 
 
@@ -141,8 +172,8 @@ def _why_apart(claim: Claim, other: Claim, interface: str) -> str:
     if both := sorted(set(claim.ports) & set(other.ports)):
         protocol, number = both[0]
         return f"which has port {number}/{protocol}, too"
-    if claim.is_local or other.is_local:
-        return "and externalTrafficPolicy Local needs an address of its own"
+    if (claim.is_local or other.is_local) and not (claim.selector and claim.selector == other.selector):
+        return "and under externalTrafficPolicy Local only Services with the same selector share an address"
     if (claim.interface or interface) != (other.interface or interface):
         return f"on the interface {other.interface or interface or 'auto'}"
     return ""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
@@ -37,28 +38,39 @@ class PoolUse:
 
 
 @frozen(kw_only=True)
+class Renumbering:
+    """A Service that would lose an address of its status, the addresses that it would have then, and why."""
+
+    claim: Claim
+    addresses: tuple[IPAddress, ...]
+    reason: str
+
+
+@frozen(kw_only=True)
 class Overview:
     """All pools.
 
     `outside` are addresses that were given and are in no pool any more; `others` those of the pools that a node or
-    another load balancer has, and who that is; `waiting` the Services without one, and why.
+    another load balancer has, and who that is; `waiting` the Services without one, and why; `changes` what
+    a cloud provider would take away.
     """
 
     pools: tuple[PoolUse, ...]
     outside: tuple[Use, ...] = ()
     others: tuple[tuple[IPAddress, str], ...] = ()
     waiting: tuple[tuple[Claim, str], ...] = ()
+    changes: tuple[Renumbering, ...] = ()
     problems: tuple[str, ...] = field(default=())
 
 
 def overview(allocator: Allocator) -> Overview:
-    """Sum up what the allocator was told."""
+    """Sum up what the allocator was told; then let it decide, to see what would change."""
     pools = allocator.pools.pools
     uses: dict[str, list[Use]] = {key: [] for key in pools}
     outside: list[Use] = []
     claims = sorted(allocator.claims.values(), key=lambda claim: claim.key)
     for claim in claims:
-        for address in claim.given:
+        for address in claim.current:
             own = allocator.pools.pool_of(claim.key[0])
             candidates = (*([own] if own is not None else []), *pools.values())
             found = next((pool for pool in candidates if _has(pool, address)), None)
@@ -66,7 +78,7 @@ def overview(allocator: Allocator) -> Overview:
     taken = {
         version: sorted(int(it) for it in allocator.holdings.taken() if it.version == version) for version in (4, 6)
     }
-    others = (it for it in allocator.holdings.others() if any(_has(pool, it[0]) for pool in pools.values()))
+    others = [it for it in allocator.holdings.others() if any(_has(pool, it[0]) for pool in pools.values())]
     return Overview(
         pools=tuple(
             PoolUse(
@@ -80,8 +92,18 @@ def overview(allocator: Allocator) -> Overview:
         outside=tuple(sorted(outside, key=_by_address)),
         others=tuple(sorted(others, key=lambda it: (it[0].version, int(it[0])))),
         waiting=tuple(_waiting(claims)),
+        changes=tuple(_changes(allocator)),
         problems=tuple(map(str, allocator.pools.problems)),
     )
+
+
+def _changes(allocator: Allocator) -> Iterator[Renumbering]:
+    decided = {it.claim.key: it for it in allocator.settle(sys.maxsize)}
+    for _, outcome in sorted(decided.items()):
+        claim = outcome.claim
+        if claim.is_served and (lost := [it for it in claim.current if it not in outcome.addresses]):
+            reason = allocator.why_lost(claim, lost[0]) or "the Service asks for another address"
+            yield Renumbering(claim=claim, addresses=outcome.addresses, reason=reason)
 
 
 def _has(pool: Pool, address: IPAddress) -> bool:
@@ -98,5 +120,5 @@ def _by_address(use: Use) -> tuple[int, int, str]:
 
 def _waiting(claims: list[Claim]) -> Iterator[tuple[Claim, str]]:
     for claim in claims:
-        if claim.is_served and not claim.given:
+        if claim.is_served and not claim.current:
             yield claim, str(claim.condition.get("message") or _UNSEEN)

@@ -1,20 +1,18 @@
-"""Makes the patches that write a decision into its Service.
+"""Makes the patch that writes a decision into its Service.
 
-Pure. Each names the version of the Service that it was made from, so that the server refuses one that is out of date.
-The addresses are written first where consumers look: the annotation `kube-vip.io/loadbalancerIPs` and
-`spec.loadBalancerIP`. The condition in the status follows, and with it they count as given. In the other order they
-would look like a wish of somebody else in between.
+Pure. It is a patch of `services/status`, which may change annotations and finalizers, too, but not the specification;
+Kubernetes' own service controller writes its finalizer that way. The patch names the version of the Service that it was
+made from, so that the server refuses one that is out of date. It never changes an annotation that a user wrote.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE, read_addresses, show_addresses
-from kubevip_k8s.pools import ALLOCATED
+from kubevip_cloud_provider._allocation.claim import ADDRESSES, FINALIZER, INTERFACE, show_addresses
+from kubevip_k8s.pools import ALLOCATED, IN_USE
 
 if TYPE_CHECKING:
-    from kubevip import IPAddress
     from kubevip_cloud_provider._allocation.allocator import Outcome
     from kubevip_k8s import JsonObject
 
@@ -22,38 +20,37 @@ if TYPE_CHECKING:
 _LONGEST_MESSAGE = 1000
 
 
-def service_patch(outcome: Outcome) -> JsonObject | None:
+def service_patch(outcome: Outcome, *, now: str) -> JsonObject | None:
     """Return the merge patch of a Service; None: it is as it should be.
 
-    A refused request stays: it belongs to its author, and the condition says that it was refused.
+    :param now: wall-clock time as "2026-11-22T10:15:02Z".
     """
-    claim, addresses = outcome.claim, outcome.addresses
-    annotations: dict[str, object] = {}
-    spec: dict[str, object] = {}
-    is_refused = bool(claim.asked_badly) or not set(claim.asked) <= set(addresses)
-    if addresses and not is_refused:
-        if _named(claim.annotation) != set(addresses):  # however they are spelt
-            annotations[ADDRESSES] = show_addresses(addresses)
-        if not _named(claim.specified) & set(addresses):
-            spec["loadBalancerIP"] = str(addresses[0])
-        if outcome.interface and not claim.interface:
-            annotations[INTERFACE] = outcome.interface
-    elif claim.given and not claim.is_served and not claim.is_deleted:
-        if _named(claim.annotation) == set(claim.given):
-            annotations[ADDRESSES] = None
-        if _named(claim.specified) & set(claim.given):
-            spec["loadBalancerIP"] = None
-    metadata: dict[str, object] = {"annotations": annotations} if annotations else {}
-    finalizers = _finalizers(outcome)
-    if finalizers != claim.finalizers:
+    claim = outcome.claim
+    metadata: dict[str, object] = {}
+    status: dict[str, object] = {}
+    if (finalizers := _finalizers(outcome)) != claim.finalizers:
         metadata["finalizers"] = list(finalizers) or None
-    if not metadata and not spec:
+    if not claim.is_deleted:
+        if annotations := _annotations(outcome):
+            metadata["annotations"] = annotations
+        if (conditions := _conditions(outcome, now)) != claim.conditions:
+            status["conditions"] = [dict(it) for it in conditions] or None
+    if not metadata and not status:
         return None
-    return {"metadata": {**metadata, "resourceVersion": claim.version}, **({"spec": spec} if spec else {})}
+    return {"metadata": {**metadata, "resourceVersion": claim.version}, **({"status": status} if status else {})}
 
 
-def _named(text: str) -> set[IPAddress]:
-    return set(read_addresses(text.split(",")))
+def _annotations(outcome: Outcome) -> dict[str, str | None]:
+    """Return the changes of the annotations in which kube-vip, and a source without `onlyAllocated`, look."""
+    claim = outcome.claim
+    changes: dict[str, str | None] = {}
+    for name, value, wanted in (
+        (ADDRESSES, claim.annotation, show_addresses(outcome.addresses)),
+        (INTERFACE, claim.interface, (claim.interface or outcome.interface) if outcome.addresses else ""),
+    ):
+        if value != wanted and (not value or name in claim.written):
+            changes[name] = wanted or None
+    return changes
 
 
 def _finalizers(outcome: Outcome) -> tuple[str, ...]:
@@ -64,26 +61,16 @@ def _finalizers(outcome: Outcome) -> tuple[str, ...]:
     return outcome.claim.finalizers if FINALIZER in outcome.claim.finalizers else (*others, FINALIZER)
 
 
-def status_patch(outcome: Outcome, *, version: str, now: str) -> JsonObject | None:
-    """Return the merge patch of a Service's status; None: it is as it should be.
-
-    :param version: the version of the Service after `service_patch`.
-    :param now: wall-clock time as "2026-11-22T10:15:02Z".
-    """
-    claim = outcome.claim
-    if claim.is_deleted:
-        return None
-    before = claim.condition
-    conditions = [dict(it) for it in claim.conditions if it.get("type") != ALLOCATED]
-    if claim.is_served:
-        status, reason = ("True", "Allocated") if outcome.addresses else ("False", "Pending")
-        message = show_addresses(outcome.addresses) or outcome.problem[:_LONGEST_MESSAGE]
-        if (before.get("status"), before.get("message")) == (status, message):
-            return None
-        since = (before.get("status") == status and before.get("lastTransitionTime")) or now
-        conditions.append(
-            {"type": ALLOCATED, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}
-        )
-    elif not before:
-        return None
-    return {"metadata": {"resourceVersion": version}, "status": {"conditions": conditions or None}}
+def _conditions(outcome: Outcome, now: str) -> tuple[JsonObject, ...]:
+    """Return the conditions that a Service should have. A new allocation answers the condition `IN_USE`."""
+    claim, before = outcome.claim, outcome.claim.condition
+    others = tuple(it for it in claim.conditions if it.get("type") not in (ALLOCATED, IN_USE))
+    if not claim.is_served:
+        return others
+    status, reason = ("True", "Allocated") if outcome.addresses else ("False", "Pending")
+    message = show_addresses(outcome.addresses) or outcome.problem[:_LONGEST_MESSAGE]
+    if (before.get("status"), before.get("message")) == (status, message):
+        return claim.conditions
+    since = (before.get("status") == status and before.get("lastTransitionTime")) or now
+    own = {"type": ALLOCATED, "status": status, "reason": reason, "message": message, "lastTransitionTime": since}
+    return (*others, own)

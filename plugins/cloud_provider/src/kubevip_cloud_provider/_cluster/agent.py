@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CapacityLimiter, Event, create_task_group, sleep
+from anyio import CapacityLimiter, Event, create_task_group, current_time, sleep
 
 from kubevip import Backoff, Health, Level
 from kubevip_cloud_provider._allocation.allocator import Allocator
@@ -13,7 +14,7 @@ from kubevip_cloud_provider._cluster.lists import Lists
 from kubevip_cloud_provider._cluster.reservations import Overtaken, Reservations
 from kubevip_cloud_provider._cluster.service_writer import ServiceWriter
 from kubevip_cloud_provider._cluster.view import View
-from kubevip_k8s import ApiError, EventWriter
+from kubevip_k8s import ApiError, EventWriter, Retries, may_concern_one_object
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -53,6 +54,8 @@ class CloudProvider:
         self._view: View | None = None
         self._failure = ""
         self._outdated: set[Key] = set()
+        self._retries = Retries(rng)
+        self._postponed: dict[Key, Outcome] = {}
 
     @property
     def problem(self) -> str:
@@ -67,7 +70,7 @@ class CloudProvider:
             "services": sum(bool(claim.given) for claim in allocator.claims.values()),
             "waiting": len(allocator.problems),
             "problem": self.problem,
-            "problems": [str(problem) for problem in allocator.pools.problems],
+            "problems": [*map(str, allocator.pools.problems), *self._retries.problems],
         }
 
     async def run(self, report: Callable[[Health], None]) -> None:
@@ -93,9 +96,11 @@ class CloudProvider:
         """Give addresses until somebody else has done so; return what happened."""
         view = self._view = View(self._api, self._config, allocator, self._rng)
         lists = Lists(self._api, view, allocator)
+        self._retries, self._postponed = Retries(self._rng), {}
         why = ""
         async with create_task_group() as tg:
             tg.start_soon(view.run)
+            tg.start_soon(self._retries.run, partial(self._write_again, lists))
             tg.start_soon(self._tend, view, lists, allocator)
             try:
                 await self._give(view, lists, allocator)
@@ -130,35 +135,54 @@ class CloudProvider:
                     backoff.reset()
 
     async def _write(self, outcomes: list[Outcome], lists: Lists) -> None:
-        """Write what was decided.
+        """Write what was decided. A Service that the server refuses is left to the retries.
 
-        :raises ApiError: some of it could not be written; the rest was.
+        :raises ApiError: the server fails for all; some may be written.
         """
-        if self._config.entries:
-            # an address that is to be free must be gone from the list before: else two namespaces would hold it
-            for namespace in {it.claim.key[0] for it in outcomes if it.claim.given and it.addresses != it.claim.given}:
-                await lists.write(namespace)
         limiter = CapacityLimiter(MOST_REQUESTS)
         errors: list[ApiError] = []
 
         async def write(outcome: Outcome) -> None:
             async with limiter:
                 try:
-                    if not await self._services.write(outcome):
-                        self._outdated.add(outcome.claim.key)
+                    await self._write_one(outcome, lists)
                 except ApiError as error:
-                    errors.append(error)
+                    if not may_concern_one_object(error):
+                        errors.append(error)
+                        return
+                    self._services.report_refusal(outcome, error)
+                    self._postponed[outcome.claim.key] = outcome
+                    self._retries.add(outcome.claim.key, error)
 
         async with create_task_group() as tg:
             for outcome in outcomes:
-                tg.start_soon(write, outcome)
+                if outcome.claim.key in self._retries:
+                    self._postponed[outcome.claim.key] = outcome
+                else:
+                    tg.start_soon(write, outcome)
         if errors:
             raise errors[0]
+
+    async def _write_again(self, lists: Lists, key: Key) -> None:
+        outcome = self._postponed[key]
+        await self._write_one(outcome, lists)
+        if self._postponed.pop(key) is not outcome:
+            self._outdated.add(key)
+
+    async def _write_one(self, outcome: Outcome, lists: Lists) -> None:
+        claim = outcome.claim
+        if self._config.entries and claim.given and outcome.addresses != claim.given:
+            # an address that is to be free must be gone from the list before: else two namespaces would hold it
+            await lists.write(claim.key[0])
+        if not await self._services.write(outcome):
+            self._outdated.add(claim.key)
 
     async def _tend(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Look again at Services that had changed when they were written to, and write lists that are out of date."""
         while True:
             await sleep(TEND_SECONDS)
+            if allocator.forget_strangers(current_time()):
+                view.news.set()
             while self._outdated:
                 allocator.look_again(self._outdated.pop())
                 view.news.set()

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from typing import TYPE_CHECKING
+
+from anyio import Lock
 
 from kubevip_cloud_provider._allocation.entries import KEY, MOST_ENTRIES, NAME, PROVIDER, entries_text
 from kubevip_k8s import (
@@ -36,6 +39,7 @@ class Lists:
 
     def __init__(self, api: Api, view: View, allocator: Allocator) -> None:
         self._api, self._view, self._allocator = api, view, allocator
+        self._locks: defaultdict[str, Lock] = defaultdict(Lock)
         self._written: dict[str, str] = {}
         """By namespace: the newest version that is known here, until it is seen."""
         self._warnings: dict[str, str] = {}
@@ -46,6 +50,15 @@ class Lists:
 
         :raises ApiError: the server does not answer, or refuses for a reason that may pass.
         """
+        lock = self._locks[namespace]
+        try:
+            async with lock:
+                await self._write(namespace)
+        finally:
+            if not lock.locked():
+                self._locks.pop(namespace, None)
+
+    async def _write(self, namespace: str) -> None:
         config_map: JsonObject | None = self._view.lists.get((namespace, NAME))
         if self._written.get(namespace) == _version(config_map):
             del self._written[namespace]

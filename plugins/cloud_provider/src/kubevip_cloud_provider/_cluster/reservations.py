@@ -17,6 +17,7 @@ from kubevip_k8s import (
     AlreadyExists,
     ApiError,
     Conflict,
+    Forbidden,
     NotFound,
     Unreachable,
     as_mapping,
@@ -46,7 +47,7 @@ class Reservations:
 
     def __init__(self, api: Api, namespace: str) -> None:
         self._api, self._namespace = api, namespace
-        self._version = ""
+        self._metadata: JsonObject = {}
 
     async def read(self) -> Mapping[str, tuple[IPAddress, ...]]:
         """Return the addresses that are reserved, by the uid of their Service.
@@ -58,8 +59,8 @@ class Reservations:
         try:
             found = await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
         except NotFound:
-            pass  # the first who reserves anything makes it
-        self._version = _version(found)
+            pass  # where the rights permit it, the first reservation makes it
+        self._metadata = as_mapping(found.get("metadata"))
         return _addresses(as_text(as_mapping(found.get("data")).get(KEY)))
 
     async def write(self, reserved: Mapping[str, tuple[IPAddress, ...]]) -> None:
@@ -70,10 +71,9 @@ class Reservations:
         :raises ApiError: the server refuses for another reason; they are not.
         """
         text = json.dumps({uid: [str(address) for address in addresses] for uid, addresses in reserved.items()})
-        metadata = {"namespace": self._namespace, "name": NAME}
+        metadata = {**self._metadata, "namespace": self._namespace, "name": NAME}  # with the manifest's labels
         method, path = "POST", CONFIG_MAPS.path(self._namespace)
-        if self._version:
-            metadata["resourceVersion"] = self._version
+        if self._metadata:
             method, path = "PUT", CONFIG_MAPS.path(self._namespace, NAME)
         body = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {KEY: text}}
         try:
@@ -82,11 +82,15 @@ class Reservations:
             raise Overtaken("another cloud provider gives addresses as well") from error
         except Unreachable as error:
             raise Overtaken(f"it is not known whether addresses were reserved: {error}") from error
-        self._version = _version(found)
-
-
-def _version(found: JsonObject) -> str:
-    return as_text(as_mapping(found.get("metadata")).get("resourceVersion"))
+        except Forbidden as error:
+            if self._metadata:
+                raise
+            await self.read()
+            if self._metadata:
+                raise Overtaken(f"ConfigMap {NAME} is there again") from error
+            missing = f"ConfigMap {self._namespace}/{NAME} is missing; apply the manifest again"
+            raise ApiError(f"{missing}: {error}") from error
+        self._metadata = as_mapping(found.get("metadata"))
 
 
 def _addresses(text: str) -> Mapping[str, tuple[IPAddress, ...]]:
@@ -98,5 +102,5 @@ def _addresses(text: str) -> Mapping[str, tuple[IPAddress, ...]]:
         found = as_mapping(json.loads(text or "{}"))
         return {uid: tuple(ip_address(as_text(it)) for it in as_sequence(texts)) for uid, texts in found.items()}
     except ValueError as error:
-        message = f"ConfigMap {NAME}: data.{KEY} is damaged ({error}); delete the object, and it is made anew"
+        message = f"ConfigMap {NAME}: data.{KEY} is damaged ({error}); remove that key"
         raise ApiError(message) from None

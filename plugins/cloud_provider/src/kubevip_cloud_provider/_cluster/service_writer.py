@@ -6,8 +6,8 @@ import logging
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from kubevip_cloud_provider._allocation.claim import show_addresses
-from kubevip_cloud_provider._allocation.patches import service_patch, status_patch
+from kubevip_cloud_provider._allocation.claim import MANAGER, show_addresses
+from kubevip_cloud_provider._allocation.patches import service_patch
 from kubevip_k8s import (
     MERGE_PATCH,
     SERVICES,
@@ -17,12 +17,11 @@ from kubevip_k8s import (
     Notice,
     as_mapping,
     as_sequence,
-    as_text,
 )
 
 if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.allocator import Outcome
-    from kubevip_k8s import Api, EventWriter, JsonObject
+    from kubevip_k8s import Api, ApiError, EventWriter, JsonObject
 
 log = logging.getLogger("kubevip.cloud-provider")
 
@@ -38,36 +37,42 @@ class ServiceWriter:
     async def write(self, outcome: Outcome) -> bool:
         """Write an outcome, if it is not there already; return False when the Service has changed since.
 
-        :raises ApiError: the server does not answer, or refuses; part of it may be written.
+        :raises ApiError: the server does not answer, or refuses.
         """
         claim = outcome.claim
-        version = claim.version
+        patch = service_patch(outcome, now=_now())
         try:
-            if (patch := service_patch(outcome)) is not None:
-                answer = await self._send(SERVICES.path(*claim.key), patch)
-                version = as_text(as_mapping(answer.get("metadata")).get("resourceVersion"))
-            patch = status_patch(outcome, version=version, now=_now())
             if patch is not None:
-                answer = await self._send(SERVICES.path(*claim.key, "status"), patch)
+                answer = await self._api.request(
+                    "PATCH",
+                    SERVICES.path(*claim.key, "status"),
+                    query={"fieldManager": MANAGER},
+                    body=patch,
+                    content_type=MERGE_PATCH,
+                    timeout_seconds=REQUEST_SECONDS,
+                )
                 if claim.is_served:
                     _check_condition(answer)
         except (Conflict, NotFound):
             return False
         except Invalid as error:  # of this Service alone, until somebody changes it
-            log.warning("Service %s: the server refuses the change: %s", claim.name, error)
-            self._send_event(outcome, "AddressRefused", f"the server refuses the change: {error}", is_warning=True)
+            self.report_refusal(outcome, error)
             return True
         self._report_outcome(outcome, is_written=patch is not None)
         return True
 
-    async def _send(self, path: str, patch: JsonObject) -> JsonObject:
-        return await self._api.request(
-            "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
-        )
+    def report_refusal(self, outcome: Outcome, error: ApiError) -> None:
+        """Tell the log and the Service's users that it could not be written."""
+        log.warning("Service %s: the server refuses the change: %s", outcome.claim.name, error)
+        self._send_event(outcome, "AddressRefused", f"the server refuses the change: {error}", is_warning=True)
 
     def _report_outcome(self, outcome: Outcome, *, is_written: bool) -> None:
         """Say what a Service was given, and why it was not what it wants; each once."""
         claim, addresses = outcome.claim, show_addresses(outcome.addresses)
+        if is_written and claim.in_use:
+            note = f"another machine answers for {show_addresses(claim.in_use)}; take it out of the pool"
+            log.warning("Service %s: %s", claim.name, note)
+            self._send_event(outcome, "AddressInUse", note, is_warning=True)
         if is_written and outcome.addresses and outcome.addresses != claim.given:
             log.info("Service %s: gave it %s", claim.name, addresses)
             self._send_event(outcome, "AddressAllocated", f"has the address {addresses}", is_warning=False)

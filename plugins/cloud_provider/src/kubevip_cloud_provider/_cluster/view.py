@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from anyio import Event, create_task_group, sleep_forever
+from anyio import Event, create_task_group, current_time, sleep_forever
 from anyio.lowlevel import checkpoint
 from attrs import evolve
 
+from kubevip import Latest
 from kubevip_cloud_provider._allocation import entries
 from kubevip_cloud_provider._allocation.claim import Claim, read_addresses, read_claim
-from kubevip_k8s import CONFIG_MAPS, NODES, SERVICES, ChangeKind, Reflector, as_mapping, as_sequence, as_text
-from kubevip_k8s.pools import read_pools
+from kubevip_k8s import CONFIG_MAPS, NODES, SERVICES, ChangeKind, PoolMaps, Reflector, as_mapping, as_sequence, as_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 #: So many Services are taken over in one go, about a millisecond of work; then others have their turn.
 SLICE = 50
+#: An address that another machine answers for is skipped for so long.
+SKIP_SECONDS = 300.0
 
 
 class View:
@@ -43,42 +45,39 @@ class View:
         self._listed_before: dict[str, tuple[IPAddress, ...]] = {}
         self._services = Reflector(api, SERVICES, keep=partial(read_claim, rules=config.rules), rng=rng)
         self._nodes = Reflector(api, NODES, keep=_addresses_of_node, rng=rng)
-        #: By name: those of the pools; and that of each namespace, which may have the same name.
-        self._config_maps: dict[str, Reflector[JsonObject]] = {}
-        for name in (*config.config_maps, *((entries.NAME,) if config.entries else ())):
-            is_of_all = config.entries and name == entries.NAME
-            self._config_maps[name] = Reflector(
-                api,
-                CONFIG_MAPS,
-                keep=_kept_config_map,
-                rng=rng,
-                namespace=None if is_of_all else config.namespace,
-                field_selector=f"metadata.name={name}",
-            )
+        self._pool_maps = PoolMaps(api, config, rng)
+        self._has_pools = Latest(False)
+        # optional, because manifests grant the rights to the lists on request only
+        self._lists = Reflector(
+            api,
+            CONFIG_MAPS,
+            keep=_kept_config_map,
+            rng=rng,
+            field_selector=f"metadata.name={entries.NAME}",
+            is_optional=True,
+        )
 
     @property
     def problem(self) -> str:
         """Why what is known may be old, "" if it is not."""
-        return next((reflector.problem for reflector in self._reflectors if reflector.problem), "")
-
-    @property
-    def _reflectors(self) -> tuple[Reflector[Any], ...]:
-        return (self._services, self._nodes, *self._config_maps.values())
+        return self._services.problem or self._nodes.problem or self._pool_maps.problem or self._lists.problem
 
     @property
     def lists(self) -> Mapping[Key, JsonObject]:
         """The ConfigMaps that list the addresses of their namespace."""
-        return self._config_maps[entries.NAME].objects if self._config.entries else {}
+        return self._lists.objects
 
     async def run(self) -> None:
         """Follow the cluster, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._services.run, self._on_services)
             tg.start_soon(self._nodes.run, self._on_nodes)
-            for reflector in self._config_maps.values():
-                tg.start_soon(reflector.run, self._on_config_maps)
-            for each in self._reflectors:
-                await each.synced.wait_until(bool)
+            tg.start_soon(self._pool_maps.run, self._on_pools)
+            if self._config.entries:
+                tg.start_soon(self._lists.run, self._on_lists)
+                await self._lists.synced.wait_until(bool)
+            for is_known in (self._services.synced, self._nodes.synced, self._has_pools):
+                await is_known.wait_until(bool)
             await self._tell_all()
             await sleep_forever()
 
@@ -87,7 +86,6 @@ class View:
         self._is_telling = True
         for config_map in self.lists.values():
             self._listed_before |= entries.addresses_in(config_map)
-        self._allocator.set_pools(self._pools())
         for (_, name), addresses in self._nodes.objects.items():
             self._allocator.set_node(name, addresses)
         for at, key in enumerate(tuple(self._services.objects)):
@@ -104,17 +102,16 @@ class View:
         """Whether the allocator knows everything."""
         return self._is_told
 
-    def _pools(self) -> Pools:
-        namespace = self._config.namespace
-        found = (self._config_maps[name].objects.get((namespace, name)) for name in self._config.config_maps)
-        return read_pools(*(config_map for config_map in found if config_map is not None))
-
     def _set_claim(self, key: Key, claim: Claim) -> None:
         """Tell what a Service says, and what an earlier cloud provider gave it and wrote only into the list."""
         if claim.given:
             self._listed_before.pop(claim.uid, None)
         elif before := self._listed_before.get(claim.uid):
             claim = evolve(claim, before=before)
+        if claim.in_use and claim.interface not in ("", "auto", self._allocator.pools.interface_of(key[0])):
+            claim = evolve(claim, in_use=())  # a Pod behind the device could answer for every address of the pool
+        for address in claim.in_use:
+            self._allocator.skip_address(address, until=current_time() + SKIP_SECONDS)
         self._allocator.set_claim(key, claim)
         if claim.is_ours or claim.given:
             self.dirty.add(key[0])
@@ -134,12 +131,14 @@ class View:
             self._allocator.set_node(change.key[1], addresses)
         self.news.set()
 
-    def _on_config_maps(self, changes: Sequence[Change[JsonObject]]) -> None:
-        if self._is_telling:
-            if any(change.key[0] == self._config.namespace for change in changes):
-                self._allocator.set_pools(self._pools())
-            self.dirty.update(change.key[0] for change in changes)
+    def _on_pools(self, pools: Pools) -> None:
+        self._allocator.set_pools(pools)
+        self._has_pools.set(True)
         self.news.set()
+
+    def _on_lists(self, changes: Sequence[Change[JsonObject]]) -> None:
+        if self._is_telling:
+            self.dirty.update(change.key[0] for change in changes)
 
 
 def _addresses_of_node(node: JsonObject) -> tuple[IPAddress, ...]:

@@ -13,6 +13,7 @@ from anyio import create_task_group, move_on_after, run, sleep
 
 from kubevip.errors import KubevipError
 from kubevip_cloud_provider._allocation.allocator import Allocator
+from kubevip_cloud_provider._allocation.claim import show_addresses
 from kubevip_cloud_provider._allocation.overview import Overview, overview
 from kubevip_cloud_provider._cluster.view import View
 from kubevip_cloud_provider._config import CloudProviderConfig
@@ -47,7 +48,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="the namespace of the ConfigMap of pools (default: kube-system)",
     )
     parser.add_argument(
-        "--configmap", metavar="NAME", action="append", help="its name; may be repeated (default: plndr, kubevip)"
+        "--configmap",
+        metavar="NAME",
+        action="append",
+        help="its name; may be repeated (default: kubevip-pools, plndr, kubevip)",
     )
 
 
@@ -105,6 +109,15 @@ def as_json(found: Overview) -> dict[str, object]:
         "outside": [_use(use) for use in found.outside],
         "others": [{"address": str(address), "user": user} for address, user in found.others],
         "waiting": [{"service": claim.name, "reason": why} for claim, why in found.waiting],
+        "changes": [
+            {
+                "service": it.claim.name,
+                "from": [str(address) for address in it.claim.current],
+                "to": [str(address) for address in it.addresses],
+                "reason": it.reason,
+            }
+            for it in found.changes
+        ],
         "problems": list(found.problems),
     }
 
@@ -136,6 +149,16 @@ def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
     if found.waiting:
         yield ""
         yield from _table(("WAITING", "REASON"), [(claim.name, why) for claim, why in found.waiting])
+    if found.changes:
+        yield ""
+        changes = [
+            (it.claim.name, show_addresses(it.claim.current), show_addresses(it.addresses) or "none", it.reason)
+            for it in found.changes
+        ]
+        yield from _table(("WOULD CHANGE", "FROM", "TO", "REASON"), changes)
+    elif inherited := {use.claim.key for _, use in uses if use.claim.inherited}:
+        yield ""
+        yield f"Services with an address of another load balancer: {len(inherited)}. Each keeps its address."
     if found.problems:
         yield ""
         yield from found.problems
