@@ -72,6 +72,20 @@ async def running(*nodes: Node) -> AsyncGenerator[None]:
         tg.cancel_scope.cancel()
 
 
+async def test_one_node_fills_the_empty_secret_of_the_manifest(tmp_path: Path) -> None:
+    """Nobody may create Secrets, and the answers are slow enough for all nodes to find it empty."""
+    cluster = cluster_of(*ADDRESSES)
+    cluster.put(SECRETS, {"metadata": {"namespace": "kube-system", "name": "kubevip-services"}})
+    cluster.fail(Fail(status=403, reason="Forbidden"), when=lambda it: it.method == "POST")
+    cluster.fail(Delay(seconds=1), when=lambda it: it.method == "PATCH")
+    nodes = [Node(cluster, tmp_path, name) for name in ADDRESSES]
+    async with running(*nodes):
+        assert len({node.key for node in nodes}) == 1
+        assert sum(node.file["first"] for node in nodes) == 1
+        cluster.delete(SECRETS, "kube-system", "kubevip-services")
+        await until(lambda: "is missing; apply the manifest again" in nodes[0].reports[-1].reason)
+
+
 async def test_one_of_several_nodes_founds_the_group(tmp_path: Path) -> None:
     """All look at the same moment, and find no Secret."""
     cluster = cluster_of("n1", "n2", "n3")
@@ -121,8 +135,8 @@ async def test_node_learns_of_others_that_come_later(tmp_path: Path) -> None:
     ("names", "data", "complaint"),
     [
         (("n2",), None, "node n1 has no InternalIP in the cluster yet"),
-        (("n1",), {"founder": "bjE="}, "group.key is missing in it; delete the Secret"),
-        (("n1",), {"group.key": "!", "founder": "bjE="}, "group.key is missing in it"),
+        (("n1",), {"founder": "bjE="}, "group.key is missing in the Secret; remove all its data"),
+        (("n1",), {"group.key": "!", "founder": "bjE="}, "group.key is missing in the Secret"),
     ],
 )
 async def test_node_says_what_is_wrong_in_the_cluster(

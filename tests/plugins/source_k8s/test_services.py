@@ -51,7 +51,7 @@ def test_service_port_has_number_protocol_and_name() -> None:
 
 
 def test_service_is_told_of_an_unsupported_protocol() -> None:
-    found = wish(service(ports=[{"port": 80, "protocol": "SCTP"}]))
+    found = wish(service(ports=[{"port": 80, "protocol": "SCTP"}]), balances=True)
     assert found.ports == ()
     assert (
         str(found.problems[0]) == "Service shop/web: spec.ports: port 0: protocol SCTP is not supported; use TCP or UDP"

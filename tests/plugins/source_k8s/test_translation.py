@@ -25,7 +25,7 @@ class Cluster:
 
     def put(self, value: dict[str, Any]) -> bool:
         key = value["metadata"]["namespace"], value["metadata"]["name"]
-        return self.translator.set_wish(key, wish_of(value, Rules(balances=True)))
+        return self.translator.set_wish(key, wish_of(value, Rules(balances=True, one_per_family=False)))
 
     def remove(self, name: str, namespace: str = "shop") -> bool:
         return self.translator.set_wish((namespace, name), None)
@@ -297,7 +297,7 @@ def test_translator_forgets_deleted_services() -> None:
     kept = {
         name: value
         for name, value in vars(cluster.translator).items()
-        if name not in ("_terms", "_may_hold", "_together")
+        if name not in ("_terms", "_may_hold", "_together", "_subnets")
     }
     assert not any(kept.values())
     together = vars(cluster.translator._together)

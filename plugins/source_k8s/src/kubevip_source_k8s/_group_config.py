@@ -28,7 +28,7 @@ class K8sGroupConfig(ApiOptions):
 
     secret: str = field(default="kube-system/kubevip-services", validator=_check_secret)
     """NAMESPACE/NAME of the Secret with the key of the group, and the name of the node that founds it. The first node
-    makes it."""
+    fills it."""
     file: Path = field(default=Path("/var/lib/kubevip/group.json"), validator=_check_path)
     """The file that the election reads: its `groupFile`. The key is kept beside it."""
 

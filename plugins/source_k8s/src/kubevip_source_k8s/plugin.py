@@ -28,7 +28,7 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
     async with open_api(config.access) as api:
         if config.mode is Mode.SERVICES:
             memory = Memory(host.state_dir / MEMORY_FILE, api)
-            yield ServicesSource(api, config, node=host.node_name, rng=host.rng, memory=memory)
+            yield ServicesSource(api, config, node=host.node_name, rng=host.rng, memory=memory, machine=host.machine)
         else:
             yield ConfigMapSource(api, config, node=host.node_name, rng=host.rng)
 

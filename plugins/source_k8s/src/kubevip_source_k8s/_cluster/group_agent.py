@@ -1,8 +1,9 @@
 """The agent `k8s-group`: tells the election of this node where it finds the other nodes of the cluster.
 
-The nodes share a key, which is in a Secret. A node that finds none makes it, and founds the group; of several the API
-lets one do that. This knowledge is on the disk then, so a node that starts while the API is away goes on with it.
-Deleting the Secret ends the group: all nodes notice the next key within seconds, and form a new one.
+The nodes share a key, which is in a Secret. The manifest brings it empty. A node that finds it so fills it, and
+founds the group; of several the API lets one do that. This knowledge is on the disk then, so a node that starts while
+the API is away goes on with it. Emptying the Secret ends the group: all nodes notice the next key within seconds, and
+form a new one.
 """
 
 from __future__ import annotations
@@ -15,7 +16,19 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, to_thread
 
 from kubevip import Backoff, Health, Level
-from kubevip_k8s import NODES, SECRETS, AlreadyExists, ApiError, ChangeKind, NotFound, Reflector, as_mapping
+from kubevip_k8s import (
+    MERGE_PATCH,
+    NODES,
+    SECRETS,
+    AlreadyExists,
+    ApiError,
+    ChangeKind,
+    Conflict,
+    Forbidden,
+    NotFound,
+    Reflector,
+    as_mapping,
+)
 from kubevip_source_k8s._objects.fields import text
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
@@ -23,6 +36,7 @@ from kubevip_source_k8s._objects.quorum.group import (
     GroupError,
     founding_of,
     group_file,
+    is_empty,
     kept_node,
     new_secret,
 )
@@ -93,21 +107,38 @@ class GroupAgent:
                 await self._nodes_changed.wait()
 
     async def _find_founding(self) -> Founding:
-        """Return what the Secret says; make it if there is none."""
-        namespace, name = self._config.namespace, self._config.name
+        """Return what the Secret says; found the group if it says nothing."""
+        path = SECRETS.path(self._config.namespace, self._config.name)
         while True:
             try:
-                path = SECRETS.path(namespace, name)
-                return founding_of(await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS))
+                found = await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
             except NotFound:
-                secret = new_secret(name, self._node, secrets.token_bytes(SEED_BYTES))
+                found = None
+            if found is not None and not is_empty(found):
+                return founding_of(found)
+            secret = new_secret(self._config.name, self._node, secrets.token_bytes(SEED_BYTES))
             try:
-                path = SECRETS.path(namespace)
-                made = await self._api.request("POST", path, body=secret, timeout_seconds=REQUEST_SECONDS)
-            except AlreadyExists:
+                made = await (self._create(secret) if found is None else self._fill(found, secret))
+            except (AlreadyExists, Conflict):
                 continue  # another node was faster
-            log.info("made Secret %s: this node founds the group", self._config.secret)
+            log.info("wrote a key into Secret %s: this node founds the group", self._config.secret)
             return founding_of(made)
+
+    async def _fill(self, empty: JsonObject, secret: JsonObject) -> JsonObject:
+        """Give the empty Secret the data of `secret`."""
+        patch = {"metadata": {"resourceVersion": text(empty, "metadata", "resourceVersion")}, "data": secret["data"]}
+        path = SECRETS.path(self._config.namespace, self._config.name)
+        return await self._api.request(
+            "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+        )
+
+    async def _create(self, secret: JsonObject) -> JsonObject:
+        """Create the Secret, which the rights of earlier manifests permit."""
+        path = SECRETS.path(self._config.namespace)
+        try:
+            return await self._api.request("POST", path, body=secret, timeout_seconds=REQUEST_SECONDS)
+        except Forbidden as error:
+            raise GroupError(f"Secret {self._config.secret} is missing; apply the manifest again: {error}") from error
 
     async def _list_nodes(self) -> list[JsonObject]:
         if self._nodes.synced.value and not self._nodes.problem:

@@ -120,7 +120,8 @@ def remembering_reflector(
     rng: Random,
     memory: Memory | None,
     namespace: str | None = None,
-    **selectors: str,
+    field_selector: str = "",
+    label_selector: str = "",
 ) -> Reflector[KeptT]:
     """Return a reflector that begins with its copy in `memory` when the API gives none."""
 
@@ -128,6 +129,13 @@ def remembering_reflector(
         return memory.recall(made.path) if memory is not None else None
 
     made: Reflector[KeptT] = Reflector(
-        api, resource, keep=keep, namespace=namespace, rng=rng, recall=recall, **selectors
+        api,
+        resource,
+        keep=keep,
+        namespace=namespace,
+        rng=rng,
+        recall=recall,
+        field_selector=field_selector,
+        label_selector=label_selector,
     )
     return made

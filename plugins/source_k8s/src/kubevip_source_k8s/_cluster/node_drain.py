@@ -12,7 +12,7 @@ from kubevip_k8s import NODES, Reflector
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.fields import inner
-from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, Ban
+from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
@@ -30,7 +30,7 @@ MOVE_SECONDS = 3.0
 def _kept(node: JsonObject) -> JsonObject:
     return {
         NodeState.CORDONED.value: inner(node, "spec").get("unschedulable") is True,
-        NodeState.EXCLUDED.value: EXCLUDED in inner(node, "metadata", "labels"),
+        NodeState.EXCLUDED.value: inner(node, "metadata", "labels").get(EXCLUDED, "false") not in NOT_EXCLUDED,
     }
 
 
@@ -57,20 +57,19 @@ class NodeDrain:
         self._node, self._states, self._memory, self._on_change = node, states, memory, on_change
         self._is_last_resort = is_last_resort
         self._own = remembering_reflector(api, NODES, _kept, rng, memory, field_selector=f"metadata.name={node}")
-        selector = f"!{EXCLUDED}" if NodeState.EXCLUDED in states else ""
-        self._included = remembering_reflector(api, NODES, _kept, rng, memory, label_selector=selector)
+        self._all = remembering_reflector(api, NODES, _kept, rng, memory)
         self._needs_others = Event()
         self._was_listed = False
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:
-        """The copies of this node, and of the nodes that are not excluded."""
-        return self._own, self._included
+        """The copies of this node, and of all nodes."""
+        return self._own, self._all
 
     @property
     def problem(self) -> str:
         """Why the node's object is unknown; "" if it may be read."""
-        why = self._own.refusal.value or self._included.refusal.value
+        why = self._own.refusal.value or self._all.refusal.value
         return f"drainWhen has no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
@@ -89,7 +88,7 @@ class NodeDrain:
             if not self._is_last_resort:
                 tg.start_soon(self._ban_when_moved)
             await self._needs_others.wait()
-            await self._included.run(self._on_nodes)
+            await self._all.run(self._on_nodes)
 
     async def _ban_when_moved(self) -> None:
         while True:
@@ -113,7 +112,8 @@ class NodeDrain:
         found = [state for own in self._own.objects.values() for state in self._states if own.get(state.value)]
         if NodeState.EXCLUDED in found or (found and not self._is_last_resort):
             self._needs_others.set()
-        if self._is_last_resort and all(name == self._node for _, name in self._included.objects):
+        others = (it for (_, name), it in self._all.objects.items() if name != self._node)
+        if found and self._is_last_resort and all(it.get(NodeState.EXCLUDED.value) for it in others):
             found = [state for state in found if state is not NodeState.EXCLUDED]
         return found[0].value if found else ""
 
@@ -131,9 +131,9 @@ class NodeDrain:
     def _update_ban(self) -> None:
         ban = None
         if self.reason.value and not self._is_last_resort:
-            nodes = self._included.objects.items()
+            nodes = self._all.objects.items()
             others = frozenset(name for (_, name), it in nodes if not any(it.get(each.value) for each in self._states))
-            ban = Ban(node=self._node, reason=self.reason.value, others=others if self._included.synced.value else None)
+            ban = Ban(node=self._node, reason=self.reason.value, others=others if self._all.synced.value else None)
         if ban != self.ban:
             self.ban = ban
             self._on_change()

@@ -11,10 +11,12 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import Latest
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
+from kubevip_source_k8s._cluster.advice import Advice
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.own_node import OwnNode
+from kubevip_source_k8s._cluster.own_subnets import follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, Backing, kept_service
@@ -23,15 +25,16 @@ from kubevip_source_k8s._objects.terms import PLACES, source_name, terms_of
 from kubevip_source_k8s._objects.translation import Translator
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
     from random import Random
 
-    from kubevip import Feed, IPAddress, PersistentMap, Problem, Snapshot
+    from kubevip import Feed, IPAddress, Machine, PersistentMap, Problem, Snapshot
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_source_k8s._cluster.memory import Memory
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.fields import Key
     from kubevip_source_k8s._objects.kept import Listed
+    from kubevip_source_k8s._objects.quorum.subnets import Subnets
     from kubevip_source_k8s._objects.wish import Wish
 
 
@@ -101,13 +104,21 @@ class ServicesSource:
     """Follows Services, and their endpoints as far as anything depends on them."""
 
     def __init__(
-        self, api: Api, config: K8sSourceConfig, *, node: str, rng: Random, memory: Memory | None = None
+        self,
+        api: Api,
+        config: K8sSourceConfig,
+        *,
+        node: str,
+        rng: Random,
+        memory: Memory | None = None,
+        machine: Callable[[], Machine] | None = None,
     ) -> None:
         """Prepare.
 
         :param memory: saves the known objects beyond the end of the process.
+        :param machine: reads the devices of this node; None: its subnets are not known.
         """
-        self._api, self._config, self._memory = api, config, memory
+        self._api, self._config, self._memory, self._machine = api, config, memory, machine
         self._rules = Rules(
             load_balancer_class=config.load_balancer_class,
             only_class=config.only_class,
@@ -115,6 +126,8 @@ class ServicesSource:
             only_allocated=config.only_allocated,
             balances=config.balances,
             knows_clients=config.balances and config.proxy in ("", "tcp", "nft"),
+            hides_clients=config.balances and config.proxy != "nft",
+            one_per_family=config.write_status and not config.only_allocated,
         )
         self._scopes = [Scope(api, config, namespace, rng, memory) for namespace in config.namespaces or (None,)]
         self._backing = Backing()
@@ -139,6 +152,7 @@ class ServicesSource:
             owner=lambda key: OWNER + "/".join(cast("Key", key)),
             granted=self._grant,
         )
+        self._advice = Advice(self._publication.send_event)
         self._writer = StatusWriter(
             api,
             self._service,
@@ -167,6 +181,8 @@ class ServicesSource:
         if self._memory is not None:
             await self._memory.load()
         async with create_task_group() as tg:
+            if self._machine is not None:
+                await tg.start(follow_subnets, self._machine, self._on_subnets)
             reflectors = [it for scope in self._scopes for it in scope.reflectors]
             if self._former is not None:
                 reflectors += self._former.reflectors
@@ -186,6 +202,7 @@ class ServicesSource:
                     tg.start_soon(self._follow_refusal, reflector)
             tg.start_soon(self._publication.run, feed, self._is_ready)
             tg.start_soon(self._event_writer.run)
+            tg.start_soon(self._advice.run)
             tg.start_soon(self._publication.follow, feed.status)
             tg.start_soon(self._own_node.follow, feed.status)
             if self._config.write_status:
@@ -198,7 +215,7 @@ class ServicesSource:
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
         former = self._former.problem if self._former is not None else ""
-        own = (self._own_node.problem, self._drain.problem, former)
+        own = (self._own_node.problem, self._drain.problem, former, *self._writer.retries.problems)
         reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
         return {
             "mode": self._config.mode.value,
@@ -208,6 +225,7 @@ class ServicesSource:
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
             "problems": [*filter(None, own), *self._publication.problems(old)],
             "api": api,
+            "unready": "" if self._publication.snapshots else api or "has not read the Services yet",
             "drained": self._drain.reason.value,
             "events_dropped": self._event_writer.dropped,
         }
@@ -239,6 +257,7 @@ class ServicesSource:
         for change in changes:
             is_gone = change.kind is ChangeKind.DELETED
             wish = None if is_gone else wish_of(change.object, self._rules)
+            self._advice.set_wish(change.key, wish)
             if wish is None or scope.endpoints.synced.value or not self._translator.needs_endpoints(wish):
                 is_news |= self._apply_wish(scope, change.key, wish)
             else:
@@ -294,6 +313,10 @@ class ServicesSource:
 
     def _on_taken(self, address: IPAddress | None) -> None:
         self._translator.look_again(address)
+        self._publication.touch()
+
+    def _on_subnets(self, subnets: Subnets) -> None:
+        self._translator.set_subnets(subnets)
         self._publication.touch()
 
     def _on_drain(self) -> None:

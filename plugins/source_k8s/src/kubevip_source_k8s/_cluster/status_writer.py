@@ -5,13 +5,26 @@ from __future__ import annotations
 import enum
 import logging
 import math
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from anyio import Event, current_time, move_on_after, sleep
+from anyio import Event, create_task_group, current_time, move_on_after, sleep
 
 from kubevip import Backoff, Snapshot
-from kubevip_k8s import MERGE_PATCH, SERVICES, ApiError, Conflict, Invalid, NotFound
-from kubevip_source_k8s._objects.status import clearing_patch, knows_ip_mode, status_patch
+from kubevip_k8s import (
+    MERGE_PATCH,
+    SERVICES,
+    STRATEGIC_MERGE_PATCH,
+    ApiError,
+    Conflict,
+    Invalid,
+    NotFound,
+    Retries,
+    may_concern_one_object,
+)
+from kubevip_k8s.pools import allocated_addresses, ingress_addresses
+from kubevip_source_k8s._objects.service import names_address
+from kubevip_source_k8s._objects.status import clearing_patch, in_use_patch, knows_ip_mode, mode_patch, status_patch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -29,6 +42,8 @@ GATHER_SECONDS = 0.2
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
 #: Without a leader here a node waits so long before it clears a status: a leader elsewhere does it first.
 UNLED_SECONDS = 10.0
+#: An address that another machine answers for is tried for so long: a node may be about to give it up.
+IN_USE_SECONDS = 3.0
 
 
 class _Role(enum.Enum):
@@ -46,7 +61,9 @@ class StatusWriter:
     leader of the source's group clears the status that kubevip wrote, also after a restart. When nothing needs that
     group, it has no leader; then any node clears the status, once for each Service, because a node with another
     configuration might write it again for ever. Requests are sent one at a time. After a conflict the newer version is
-    looked at.
+    looked at. A Service that the server refuses is left to `retries`, and delays no other.
+
+    When another machine answers for an address that the cloud provider has just given, a condition tells it so.
 
     :param service: returns a Service that is there.
     :param services: returns the names of all.
@@ -76,6 +93,8 @@ class StatusWriter:
         self._granted: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._seen = Snapshot()
         self._held: dict[str, IPAddress] = {}
+        self._in_use: dict[IPAddress, float] = {}  # when each is to be reported
+        self._looked_at = -math.inf
         self._role: _Role = _Role.FOLLOWS
         self._alone_from = math.inf
         self._taken_back: set[Key] = set()
@@ -84,7 +103,8 @@ class StatusWriter:
         self.requests = 0
         """How many patches were sent."""
         self.problem = ""
-        """Why the last one failed; "" if it did not."""
+        """Why no status can be written at present; "" if they can."""
+        self.retries = Retries(rng)
 
     def granted(self, granted: PersistentMap[Key, tuple[IPAddress, ...]]) -> None:
         """Take over which addresses Services have."""
@@ -100,8 +120,9 @@ class StatusWriter:
         while True:
             snapshot = status.value
             self._apply_snapshot(snapshot)
+            report_at = self._report_in_use()
             await sleep(GATHER_SECONDS)
-            with move_on_after(self._alone_from - current_time()):
+            with move_on_after(min(self._alone_from, report_at) - current_time()):
                 await status.wait_for_change(snapshot)
 
     def touch(self, services: Iterable[Key]) -> None:
@@ -111,6 +132,11 @@ class StatusWriter:
 
     async def run(self) -> None:
         """Write, until cancelled."""
+        async with create_task_group() as tg:
+            tg.start_soon(self.retries.run, self._settle_again)
+            await self._write_changes()
+
+    async def _write_changes(self) -> None:
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             await self._news.wait()
@@ -128,15 +154,27 @@ class StatusWriter:
                 self.problem = ""
                 backoff.reset()
 
+    def _report_in_use(self) -> float:
+        """Look at the Services whose address has been in use for long enough; return when the next one is due."""
+        since, self._looked_at = self._looked_at, current_time()
+        for address, due in self._in_use.items():
+            if since < due <= self._looked_at:
+                self.touch(self._sharers(address))
+        return min((due for due in self._in_use.values() if due > self._looked_at), default=math.inf)
+
     def _apply_snapshot(self, snapshot: Snapshot) -> None:
         for name, vip in snapshot.vips_since(self._seen).items():
             if vip is None:
                 self._held.pop(name, None)
-            elif vip.is_held and name not in self._held:
-                self._held[name] = vip.address
-                self.touch(self._sharers(vip.address))
+                self._in_use = {address: due for address, due in self._in_use.items() if str(address) != name}
             elif not vip.is_held:
                 self._held.pop(name, None)
+                if vip.health.is_in_use:
+                    self._in_use.setdefault(vip.address, current_time() + IN_USE_SECONDS)
+            elif name not in self._held:
+                self._held[name] = vip.address
+                self._in_use.pop(vip.address, None)
+                self.touch(self._sharers(vip.address))
         role = self._role_in(snapshot)
         if role is not self._role and role is not _Role.FOLLOWS:
             self.touch(self._services())
@@ -161,40 +199,64 @@ class StatusWriter:
                 self._taken_back.discard(key)
             elif self._granted is None or (key not in self._granted and self._is_pending(key)):
                 continue  # the grant will be reported later
-            else:
+            elif key not in self.retries:
                 del self._dirty[key]
                 try:
                     await self._settle(key, service, self._granted.get(key, ()))
-                except BaseException:
-                    self._dirty[key] = None
-                    raise
+                except ApiError as error:
+                    if not may_concern_one_object(error):
+                        self._dirty[key] = None
+                        raise
+                    log.warning("cannot write the status of Service %s/%s: %s", *key, error)
+                    self.retries.add(key, error)
+
+    async def _settle_again(self, key: Key) -> None:
+        if (service := self._service(key)) is not None and self._granted is not None and not self._is_pending(key):
+            await self._settle(key, service, self._granted.get(key, ()))
+        self.touch((key,))  # it may have changed meanwhile
 
     async def _settle(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
-        if addresses:
+        shown, allocated = ingress_addresses(service), allocated_addresses(service).split(",")
+        if in_use := [it for it in addresses if it in self._in_use and it not in shown and str(it) in allocated]:
+            if all(self._in_use[it] <= current_time() for it in in_use):
+                now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
+                await self._send(key, in_use_patch(service, in_use, now), STRATEGIC_MERGE_PATCH)
+        elif addresses and str(addresses[0]) in self._held:
             self._taken_back.discard(key)
-            if str(addresses[0]) in self._held:
-                await self._send(key, status_patch(service, addresses, self._ip_mode, self._source), addresses)
-            return
-        may_take_back = self._role is _Role.LEADS or (self._role is _Role.ALONE and key not in self._taken_back)
-        if may_take_back and await self._send(key, clearing_patch(service, self._source), ()):
+            await self._show(key, service, addresses)
+        elif addresses and set(shown) <= set(addresses):
+            self._taken_back.discard(key)
+        elif self._role is _Role.LEADS or (self._role is _Role.ALONE and key not in self._taken_back):
+            # also while the next address is not held yet: the status would let the Service claim the old one again
+            await self._clear(key, service)
+
+    async def _clear(self, key: Key, service: JsonObject) -> None:
+        if await self._send(key, clearing_patch(service, self._source)) is not None:
+            log.info("status of Service %s/%s: no addresses", *key)
             self._taken_back.add(key)
 
-    async def _send(self, key: Key, patch: JsonObject | None, addresses: tuple[IPAddress, ...]) -> bool:
-        """Return whether anything was written."""
+    async def _show(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
+        if names_address(service):
+            patch = status_patch(service, addresses, self._ip_mode, self._source)
+        else:
+            patch = mode_patch(service, self._ip_mode)
+        if (answer := await self._send(key, patch)) is not None:
+            log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)))
+            if not knows_ip_mode(answer):
+                self._ip_mode = ""
+
+    async def _send(self, key: Key, patch: JsonObject | None, kind: str = MERGE_PATCH) -> JsonObject | None:
+        """Return the Service as it is after the patch; None if nothing was written."""
         if patch is None:
-            return False
+            return None
         self.requests += 1
         path = SERVICES.path(*key, "status")
         try:
-            answer = await self._api.request(
-                "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+            return await self._api.request(
+                "PATCH", path, body=patch, content_type=kind, timeout_seconds=REQUEST_SECONDS
             )
         except (Conflict, NotFound):
-            return False
+            return None
         except Invalid as error:
             log.warning("the server refuses the status of Service %s/%s: %s", *key, error)
-            return False
-        log.info("status of Service %s/%s: %s", *key, ", ".join(map(str, addresses)) or "no addresses")
-        if addresses and self._ip_mode and not knows_ip_mode(answer):
-            self._ip_mode = ""
-        return True
+            return None

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
-from kubevip_k8s.pools import allocation_of
+from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
 from kubevip_source_k8s._objects.fields import inner, key_of, objects, text, texts
-from kubevip_source_k8s._objects.service import PREFIX, SOURCES_ANNOTATION
+from kubevip_source_k8s._objects.service import MOST_PORTS, PREFIX, SOURCES_ANNOTATION
 from kubevip_source_k8s._objects.status import WRITTEN
 
 if TYPE_CHECKING:
@@ -53,14 +53,15 @@ def kept_service(value: JsonObject) -> JsonObject:
     }:
         kept["annotations"] = ours
     asked = _picked(spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity"))
-    asked["ports"] = [_picked(port, ("name", "port", "protocol")) for port in objects(spec, "ports")]
+    ports = objects(spec, "ports")[: MOST_PORTS + 1 if asked.get("type") == "LoadBalancer" else None]
+    asked["ports"] = [_picked(port, ("name", "port", "protocol")) for port in ports]
     if sources := texts(spec, "loadBalancerSourceRanges"):
         asked["loadBalancerSourceRanges"] = sources
     if families := texts(spec, "ipFamilies"):
         asked["ipFamilies"] = _shared(tuple(families))
     status = _picked(inner(value, "status"), ("loadBalancer",))
-    if allocation := allocation_of(value):
-        status["conditions"] = [_picked(allocation, ("type", "status", "message"))]
+    if conditions := [it for kind in (ALLOCATED, IN_USE) if (it := condition_of(value, kind))]:
+        status["conditions"] = [_picked(it, ("type", "status", "message")) for it in conditions]
     return {"metadata": kept, "spec": asked, **({"status": status} if status else {})}
 
 

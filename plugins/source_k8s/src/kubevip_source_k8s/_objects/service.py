@@ -1,7 +1,8 @@
 """Reads the wish of a Service of type LoadBalancer.
 
-Pure. Whether a Service is ours says its class; which addresses it gets say its annotation and its specification, never
-its status: another controller may have written the addresses of nodes there, which must not be taken from them.
+Pure. The class says whether a Service is ours; its annotation or its specification says which addresses it gets. An
+address that another load balancer left in the status counts only inside the source's `addresses`: that may be a
+controller that still runs, or one that writes the addresses of nodes there.
 """
 
 from __future__ import annotations
@@ -13,10 +14,11 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import Severity
-from kubevip_k8s.pools import allocated_addresses
+from kubevip_k8s.pools import allocated_addresses, allocation_of, ingress_addresses
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.fields import inner, key_of, number, objects, text, texts
+from kubevip_source_k8s._objects.status import is_marked
 from kubevip_source_k8s._objects.wish import Wish, places_of, read_address
 
 if TYPE_CHECKING:
@@ -47,7 +49,22 @@ MOST_WARNINGS = 16
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 #: More addresses than a dual-stack Service can use are a mistake.
 MOST_ADDRESSES = 16
+#: Where kubevip balances, each port is a load balancer with backends of its own, and may be a socket.
+MOST_PORTS = 256
 _PROTOCOLS = ("TCP", "UDP")
+
+_NO_ADDRESS = (
+    "it names no address, and kubevip runs without pools: set the annotation kube-vip.io/loadbalancerIPs, or apply "
+    "kubevip's manifest with --pool (in a file: the agent cloud-provider)"
+)
+_NOT_ALLOCATED = (
+    "the agent cloud-provider gives addresses, and has not looked at this Service yet; `kubevip status` on the nodes "
+    "says why"
+)
+_CLIENT_HIDDEN = (
+    "the Pods see the node in the place of the client, because kubevip's proxy opens connections of its own; with "
+    "`balance: kube-proxy` or `proxy: nft` they see the client"
+)
 
 
 @frozen(kw_only=True)
@@ -57,6 +74,8 @@ class Rules:
     `only_class`: a Service without a class is not ours. `only_allocated`: it has only the addresses that the cloud
     provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can be
     told which clients to let in, and to keep each at one endpoint; kube-proxy does both by itself.
+    `hides_clients`: it opens TCP connections of its own. `one_per_family`: a Service gets a second address of a family
+    only if its status has that already.
     """
 
     load_balancer_class: str = KUBE_VIP_CLASS
@@ -65,6 +84,8 @@ class Rules:
     only_allocated: bool = False
     balances: bool = False
     knows_clients: bool = False
+    hides_clients: bool = False
+    one_per_family: bool = True
 
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
@@ -78,6 +99,12 @@ def is_ours(service: JsonObject, rules: Rules) -> bool:
     return wanted == rules.load_balancer_class if wanted else not rules.only_class
 
 
+def names_address(service: JsonObject) -> bool:
+    """Say whether a user or a cloud provider has chosen addresses for the Service."""
+    annotation = text(service, "metadata", "annotations", PREFIX + ADDRESSES).strip()
+    return bool(annotation or text(service, "spec", "loadBalancerIP") or allocated_addresses(service))
+
+
 def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
     """Return what a Service asks for; None: nothing, as it is not ours."""
     if not is_ours(service, rules):
@@ -86,7 +113,7 @@ def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
     owner = f"{OWNER}{namespace}/{name}"
     reader = _Reader(service, places_of(owner))
     addresses = tuple(reader.addresses(rules))
-    ports = tuple(reader.ports())
+    ports = tuple(reader.ports(rules))
     sources = reader.sources(rules) if rules.balances else ()
     if sources is None:
         ports = ()  # nobody is let in rather than everybody
@@ -102,6 +129,8 @@ def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
         sources=sources or (),
         has_affinity=rules.knows_clients and reader.wants_affinity,
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
+        shown=reader.shown,
+        advice=tuple(reader.advice(rules)),
         problems=tuple(reader.problems),
     )
 
@@ -111,6 +140,7 @@ class _Reader:
 
     def __init__(self, service: JsonObject, places: Places) -> None:
         self._service, self._places = service, places
+        self.shown = ingress_addresses(service)
         self.problems: list[Problem] = []
 
     def _annotation(self, name: str) -> str:
@@ -125,8 +155,11 @@ class _Reader:
         asked = self._annotation(ADDRESSES)
         if not asked:
             path, asked = ("spec", "loadBalancerIP"), text(self._service, "spec", "loadBalancerIP")
-        if rules.only_allocated:
+        if rules.only_allocated or not asked:
             path, asked = ("status", "conditions"), allocated_addresses(self._service)
+        if not asked and not rules.only_allocated and not is_marked(self._service):
+            inside = (it for it in self.shown if any(it in network for network in rules.permitted))
+            path, asked = ("status", "loadBalancer"), ",".join(map(str, inside))
         parts = [part.strip() for part in asked.split(",") if part.strip()]
         if len(parts) > MOST_ADDRESSES:
             self._problem(f"expected at most {MOST_ADDRESSES} addresses, got {len(parts)}", *path)
@@ -140,9 +173,14 @@ class _Reader:
             except ValueError as error:
                 self._problem(str(error), *path)
                 continue
-            if address not in seen:
-                seen.add(address)
-                yield address
+            if address in seen:
+                continue
+            is_second = any(it.version == address.version for it in seen)
+            if is_second and rules.one_per_family and address not in self.shown:
+                self._problem(f"{address}: a Service gets one IPv{address.version} address; remove the others", *path)
+                continue
+            seen.add(address)
+            yield address
 
     def _check_family(self, address: IPAddress) -> None:
         """Refuse an address that kube-proxy has no rules for: they are of the families of the cluster IPs."""
@@ -153,10 +191,14 @@ class _Reader:
                 "kube-proxy would drop its traffic; set spec.ipFamilyPolicy to PreferDualStack, or remove the address"
             )
 
-    def ports(self) -> Iterator[ServicePort]:
-        for index, port in enumerate(objects(self._service, "spec", "ports")):
+    def ports(self, rules: Rules) -> Iterator[ServicePort]:
+        """Yield the ports. Where kube-proxy balances, they only decide which Services may share an address."""
+        listed = objects(self._service, "spec", "ports")
+        if rules.balances and len(listed) > MOST_PORTS:
+            self._problem(f"kubevip balances the first {MOST_PORTS} ports only; split the Service", "spec", "ports")
+        for index, port in enumerate(listed[:MOST_PORTS]):
             protocol = text(port, "protocol") or "TCP"
-            if protocol not in _PROTOCOLS:
+            if rules.balances and protocol not in _PROTOCOLS:
                 self._problem(
                     f"port {index}: protocol {protocol} is not supported; use {' or '.join(_PROTOCOLS)}",
                     "spec",
@@ -164,6 +206,18 @@ class _Reader:
                 )
             elif 1 <= (value := number(port, "port")) <= 65535:
                 yield ServicePort(number=value, protocol=protocol, name=text(port, "name"))
+
+    def advice(self, rules: Rules) -> Iterator[tuple[str, str]]:
+        """Yield reason and note of the Events that its users should see."""
+        service = self._service
+        if not objects(service, "status", "loadBalancer", "ingress") and not allocation_of(service):
+            if rules.only_allocated:
+                yield "AddressPending", _NOT_ALLOCATED
+            elif not names_address(service):
+                yield "AddressPending", _NO_ADDRESS
+        has_tcp = any(text(port, "protocol") in ("", "TCP") for port in objects(service, "spec", "ports"))
+        if rules.hides_clients and has_tcp and text(service, "spec", "externalTrafficPolicy") == "Local":
+            yield "ClientAddressHidden", _CLIENT_HIDDEN
 
     def sources(self, rules: Rules) -> tuple[Network, ...] | None:
         """Return the networks whose clients are let in, none for all; None where that cannot be enforced."""

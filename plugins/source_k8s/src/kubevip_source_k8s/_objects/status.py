@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kubevip_k8s.pools import IN_USE, condition_of
 from kubevip_source_k8s._objects.fields import objects, text
 
 if TYPE_CHECKING:
@@ -52,6 +53,35 @@ def status_patch(service: JsonObject, addresses: Sequence[IPAddress], ip_mode: s
     if sorted(map(repr, now)) == sorted(map(repr, ingress)) and _mark_of(service) == mark:
         return None
     return _patch(service, ingress, mark)
+
+
+def mode_patch(service: JsonObject, ip_mode: str) -> JsonObject | None:
+    """Return the merge patch that sets `ipMode` in a status that another load balancer left; None if it is so.
+
+    It adds no annotation, so kubevip never clears that status.
+    """
+    ingress = ingress_of(service)
+    if not ip_mode or all(item.get("ipMode", "VIP") == ip_mode for item in ingress if "ip" in item):
+        return None
+    return _patch(service, [{**item, "ipMode": ip_mode} if "ip" in item else item for item in ingress], None)
+
+
+def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) -> JsonObject | None:
+    """Return the strategic merge patch that tells the cloud provider of addresses that another machine answers for.
+
+    :param now: wall-clock time as "2026-11-22T10:15:02Z".
+    """
+    message = ",".join(map(str, addresses))
+    if condition_of(service, IN_USE).get("message") == message:
+        return None
+    condition = {"type": IN_USE, "status": "True", "reason": "Answered", "message": message, "lastTransitionTime": now}
+    version = text(service, "metadata", "resourceVersion")
+    return {"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}}
+
+
+def is_marked(service: JsonObject) -> bool:
+    """Say whether a source of kubevip wrote the status."""
+    return bool(_mark_of(service))
 
 
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:

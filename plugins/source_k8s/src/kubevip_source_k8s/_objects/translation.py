@@ -7,17 +7,20 @@ are.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Hashable, Mapping
 from typing import TYPE_CHECKING, TypeVar
 
 from attrs import evolve, field, frozen
 
-from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, Section, VirtualIP
-from kubevip_source_k8s._objects.endpoints import active, backends_of, resting_of
+from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
+from kubevip_source_k8s._objects.balancers import balancers_of
+from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
+from kubevip_source_k8s._objects.quorum.subnets import Subnets
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from kubevip import Instance, IPAddress, Problem
     from kubevip_source_k8s._objects.endpoints import Endpoint
@@ -36,7 +39,8 @@ class Terms:
 
     `group` holds the addresses; those that only nodes with an endpoint of their own may hold have each a group of its
     name on the election `local_election` ("": the only one that is configured). `instances` are the elections that are
-    the source's own, `groups` the groups.
+    the source's own, `groups` the groups. With `has_device_groups` the addresses of objects that name a device have a
+    group for each device, so that a device that some nodes lack moves no other address.
     """
 
     node: str
@@ -46,6 +50,7 @@ class Terms:
     announcers: tuple[str, ...] = ("address", "arp")
     proxy: str = ""
     local_election: str = ""
+    has_device_groups: bool = False
     instances: tuple[Instance, ...] = ()
     local_instances: tuple[Instance, ...] = ()
     groups: tuple[Group, ...] = ()
@@ -66,12 +71,18 @@ class Translation:
 
 @frozen(kw_only=True)
 class _Grant:
-    """The owners of an address: `sharers` in order of rank, and why the others were refused."""
+    """The owners of an address: `sharers` in order of rank, and why the others were refused.
+
+    `group` is the address's own. `device` names the group that it shares with others of its device. `is_near` says of
+    an address of the common group whether this node has its subnet.
+    """
 
     sharers: tuple[Hashable, ...]
     refused: Mapping[Hashable, Problem] = field(factory=dict[Hashable, "Problem"])
     vip: VirtualIP | None = None
     group: Group | None = None
+    device: str = ""
+    is_near: bool | None = None
 
 
 @frozen(kw_only=True)
@@ -100,6 +111,9 @@ class Translator:
         self._terms, self._may_hold = terms, may_hold
         self._is_drained = False
         self._ban: Ban | None = None
+        self._subnets = Subnets()
+        self._devices: Counter[str] = Counter()
+        self._near: Counter[bool | None] = Counter()
         self._wishes: dict[Hashable, Wish] = {}
         self._endpoints: dict[Key, tuple[Endpoint, ...]] = {}
         self._of_service: dict[Key, dict[Hashable, None]] = {}
@@ -174,13 +188,17 @@ class Translator:
         """Work out again who may hold `address`; None: every address."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
 
+    def set_subnets(self, subnets: Subnets) -> None:
+        """Take over the subnets of this node."""
+        self._subnets = subnets
+        self.look_again(None)
+
     def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
         """Take over whether this node leaves all groups to others; under a `ban` it stands for none."""
         if ban != self._ban:
             self._ban = ban
             self.look_again(None)
-        groups = tuple(evolve(group, is_drained=is_drained) for group in self._terms.groups)
-        self._is_drained, self._terms = is_drained, evolve(self._terms, groups=groups)
+        self._is_drained = is_drained
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
@@ -203,12 +221,20 @@ class Translator:
         return Translation(
             desired=Desired(
                 instances=(*terms.instances, *(terms.local_instances if self._together.with_groups else ())),
-                groups=terms.groups,
+                groups=tuple(self._shared_groups()),
                 parts=self._together.now,
             ),
             problems=self._problems,
             granted=self._granted,
         )
+
+    def _shared_groups(self) -> Iterator[Group]:
+        # One address of a subnet that this node has is enough: else one object could send all others elsewhere.
+        is_far = bool(self._near[False]) and not self._near[True]
+        for group in self._terms.groups:
+            yield evolve(group, is_drained=self._is_drained, is_second_choice=is_far)
+            for device in sorted(filter(None, self._devices)):
+                yield evolve(group, name=f"{group.name}-{device}", is_drained=self._is_drained)
 
     def endpoints(self, service: Key) -> tuple[Endpoint, ...]:
         """Return the endpoints of a Service as they were told."""
@@ -246,57 +272,74 @@ class Translator:
 
     def _grant(self, address: IPAddress) -> None:
         """Decide the owner of `address` and its virtual IP; objects that depend on that are translated again."""
-        claims = sorted(self._claims.get(address, ()), key=lambda key: (self._wishes[key].rank, str(key)))
+
+        def rank(key: Hashable) -> tuple[bool, tuple[str, ...], str]:
+            return address not in self._wishes[key].shown, self._wishes[key].rank, str(key)
+
+        claims = sorted(self._claims.get(address, ()), key=rank)
         self._dirty.update(dict.fromkeys(claims))
         self._together.touch((address,))
+        if (before := self._grants.pop(address, None)) is not None:
+            self._devices -= Counter((before.device,))
+            self._near -= Counter((before.is_near,))
         if not claims:
             self._claims.pop(address, None)
-            self._grants.pop(address, None)
             return
+        grant = self._grants[address] = self._place(address, self._share(address, claims))
+        self._devices[grant.device] += 1
+        self._near[grant.is_near] += 1
+
+    def _share(self, address: IPAddress, claims: Sequence[Hashable]) -> _Grant:
+        """Decide which of the objects that ask for an address have it."""
         first = self._wishes[claims[0]]
         sharers: list[Hashable] = []
         refused: dict[Hashable, Problem] = {}
         taken: dict[tuple[int, str], str] = {}
+        of_node = f"node {self._terms.node} has it as its own; choose another" if self._subnets.is_own(address) else ""
         for key in claims:
             wish = self._wishes[key]
-            if why := self._obstacle(wish, first, taken):
+            if why := of_node or wish.why_not_share(address, first, taken):
                 refused[key] = wish.places.problem(f"{address}: {why}")
                 continue
             sharers.append(key)
             taken.update({(port.number, port.protocol): wish.label for port in wish.ports})
-        granted = [self._wishes[key] for key in sharers]
-        only_local = any(wish.only_local for wish in granted)
-        group = None
-        if only_local:
-            election = self._terms.local_election
-            group = Group(name=str(address), election=election, is_drained=self._is_drained, places=first.places)
+        return _Grant(sharers=tuple(sharers), refused=refused)
+
+    def _place(self, address: IPAddress, grant: _Grant) -> _Grant:
+        """Add the virtual IP and its group, if this node stands for the address."""
+        terms, wishes = self._terms, [self._wishes[key] for key in grant.sharers]
+        local = [wish for wish in wishes if wish.only_local]
+        if not wishes or (local and not any(active(self._local(wish)) for wish in local)):
+            return grant
+        if self._ban is not None or not self._may_hold(address if local else None):
+            return grant
+        first = wishes[0]
         vip = VirtualIP(
             name=str(address),
             address=address,
-            group=group.name if group is not None else self._terms.group,
-            interface=first.interface if first.interface != "auto" else self._terms.interface,
-            announcers=self._terms.announcers,
-            places=first.places if group is not None else first.places_with(GROUP),
+            group=terms.group,
+            interface=first.interface if first.interface != "auto" else terms.interface,
+            announcers=terms.announcers,
+            places=first.places_with(GROUP),
         )
-        stands = not only_local or any(wish.only_local and active(self._local(wish)) for wish in granted)
-        stands = stands and self._ban is None and self._may_hold(address if only_local else None)
-        self._grants[address] = _Grant(
-            sharers=tuple(sharers),
-            refused=refused,
-            vip=vip if stands else None,
-            group=group if stands else None,
-        )
+        is_far = vip.interface == "auto" and self._subnets.lack(address)
+        if local:
+            group = Group(
+                name=vip.name,
+                election=terms.local_election,
+                is_drained=self._is_drained or self._is_ready_only_elsewhere(local),
+                is_second_choice=is_far,
+                places=first.places,
+            )
+            return evolve(grant, vip=evolve(vip, group=group.name, places=first.places), group=group)
+        if terms.has_device_groups and vip.interface != terms.interface:
+            return evolve(grant, vip=evolve(vip, group=f"{terms.group}-{vip.interface}"), device=vip.interface)
+        return evolve(grant, vip=vip, is_near=not is_far)
 
-    def _obstacle(self, wish: Wish, first: Wish, taken: Mapping[tuple[int, str], str]) -> str:
-        """Return why `wish` cannot share the address of `first`; "" if it can."""
-        if wish.service[0] != first.service[0]:
-            return f"{first.label}, of another namespace, already uses it"
-        if wish.interface != first.interface:
-            return f"{first.label} already uses it on interface {first.interface}; use the same one"
-        for port in wish.ports:
-            if (other := taken.get((port.number, port.protocol))) is not None:
-                return f"{other} already uses port {port.number}/{port.protocol} of it; choose another port or address"
-        return ""
+    def _is_ready_only_elsewhere(self, wishes: Sequence[Wish]) -> bool:
+        """Say whether all endpoints on this node are terminating, and another node has a ready one."""
+        ready = {it.node for wish in wishes for it in self.endpoints(wish.service) if it.is_ready and it.node}
+        return bool(ready) and self._terms.node not in ready
 
     def _local(self, wish: Wish) -> tuple[Endpoint, ...]:
         """Return the endpoints of `wish` on this node."""
@@ -324,45 +367,10 @@ class Translator:
         standing = [address for address in granted if self._grants[address].vip is not None]
         balancers: list[LoadBalancer] = []
         if self._terms.balances:
-            for version in (4, 6):
-                bind_to = tuple(str(address) for address in standing if address.version == version)
-                if bind_to:
-                    balancers += self._balancers(wish, version, bind_to, problems)
+            endpoints = self._local(wish) if wish.only_local else self.endpoints(wish.service)
+            balancers, lacking = balancers_of(wish, standing, endpoints, self._terms.proxy)
+            problems += lacking
         return _Part(balancers=tuple(balancers), problems=tuple(problems), granted=tuple(granted))
-
-    def _balancers(
-        self, wish: Wish, version: int, bind_to: tuple[str, ...], problems: list[Problem]
-    ) -> Iterator[LoadBalancer]:
-        endpoints = self._local(wish) if wish.only_local else self.endpoints(wish.service)
-        for port in wish.ports:
-            backends, why = backends_of(endpoints, port, version)
-            if why:
-                problems.append(wish.places.problem(why, *wish.ports_at))
-            protocol = port.protocol.lower()
-            yield LoadBalancer(
-                name=f"{wish.name}:{port.number}/{protocol}{'6' if version == 6 else ''}",
-                protocol=protocol,
-                proxy=self._terms.proxy or protocol,
-                port=port.number,
-                bind_to=bind_to,
-                backends=(*backends, *resting_of(endpoints, port, version)),
-                options=_options(wish, self._terms.proxy or _PROXIES[protocol]),
-                places=wish.places,
-            )
-
-
-#: The proxy for each transport where the source names none.
-_PROXIES = {"tcp": "tcp", "udp": "nft"}
-
-
-def _options(wish: Wish, proxy: str) -> Mapping[str, object]:
-    """Return what the proxy, tcp or nft, is told of the clients of a Service; both have the same names for it."""
-    data: dict[str, object] = {}
-    if wish.has_affinity:
-        data["clientAffinity"] = True
-    if wish.sources:
-        data["sourceRanges"] = [str(it) for it in wish.sources]
-    return {proxy: Section(provider=proxy, data=data)} if data else {}
 
 
 def _with(

@@ -10,7 +10,7 @@ from attrs import field, frozen
 from kubevip import Place, Places, why_unusable
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
     from kubevip import IPAddress, Problem
     from kubevip_source_k8s._objects.endpoints import ServicePort
@@ -27,7 +27,8 @@ class Wish:
     "Service shop/web"; `path` is where in it this is asked for, and `ports_at` where below that the ports are named.
     `only_local`: only a node that has an endpoint of its own may hold the addresses. `sources`: only clients of these
     networks are let in, everybody where there are none. `has_affinity`: all connections of one client address go to one
-    endpoint.
+    endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank. `advice`: reason and note
+    of Events that tell its users of something that is no error.
     """
 
     owner: str
@@ -41,6 +42,8 @@ class Wish:
     sources: tuple[Network, ...] = ()
     has_affinity: bool = False
     rank: tuple[str, ...] = ()
+    shown: tuple[IPAddress, ...] = ()
+    advice: tuple[tuple[str, str], ...] = ()
     problems: tuple[Problem, ...] = field(default=(), eq=False)
 
     @property
@@ -57,6 +60,20 @@ class Wish:
     def places(self) -> Places:
         """The place of the object, for problems."""
         return places_of(self.owner, self.path)
+
+    def why_not_share(self, address: IPAddress, first: Wish, taken: Mapping[tuple[int, str], str]) -> str:
+        """Return why it cannot share `address` with `first`; "" if it can.
+
+        :param taken: the label of the wish that has each port (number, protocol) of the address.
+        """
+        if self.service[0] != first.service[0] and address not in self.shown:  # other load balancers permit that
+            return f"{first.label}, of another namespace, already uses it"
+        if self.interface != first.interface:
+            return f"{first.label} already uses it on interface {first.interface}; use the same one"
+        for port in self.ports:
+            if (other := taken.get((port.number, port.protocol))) is not None:
+                return f"{other} already uses port {port.number}/{port.protocol} of it; choose another port or address"
+        return ""
 
     def places_with(self, group: Place) -> Places:
         """Return the places of its virtual IP, whose group is written at `group` and not in the object."""

@@ -9,8 +9,11 @@ from attrs import frozen
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-#: Its key counts, whatever the value. kubeadm gives it to every node of the control plane.
+#: kubeadm gives it to every node of the control plane.
 EXCLUDED = "node.kubernetes.io/exclude-from-external-load-balancers"
+
+#: These values exclude nothing, as in Kubernetes' service controller (strconv.ParseBool); any other does, also none.
+NOT_EXCLUDED = ("0", "f", "F", "false", "False", "FALSE")
 
 _REMEDIES = {
     "cordoned": "Run `kubectl uncordon {node}`",

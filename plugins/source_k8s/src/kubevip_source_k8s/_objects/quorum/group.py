@@ -60,6 +60,11 @@ def new_secret(name: str, founder: str, seed: bytes) -> JsonObject:
     }
 
 
+def is_empty(secret: JsonObject) -> bool:
+    """Say whether a Secret is as the manifest makes it: no node has founded a group yet."""
+    return not inner(secret, "data")
+
+
 def founding_of(secret: JsonObject) -> Founding:
     """Return what a Secret says.
 
@@ -72,7 +77,7 @@ def founding_of(secret: JsonObject) -> Founding:
         except (binascii.Error, UnicodeDecodeError):
             found[name] = ""
         if not found[name]:
-            raise GroupError(f"{name} is missing in it; delete the Secret, and the nodes make a new group")
+            raise GroupError(f"{name} is missing in the Secret; remove all its data, and the nodes make a new group")
     return Founding(key=found[KEY], founder=found[FOUNDER])
 
 

@@ -1,0 +1,33 @@
+"""The subnets of this node, which say whether its neighbours look for an address here. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    from ipaddress import IPv4Interface, IPv6Interface
+
+    from kubevip import IPAddress, Machine
+
+
+@frozen
+class Subnets:
+    """The node's own addresses, each with its subnet; none where they are not known."""
+
+    own: frozenset[IPv4Interface | IPv6Interface] = frozenset()
+
+    @classmethod
+    def of(cls, machine: Machine) -> Subnets:
+        """Return those of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
+        found = (it for device in machine.interfaces for it in device.addresses)
+        return cls(frozenset(it for it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local))
+
+    def is_own(self, address: IPAddress) -> bool:
+        """Say whether it is an address of the node itself."""
+        return any(address == it.ip for it in self.own)
+
+    def lack(self, address: IPAddress) -> bool:
+        """Say whether the subnets are known, and none of them has `address`."""
+        return bool(self.own) and not any(address in it.network for it in self.own)
