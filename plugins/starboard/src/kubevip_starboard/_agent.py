@@ -1,57 +1,93 @@
-"""Keeps the packet filter as the pools want it, whatever happens to either."""
+"""Keeps the addresses that kubevip serves in the packet filter, whatever happens to either."""
 
 from __future__ import annotations
 
 import logging
+import math
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, create_task_group, move_on_after, to_thread
+from anyio import CancelScope, CapacityLimiter, create_task_group, current_time, move_on_after, to_thread
 
-from kubevip import Health, Latest, Level
+from kubevip import Health, Latest, Level, Severity
 from kubevip.errors import AgentError
+from kubevip_starboard._rules.served import held_in, without_own
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from kubevip import Machine
+    from kubevip_k8s import PoolMaps
+    from kubevip_k8s.pools import Pools
     from kubevip_starboard._backends.backend import Backend
-    from kubevip_starboard._pools import PoolRanges
     from kubevip_starboard._rules.ranges import Ranges
 
 log = logging.getLogger("kubevip.starboard")
+
+#: The machine's addresses are read so often; until the rules follow a takeover, kube-proxy serves the address.
+LOOK_SECONDS = 1.0
+#: Where there are thousands of addresses, the pause is so many times as long as reading them took.
+PAUSE_PER_WORK = 50
 
 
 class Starboard:
     """Keeps ranges in the packet filter while it runs.
 
-    :param pools: where the ranges come from; None: they are `ranges`, for good.
+    :param machine: reads the addresses of this machine.
+    :param pools: of these, the addresses are kept that a kubevip holds here. None: all of `ranges` are kept, but for
+        the machine's own addresses.
     """
 
-    def __init__(self, backend: Backend, *, pools: PoolRanges | None = None, ranges: Ranges | None = None) -> None:
-        self._backend, self._pools = backend, pools
-        self._wanted = pools.ranges if pools is not None else Latest(ranges)
+    def __init__(
+        self,
+        backend: Backend,
+        machine: Callable[[], Machine],
+        *,
+        pools: PoolMaps | None = None,
+        ranges: Ranges | None = None,
+    ) -> None:
+        self._backend, self._machine, self._pools = backend, machine, pools
+        self._ranges: Latest[Ranges | None] = Latest(ranges if pools is None else None)
+        self._choose = without_own if pools is None else held_in
         self._limiter = CapacityLimiter(1)  # a backend is used by one thread at a time
+        self._kept: Ranges | None = None
         self._problem = ""
+        self._pool_problems: tuple[str, ...] = ()
         self._is_removed = False  # an earlier process may have left rules
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Keep the ranges until cancelled; report each failure, and try again."""
         async with create_task_group() as tg:
             if self._pools is not None:
-                tg.start_soon(self._pools.run)
+                tg.start_soon(self._pools.run, self._on_pools)
+            check_at = -math.inf
             while True:
-                wanted = await self._wanted.wait_until(lambda ranges: ranges is not None)
-                await self._keep(wanted or {}, report)
-                with move_on_after(self._backend.look_seconds):
-                    await self._wanted.wait_for_change(wanted)
+                ranges = await self._ranges.wait_until(lambda ranges: ranges is not None)
+                began = current_time()
+                wanted = await to_thread.run_sync(self._read_wanted, ranges or {}, limiter=self._limiter)
+                pause = max(LOOK_SECONDS, PAUSE_PER_WORK * (current_time() - began))
+                if wanted != self._kept or current_time() >= check_at:
+                    await self._keep(wanted, report)
+                    self._kept, check_at = wanted, current_time() + self._backend.look_seconds
+                with move_on_after(min(pause, check_at - current_time())):
+                    await self._ranges.wait_for_change(ranges)
 
     def status(self) -> Mapping[str, object]:
         """Return what `kubevip status` shows of it."""
-        ranges = self._wanted.value
+        ranges = self._ranges.value
+        unread = [self._pools.problem] if self._pools is not None and self._pools.problem else []
         return {
             "backend": self._backend.name,
             "networks": None if ranges is None else sum(map(len, ranges.values())),
-            "problems": [] if self._pools is None else list(self._pools.problems),
+            "problems": [*unread, *self._pool_problems],
         }
+
+    def _on_pools(self, pools: Pools) -> None:
+        self._pool_problems = tuple(str(problem) for problem in pools.problems if problem.severity is Severity.ERROR)
+        if (ranges := {key: pool.networks for key, pool in pools.pools.items()}) != self._ranges.value:
+            self._ranges.set(ranges)
+
+    def _read_wanted(self, ranges: Ranges) -> Ranges:
+        return self._choose(ranges, self._machine())
 
     async def remove(self) -> None:
         """Take all rules back, also when cancelled; a problem is logged."""

@@ -20,17 +20,16 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_starboard(config: StarboardConfig, host: Host) -> AsyncGenerator[Agent]:
     """Open the agent; the rules are gone when it is left, unless they are to stay."""
-    from kubevip_k8s import open_api
+    from kubevip_k8s import PoolMaps, open_api
     from kubevip_starboard._agent import Starboard
     from kubevip_starboard._backends.choice import make_backend
-    from kubevip_starboard._pools import PoolRanges
 
     async with AsyncExitStack() as stack:
         pools = None
         if not config.ranges:
-            pools = PoolRanges(await stack.enter_async_context(open_api(config.access)), config, host.rng)
+            pools = PoolMaps(await stack.enter_async_context(open_api(config.access)), config, host.rng)
         backend = stack.enter_context(closing(make_backend(config.backend, host.instance)))
-        agent = Starboard(backend, pools=pools, ranges={"ranges": config.ranges})
+        agent = Starboard(backend, host.machine, pools=pools, ranges={"ranges": config.ranges})
         try:
             yield agent
         finally:
