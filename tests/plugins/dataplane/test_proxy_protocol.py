@@ -23,7 +23,9 @@ def test_header_is_read_as_it_was_written(source: tuple[str, int], target: tuple
     assert encode_header("v1", source, target) == line
     host = source[0].removeprefix("::ffff:")
     for header in (line, encode_header("v2", source, target)):
-        assert decode_header(header + b"GET /") == Origin(host, source[1], len(header))
+        origin = decode_header(header + b"GET /")
+        assert (origin.header, origin.source) == (header, (host, source[1]))
+        assert (origin.pass_on("v1"), origin.pass_on("v2")) == (line, encode_header("v2", source, target))
         assert [decode_header(header[:size]) for size in range(1, len(header))] == [None] * (len(header) - 1)
 
 
@@ -31,7 +33,7 @@ def test_header_is_read_as_it_was_written(source: tuple[str, int], target: tuple
     "header", [b"PROXY UNKNOWN\r\n", b"PROXY UNKNOWN x y\r\n", b"\r\n\r\n\0\r\nQUIT\n\x20\x00\x00\x03abc"]
 )
 def test_header_without_an_address_is_skipped(header: bytes) -> None:
-    assert decode_header(header + b"x") == Origin("", 0, len(header))
+    assert decode_header(header + b"x") == Origin(header)
 
 
 @pytest.mark.parametrize(
@@ -42,6 +44,8 @@ def test_header_without_an_address_is_skipped(header: bytes) -> None:
         b"PROXY TCP4 2001:db8::7 192.0.2.1 40000 443\r\n",
         b"PROXY TCP6 192.0.2.7 192.0.2.1 40000 443\r\n",
         b"PROXY TCP4 300.0.2.7 192.0.2.1 40000 443\r\n",
+        b"PROXY TCP4 192.0.2.7 192.0.2.1 70000 443\r\n",
+        b"PROXY TCP4 192.0.2.7 1.2 40000 443\r\n",
         b"PROXY " + b"x" * 110,
         b"\r\n\r\n\0\r\nQUIT\n\x31\x11\x00\x0c" + bytes(12),
         b"\r\n\r\n\0\r\nQUIT\n\x21\x11\x00\x04" + bytes(4),

@@ -31,6 +31,8 @@ class TcpBench(Bench):
             "proxyProtocolFrom": [],
             "clientAffinity": False,
             "sourceRanges": [],
+            "routes": [],
+            "closeConnections": False,
         }
         assert not options.keys() - wire.keys()
         return {**wire, **options}

@@ -4,24 +4,50 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from kubevip import Description
+from kubevip import Description, Severity
+from kubevip_dataplane.options import path_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from kubevip import Backend, LoadBalancer, Outlook, Problem, VirtualIP
 
 
-def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook) -> Description:
+def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses_paths: bool = False) -> Description:
     """Return a line per load balancer: "6443/tcp on api4, api6 -> 192.168.0.70:6443 .71:6443 (worker)".
 
     :param workers: how many there are; "kernel": the kernel does it.
+    :param uses_paths: whether the proxy puts the path of a backend's URL before the path of each request.
     """
+    problems = [problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)]
+    if not uses_paths:
+        problems += [problem for balancer in outlook.load_balancers for problem in _unused_paths(balancer)]
     return Description(
         lines=tuple(_line(balancer, workers) for balancer in outlook.load_balancers),
         firewall=tuple(f"in {_port(balancer)} to {_to(balancer, outlook)}" for balancer in outlook.load_balancers),
-        problems=tuple(problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)),
+        problems=tuple(problems),
     )
+
+
+def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable[Sequence[str]]) -> Iterator[Problem]:
+    """Yield a problem for each backend that one of `routes`, in the options `section`, names and `balancer` lacks."""
+    known = dict.fromkeys(map(str, balancer.backends))
+    for index, names in enumerate(routes):
+        for at, name in enumerate(names):
+            if name not in known:
+                message = f"{name} is no backend of this load balancer (there is {', '.join([*known][:10]) or 'none'})"
+                yield balancer.places.problem(message, section, "routes", index, "backends", at)
+
+
+def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:
+    """Find paths in the URLs of backends. Only in HTTP would a user count on one, so only there it is an error."""
+    severity = Severity.ERROR if balancer.protocol == "http" else Severity.WARNING
+    for index, backend in enumerate(balancer.backends):
+        if path := path_of(backend):
+            message = (
+                f"proxy {balancer.proxy} cannot use the path {path[:80]} of this url: remove it, or use proxy http"
+            )
+            yield balancer.places.problem(message, "backends", index, severity=severity)
 
 
 def _line(balancer: LoadBalancer, workers: int | str) -> str:

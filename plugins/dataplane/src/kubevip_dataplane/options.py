@@ -2,15 +2,29 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
+from urllib.parse import urlsplit
 
 from attrs import field, frozen
 
 from kubevip import Duration
 
 if TYPE_CHECKING:
+    from kubevip import Backend
     from kubevip_dataplane._messages import Message
+
+
+def path_of(backend: Backend) -> str:
+    """Return the path of a backend's URL without the last slash; "" if it has none."""
+    return urlsplit(backend.url).path.rstrip("/") if backend.url else ""
+
+
+def check_host_pattern(pattern: str) -> None:
+    """Raise ValueError unless `pattern` is a host name, or `*.` and a domain."""
+    if not re.fullmatch(r"(?:\*\.)?[\w-]{1,63}(?:\.[\w-]{1,63}){0,126}", pattern, re.ASCII):
+        raise ValueError(f"expected a name like shop.example.org or *.example.org, got {pattern[:80]!r}")
 
 
 @frozen(kw_only=True)

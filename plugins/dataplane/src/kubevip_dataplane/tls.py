@@ -114,9 +114,13 @@ class TlsSocket:
             self._sock.shutdown(how)
 
     def close(self) -> None:
-        """Say that nothing more is sent, if that goes at once, and close the socket."""
+        """Say that nothing more is sent, if that goes at once, and close the socket.
+
+        A socket that is being reset (SO_LINGER) says nothing: its peer would take a part for the whole (RFC 9112 9.8).
+        """
         try:
-            self._tls.shutdown()
+            if not self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER):
+                self._tls.shutdown()
         except OSError:
             pass  # it is gone, or does not listen
         self._sock.close()

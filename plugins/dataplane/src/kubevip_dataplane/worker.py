@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING
 from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends, Target
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._messages import Message
-from kubevip_dataplane._worker.admission.proxy_protocol import encode_header
+from kubevip_dataplane._worker.admission.proxy_protocol import Origin, encode_header
 from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 from kubevip_dataplane._worker.end import WATCH, WATCH_ALL, End, Pair
 from kubevip_dataplane._worker.listener import BalancedListener
 from kubevip_dataplane._worker.loop import Loop, Source
 from kubevip_dataplane._worker.pipes import PIPE_BYTES, Pipe
+from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 from kubevip_dataplane._worker.relayed import Settings
 from kubevip_dataplane._worker.session import Notices, Relay, RelayListener, Session
 from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream
@@ -49,8 +50,11 @@ __all__ = [
     "Loop",
     "Message",
     "Notices",
+    "Origin",
     "Pair",
     "Pipe",
+    "Probe",
+    "ProbeSettings",
     "Relay",
     "RelayListener",
     "Rendezvous",

@@ -27,7 +27,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "proxyProtocolFrom": [str(network) for network in options.proxy_protocol_from],
         "clientAffinity": options.client_affinity,
         "cookieAffinity": options.cookie_affinity,
-        "routes": [(route.host, route.path, route.backends) for route in options.routes],
+        "routes": [{"host": it.host, "path": it.path, "backends": it.backends} for it in options.routes],
         "trustedProxies": [str(network) for network in options.trusted_proxies],
         "requestId": options.request_id,
         "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),

@@ -30,11 +30,17 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
     """Say what would be served here."""
-    from kubevip_dataplane.description import describe
-    from kubevip_proxy_http._routes import find_unknown_backends
+    from kubevip_dataplane.description import describe, find_unknown_backends
 
-    described = describe(config.workers, outlook)
-    return evolve(described, problems=(*described.problems, *find_unknown_backends(outlook)))
+    described = describe(config.workers, outlook, uses_paths=True)
+    unknown = (
+        problem
+        for balancer in outlook.load_balancers
+        for options in balancer.options.values()
+        if isinstance(options, HttpOptions)
+        for problem in find_unknown_backends(balancer, "http", (route.backends for route in options.routes))
+    )
+    return evolve(described, problems=(*described.problems, *unknown))
 
 
 async def examine_http(config: HttpConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -112,7 +112,7 @@ class KernelListener:
         await self._table.settle()
         if self._table.problem.value:
             raise ProxyError(f"load balancer {self._listener.name!r}: {self._table.problem.value}")
-        log.info("balancing listener=%s on=%s backends=%d", self._listener.name, self._on, len(self._backends))
+        log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._backends))
 
     async def run(self) -> None:
         """End the connections to backends that are gone when it is time."""
@@ -163,7 +163,7 @@ class KernelListener:
                 began = {one.tuple_ for one in mine}  # a successor may have others
                 mine = [one for one in await self._connections() if one.tuple_ in began]
             await self._endings.end(mine)
-            log.info("closed listener=%s on=%s", self._listener.name, self._on)
+            log.info("closed listener=%r on=%s", self._listener.name, self._on)
 
     async def _connections(self) -> list[Connection]:
         """Return the connections that this listener led: on every address, others lead some, too."""

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from ipaddress import IPv4Network, IPv6Network
 from typing import Literal
 
 from attrs import field, frozen
 
 from kubevip import Duration
-from kubevip_dataplane.options import BackendLimit
+from kubevip_dataplane.options import BackendLimit, check_host_pattern
 
 
 @frozen(kw_only=True)
@@ -22,6 +23,21 @@ class TcpConfig:
     def __attrs_post_init__(self) -> None:
         if self.workers != "auto" and not 1 <= self.workers <= 256:
             raise ValueError(f"workers: expected auto or an integer 1-256, got {self.workers}")
+
+
+@frozen(kw_only=True)
+class Route:
+    """Connections of TLS that go to some of the backends only. The backends end TLS; the proxy needs no certificate."""
+
+    server_name: str
+    """The name that the client asks for (SNI), or `*.example.org` for all below it."""
+    backends: tuple[str, ...]
+    """The backends of this load balancer that serve these connections, as `HOST:PORT`."""
+
+    def __attrs_post_init__(self) -> None:
+        check_host_pattern(self.server_name)
+        if not self.backends:
+            raise ValueError("backends lists nothing: name the backends that serve this name")
 
 
 @frozen(kw_only=True)
@@ -54,7 +70,10 @@ class TcpOptions:
     """Whether all connections of one client address go to one backend for as long as it is up. All workers and nodes
     choose the same. Clients behind one translated address share a backend."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are let in; all others are reset. Default: everybody."""
+    """Networks whose clients are let in; all others are reset. Default: everybody. Behind a proxy of
+    `proxyProtocolFrom` the client is the one that its header names."""
+    routes: tuple[Route, ...] = ()
+    """Which backends serve a server name of TLS. Other connections go to the backends that no route names."""
     proxy_protocol: Literal["v1", "v2"] | None = None
     """Whether each connection to a backend begins with the address of its client (PROXY protocol), and in which
     version. Only for backends that expect it."""
@@ -78,5 +97,7 @@ class TcpOptions:
             problems.append(f"tries: expected an integer 1-16, got {self.tries}")
         if not 1 <= self.max_connections <= 1_000_000:
             problems.append(f"maxConnections: expected an integer 1-1000000, got {self.max_connections}")
+        names = Counter(route.server_name.lower() for route in self.routes)
+        problems += [f"routes: {name} has {count} routes; keep one" for name, count in names.items() if count > 1]
         if problems:
             raise ValueError("; ".join(problems))

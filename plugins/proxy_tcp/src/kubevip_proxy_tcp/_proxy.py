@@ -23,5 +23,6 @@ def wire_options(options: TcpOptions, workers: int) -> Message:
         "proxyProtocol": options.proxy_protocol,
         "proxyProtocolFrom": [str(network) for network in options.proxy_protocol_from],
         "clientAffinity": options.client_affinity,
+        "routes": [{"serverName": route.server_name, "backends": route.backends} for route in options.routes],
         "sourceRanges": [str(it) for it in options.source_ranges],
     }

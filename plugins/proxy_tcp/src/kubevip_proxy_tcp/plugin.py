@@ -5,6 +5,8 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip import Provider, hookimpl
 from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
 
@@ -28,9 +30,17 @@ async def open_tcp(config: TcpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 def describe_tcp(config: TcpConfig, outlook: Outlook) -> Description:
     """Say what would be served here."""
-    from kubevip_dataplane.description import describe
+    from kubevip_dataplane.description import describe, find_unknown_backends
 
-    return describe(config.workers, outlook)
+    described = describe(config.workers, outlook)
+    unknown = (
+        problem
+        for balancer in outlook.load_balancers
+        for options in balancer.options.values()
+        if isinstance(options, TcpOptions)
+        for problem in find_unknown_backends(balancer, "tcp", (route.backends for route in options.routes))
+    )
+    return evolve(described, problems=(*described.problems, *unknown))
 
 
 async def examine_tcp(config: TcpConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -43,6 +43,7 @@ class Target:
         "is_silent",
         "key",
         "name",
+        "path",
         "reason",
         "transferred_bytes",
         "unanswered",
@@ -57,6 +58,8 @@ class Target:
         self.name = name or host
         """The name that its certificate has to bear: the host as it was configured."""
         self.is_encrypted = is_encrypted
+        self.path = b""
+        """The path of its URL without the last slash: it goes before the path of each request."""
         self.connections = 0
         """Clients that it serves now, in this process."""
         self.accepted = self.transferred_bytes = 0
@@ -88,7 +91,12 @@ class Target:
             is_encrypted=bool(wire["isEncrypted"]),
         )
         target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
+        target.path = str(wire.get("path", "")).encode()
         return target
+
+    def is_among(self, names: frozenset[str]) -> bool:
+        """Return whether `names` has it as "HOST:PORT", by its address or by the name that it was configured with."""
+        return self.key in names or f"{self.name}:{self.address[1]}" in names
 
 
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit.
@@ -103,6 +111,7 @@ class Backends:
     :param is_least_first: the one that serves the fewest clients for its weight comes next, whosever turn it is.
     :param most_each: clients that one may serve at a time; 0: there is no limit.
     :param slow_seconds: how long the share of one that came up, or was added, grows.
+    :param routed: the backends that any route names.
     """
 
     def __init__(
@@ -112,7 +121,10 @@ class Backends:
         is_least_first: bool = False,
         most_each: int = 0,
         slow_seconds: float = 0.0,
+        routed: frozenset[str] = frozenset(),
     ) -> None:
+        self._routed = routed
+        self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
         self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
         self._growing: dict[int, float | None] = {}  # those whose share grows, and since when; None: the next choice
         self._grow_at = 0.0
@@ -151,6 +163,7 @@ class Backends:
                 if old.illness and not target.illness:
                     self._grow_from_now(len(kept))
                 old.weight, old.illness, old.is_backup = target.weight, target.illness, target.is_backup
+                old.name, old.path = target.name, target.path
                 target = old
             elif known:
                 self._grow_from_now(len(kept))
@@ -164,7 +177,19 @@ class Backends:
         self._down = sum(1 for target in kept if target.reason)
         is_even = not self._is_least_first and not self._most_each and len({*weights}) == 1
         self._circle = cycle([kept[index] for index in self._all]) if is_even and self._all else None
+        self._of_routes.clear()
         self.changes += 1
+
+    def of_route(self, names: frozenset[str]) -> Callable[[str], bool]:
+        """Return `among` for a route that names these backends; without names, for the backends that no route names."""
+        among = self._of_routes.get(names)
+        if among is None:
+            if names:
+                keys = {target.key for target in self._targets if target.is_among(names)}
+            else:
+                keys = {target.key for target in self._targets if not target.is_among(self._routed)}
+            among = self._of_routes[names] = keys.__contains__
+        return among
 
     def choose(
         self,

@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip import BackendHealth, ListenerHealth
+from kubevip import BackendHealth, ListenerHealth, RequestCounts
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from kubevip import Backend
 
@@ -29,6 +29,7 @@ class Traffic:
 
 _NOT_COUNTED: Mapping[str, Traffic] = {}
 _UNUSED = Traffic()
+_NO_REQUESTS = RequestCounts()
 
 
 def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequence[int]]]) -> dict[str, Traffic]:
@@ -40,11 +41,24 @@ def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequ
     return sums
 
 
-class HealthTeller:
-    """Tells how the listener `name` does, and remembers since when each backend has been down."""
+def add_requests(counts: Iterable[RequestCounts]) -> RequestCounts:
+    """Return the sum of `counts`."""
+    parts = [RequestCounts(), *counts]
+    return RequestCounts(
+        by_class=tuple(map(sum, zip(*(part.by_class for part in parts), strict=True))),
+        by_latency=tuple(map(sum, zip(*(part.by_latency for part in parts), strict=True))),
+        sum_seconds=sum(part.sum_seconds for part in parts),
+    )
 
-    def __init__(self, name: str, report: Callable[[ListenerHealth], None]) -> None:
-        self._name, self._report = name, report
+
+class HealthTeller:
+    """Tells how the listener `name` does, and remembers since when each backend has been down.
+
+    :param needs_backends: False for a listener that answers by itself, so that having no backend is no problem.
+    """
+
+    def __init__(self, name: str, report: Callable[[ListenerHealth], None], *, needs_backends: bool = True) -> None:
+        self._name, self._report, self._needs_backends = name, report, needs_backends
         self._told: ListenerHealth | None = None
         self._down_since: dict[str, float] = {}
 
@@ -59,19 +73,23 @@ class HealthTeller:
         accepted: int = 0,
         connect_errors: int = 0,
         traffic: Mapping[str, Traffic] = _NOT_COUNTED,
+        requests: Mapping[str, RequestCounts] | None = None,
+        is_broken: bool = False,
     ) -> ListenerHealth | None:
         """Report on `backends`, except those of weight 0; return the report, or None if nothing changed.
 
         :param down: why backends are down, by `str(backend)`.
         :param traffic: each backend's share of the connections, likewise, if that is counted.
+        :param requests: the requests that each backend answered, likewise; those under other keys count for the
+            listener alone. None: requests are not counted.
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
         """
         now = time()
         self._down_since = {key: self._down_since.get(key, now) for key in down}
-        known = tuple(self._backend(backend, down, traffic) for backend in backends if backend.weight)
-        if not known:
+        known = tuple(self._backend(backend, down, traffic, requests) for backend in backends if backend.weight)
+        if not known and self._needs_backends:
             problem = problem or "it has no backends: clients are turned away"
-        elif not any(backend.is_up for backend in known):
+        elif known and not any(backend.is_up for backend in known):
             problem = problem or f"none of its {len(known)} backends answers"
         health = ListenerHealth(
             connections=connections,
@@ -80,6 +98,8 @@ class HealthTeller:
             problem=problem,
             accepted=accepted,
             connect_errors=connect_errors,
+            is_broken=is_broken,
+            requests=None if requests is None else add_requests(requests.values()),
         )
         if health == self._told:
             return None
@@ -88,7 +108,13 @@ class HealthTeller:
         self._report(health)
         return health
 
-    def _backend(self, backend: Backend, down: Mapping[str, str], traffic: Mapping[str, Traffic]) -> BackendHealth:
+    def _backend(
+        self,
+        backend: Backend,
+        down: Mapping[str, str],
+        traffic: Mapping[str, Traffic],
+        requests: Mapping[str, RequestCounts] | None,
+    ) -> BackendHealth:
         key = str(backend)
         counted = traffic.get(key)
         return BackendHealth(
@@ -99,6 +125,7 @@ class HealthTeller:
             connections=None if counted is None else counted.connections,
             accepted=None if counted is None else counted.accepted,
             transferred_bytes=None if counted is None else counted.transferred_bytes,
+            requests=None if requests is None else requests.get(key, _NO_REQUESTS),
         )
 
     def _log(self, health: ListenerHealth) -> None:
@@ -106,6 +133,6 @@ class HealthTeller:
         for one in health.backends:
             was_up = one.backend not in before or before[one.backend].is_up
             if was_up and not one.is_up:
-                logger.warning("backend down listener=%s backend=%s reason=%r", self._name, one.backend, one.reason)
+                logger.warning("backend down listener=%r backend=%s reason=%r", self._name, one.backend, one.reason)
             elif one.is_up and not was_up:
-                logger.info("backend up listener=%s backend=%s", self._name, one.backend)
+                logger.info("backend up listener=%r backend=%s", self._name, one.backend)

@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, Event, current_time
 from attrs import field, frozen
 
-from kubevip import Serving
-from kubevip_dataplane._backends.health import HealthTeller, add_traffic
+from kubevip import RequestCounts, Serving
+from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
 from kubevip_dataplane._control.names import is_literal
+from kubevip_dataplane.options import path_of
 
 if TYPE_CHECKING:
     import socket
@@ -28,6 +29,9 @@ logger = logging.getLogger("kubevip.dataplane")
 #: How long a worker may take to do what it was told, before it is killed: that ends its connections as well.
 OBEY_SECONDS = 0.5
 
+#: The options that say how clients' traffic reaches a backend; its checks go the same way.
+_SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
+
 
 @frozen(kw_only=True)
 class _Report:
@@ -40,6 +44,7 @@ class _Report:
     accepted: int = 0
     connect_errors: int = 0
     traffic: Mapping[str, Sequence[int]] = field(factory=dict[str, Sequence[int]])
+    requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
     has_ended: bool = False
     """Whether that worker is gone, which the pool has logged."""
 
@@ -57,7 +62,7 @@ class ServedListener:
     ) -> None:
         self.name = pool.new_name()
         self._pool, self._listener, self._options, self._sockets = pool, listener, options, tuple(sockets)
-        self._health = HealthTeller(listener.name, report)
+        self._health = HealthTeller(listener.name, report, needs_backends=options.get("needsBackends", True))
         self._backends = tuple(listener.backends)
         self._drain_seconds = 0.0 if listener.is_bound else listener.drain_seconds
         self._reports: dict[int, _Report] = {}
@@ -93,8 +98,10 @@ class ServedListener:
         self._open_in.add(index)
         backends = list(self._wire())
         message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._options}
-        if index == 0 and self._listener.health_check is not None:
-            message["check"] = wire_check(self._listener.health_check)
+        if (check := self._listener.health_check) is not None:
+            message["options"] = {**self._options, "closeConnections": check.close_connections}
+            if index == 0:
+                message["check"] = wire_check(check) | {key: self._options.get(key) for key in _SHARED_WITH_CHECKS}
         return message, self._sockets[index]
 
     def handle_message(self, index: int, message: Message) -> None:
@@ -114,6 +121,10 @@ class ServedListener:
                     accepted=int(message["accepted"]),
                     connect_errors=int(message["connectErrors"]),
                     traffic=message.get("traffic", {}),
+                    requests={
+                        key: RequestCounts(by_class=tuple(classes), by_latency=tuple(latencies), sum_seconds=seconds)
+                        for key, (classes, latencies, seconds) in message.get("requests", {}).items()
+                    },
                 )
                 self._report()
             case "checked":
@@ -177,18 +188,29 @@ class ServedListener:
         for backend in self._backends:
             if not is_literal(backend.address) and self._pool.names.address(backend.address) is None:
                 down[str(backend)] = self._pool.names.problem(backend.address)
+        problems = (report.problem for report in self._reports.values() if report.problem)
         told = self._health.tell(
             self._backends,
             down,
             connections=sum(report.connections for report in self._reports.values()),
             waiting=sum(report.waiting for report in self._reports.values()),
-            problem=next((report.problem for report in self._reports.values() if report.problem), self._check_problem),
+            problem=self._pool.failure or next(problems, self._check_problem),
+            is_broken=bool(self._pool.failure),
+            requests=self._requests() if "latencyBounds" in self._options else None,
             accepted=sum(report.accepted for report in self._reports.values()),
             connect_errors=sum(report.connect_errors for report in self._reports.values()),
             traffic=add_traffic(self._backends, [report.traffic for report in self._reports.values()]),
         )
         if told is not None and not any(report.has_ended for report in self._reports.values()):
             self._pool.troubles.follow(self._title, told.problem)
+
+    def _requests(self) -> dict[str, RequestCounts]:
+        """Return the sums of what the workers have counted, by backend."""
+        counted = [report.requests for report in self._reports.values()]
+        if len(counted) == 1:
+            return dict(counted[0])
+        keys = {key for one in counted for key in one}
+        return {key: add_requests(one[key] for one in counted if key in one) for key in keys}
 
     # Coming and going
 
@@ -197,11 +219,12 @@ class ServedListener:
         if self._listener.is_bound and self._pool.has_many_tenants:
             self._log_level = logging.DEBUG
         self._pool.admit(self)
+        self._pool.on_failure[self] = self._report
         self._pool.names.add(self)
         self._report()
         logger.log(
             self._log_level,
-            "listening listener=%s on=%s backends=%d",
+            "listening listener=%r on=%s backends=%d",
             self._listener.name,
             self._place,
             len(self._listener.backends),
@@ -228,9 +251,10 @@ class ServedListener:
                 await self._pool.predecessors.wait_until_closed(self._listener, OBEY_SECONDS)
         finally:
             self._pool.names.discard(self)
+            self._pool.on_failure.pop(self, None)
             self._pool.troubles.forget(self._title)
             self._pool.forget(self)
-            logger.log(self._log_level, "closed listener=%s on=%s", self._listener.name, self._place)
+            logger.log(self._log_level, "closed listener=%r on=%s", self._listener.name, self._place)
 
     @property
     def _title(self) -> str:
@@ -262,7 +286,8 @@ def wire_backend(backend: Backend, host: str, illness: str) -> Message:
         "host": host,
         "port": backend.port,
         "weight": backend.weight,
-        "name": backend.address,
+        "name": backend.host or backend.address,
+        "path": path_of(backend),
         "isBackup": backend.is_backup,
         "illness": illness,
         "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
@@ -273,7 +298,11 @@ def wire_check(check: BackendCheck) -> Message:
     """Return what a worker is told of `check`."""
     return {
         "type": check.type,
+        "port": check.port,
+        "host": check.host,
         "path": check.path,
+        "sendHex": check.sent_bytes.hex(),
+        "expectHex": check.expected_bytes.hex(),
         "status": check.status,
         "caFile": None if check.ca_file is None else str(check.ca_file),
         "intervalSeconds": check.interval,

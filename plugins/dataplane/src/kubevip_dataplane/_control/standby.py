@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip import Standby
+from kubevip import ListenerHealth, Standby
 from kubevip.errors import ProxyError
 from kubevip_dataplane._control.listening import (
     close_sockets,
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncGenerator, Callable, Sequence
 
-    from kubevip import Backend, Listener, ListenerHealth, Tenure
+    from kubevip import Backend, Listener, Tenure
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
@@ -89,6 +89,13 @@ class StandbyListener:
             await served.leave()
         finally:
             self._leaving.remove(served)
+            if self._pool.failure:
+                self.report_failure()
+
+    def report_failure(self) -> None:
+        """While it does not listen, report whether the workers keep ending: this node should not take the address."""
+        if self._served is None:
+            self._report(ListenerHealth(problem=self._pool.failure, is_broken=bool(self._pool.failure)))
 
 
 @asynccontextmanager
@@ -103,8 +110,12 @@ async def stand_by(
     count = len(pool.workers)
     sockets = pool.predecessors.take_sockets(listener, count) or await reserve_port(listener, count)
     standby = StandbyListener(pool, listener, options, sockets, report)
+    pool.on_failure[standby] = standby.report_failure
     try:
+        if pool.failure:
+            standby.report_failure()
         yield standby
     finally:
+        del pool.on_failure[standby]
         close_sockets(sockets)
         await standby.close()

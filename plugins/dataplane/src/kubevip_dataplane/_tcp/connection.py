@@ -10,10 +10,10 @@ from typing import TYPE_CHECKING, Literal, cast
 from kubevip_dataplane.worker import BUSY, WATCH, WATCH_ALL, End, encode_header
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Hashable
 
     from kubevip_dataplane._tcp.listener import TcpListener
-    from kubevip_dataplane.worker import Socket, Target
+    from kubevip_dataplane.worker import Origin, Socket, Target
 
 #: As much is read of a client before it has a backend: most first messages are shorter.
 FIRST_BYTES = 4 << 10
@@ -30,6 +30,7 @@ class Connection:
         "_host",
         "_is_kept_alive",
         "_listener",
+        "_origin",
         "_server",
         "_tried",
         "active_at",
@@ -40,8 +41,8 @@ class Connection:
         "target",
     )
 
-    def __init__(self, listener: TcpListener, sock: Socket, host: str) -> None:
-        self._listener, self._host = listener, host
+    def __init__(self, listener: TcpListener, sock: Socket, host: str, origin: Origin | None) -> None:
+        self._listener, self._host, self._origin = listener, host, origin
         self._client = End(self, sock, listener.shop)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
@@ -69,8 +70,9 @@ class Connection:
         self._listener.find_backend(self)
 
     @property
-    def line(self) -> None:
+    def line(self) -> Hashable:
         """All connections may use the same backends."""
+        return None
 
     def seek(self) -> bool:
         """Begin to connect to the next backend; reset the client when there is none left to try.
@@ -80,7 +82,7 @@ class Connection:
         listener = self._listener
         client = self._host if listener.options.has_affinity else ""
         while len(self._tried) < listener.options.tries:
-            target = listener.backends.choose(listener.shop.loop.now, self._tried, client)
+            target = self._choose(client)
             if target is BUSY:
                 self.watch_client()
                 return False
@@ -91,6 +93,10 @@ class Connection:
                 return True
         self.reset()
         return True
+
+    def _choose(self, client: str) -> Target | None:
+        listener = self._listener
+        return listener.backends.choose(listener.shop.loop.now, self._tried, client)
 
     def turn_away(self, reason: str) -> None:
         """Reset the client: no backend has room for it."""
@@ -169,6 +175,8 @@ class Connection:
 
     def _header(self, version: Literal["v1", "v2"]) -> bytes:
         """Return what tells the backend of the client."""
+        if self._origin is not None and (header := self._origin.pass_on(version)):
+            return header
         sock = cast("Socket", self._client.sock)
         target: tuple[str, int] = sock.getsockname()[:2]
         try:

@@ -5,24 +5,26 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Literal
 
 from kubevip_dataplane._tcp.connection import Connection
+from kubevip_dataplane._tcp.routed import RoutedConnection, ServerNames
 from kubevip_dataplane.worker import BalancedListener, Settings, Workshop
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
 
-    from kubevip_dataplane.worker import Loop, Message, Notices, Socket, Target
+    from kubevip_dataplane.worker import Loop, Message, Notices, Origin, Socket, Target
 
 
 class TcpSettings(Settings):
     """The options of one load balancer."""
 
-    __slots__ = ("proxy_protocol",)
+    __slots__ = ("proxy_protocol", "routes")
 
     def __init__(self, wire: Message) -> None:
         super().__init__(wire)
         self.proxy_protocol: Literal["v1", "v2"] | None = wire["proxyProtocol"]
         """How backends are told of the client's address; None: they are not."""
+        self.routes = ServerNames(wire["routes"]) if wire.get("routes") else None
 
 
 class TcpListener(BalancedListener[TcpSettings]):
@@ -30,9 +32,11 @@ class TcpListener(BalancedListener[TcpSettings]):
 
     has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
 
-    def new_connection(self, client: Socket, host: str) -> Connection:
+    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Connection:
         """Return the connection of a client that was accepted."""
-        return Connection(self, client, host)
+        if self.options.routes is None:
+            return Connection(self, client, host, origin)
+        return RoutedConnection(self, client, host, origin)
 
 
 class TcpRelay:

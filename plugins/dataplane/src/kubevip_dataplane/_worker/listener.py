@@ -12,16 +12,17 @@ import socket
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
-from kubevip_dataplane._worker.admission.greeting import Greeting
+from kubevip_dataplane._worker.admission.entrance import Entrance
 from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
-from kubevip_dataplane._worker.sockets import LINGER_ZERO, acceptor, count_waiting, new_socket, set_keepalive
+from kubevip_dataplane._worker.sockets import acceptor, count_waiting, new_socket, set_keepalive
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Collection, Sequence
 
     from kubevip_dataplane._backends.backends import Target
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane._worker.admission.proxy_protocol import Origin
     from kubevip_dataplane._worker.admission.queue import Seeker
     from kubevip_dataplane._worker.relayed import Attempt, Relayed
     from kubevip_dataplane._worker.session import Notices
@@ -75,6 +76,7 @@ class BalancedListener(Generic[SettingsT]):
             is_least_first=settings.is_least_first,
             most_each=0 if limit is None else int(limit["connections"]),
             slow_seconds=settings.slow_start_seconds,
+            routed=settings.routed,
         )
         self._queue = None if limit is None else BackendQueue(shop.loop, limit, notices.changed)
         self.connecting: dict[Attempt, None] = {}
@@ -82,7 +84,8 @@ class BalancedListener(Generic[SettingsT]):
         self._loop, self._notices = shop.loop, notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
-        self._greetings: set[Greeting] = set()
+        self._entrance = Entrance(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
+        self._greetings = self._entrance.greetings
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
         self._seen_changes = self.backends.changes
         self._complaint = ""
@@ -96,7 +99,6 @@ class BalancedListener(Generic[SettingsT]):
         listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         listening.setblocking(False)
         self._accept = acceptor(listening)
-        self._is_for_all = not settings.source_ranges and not settings.greeted_by
         self._loop.add(listening.fileno(), self, select.EPOLLIN)
         most_seconds = min(SWEEP_SECONDS, settings.keepalive_seconds)
         self._sweep_seconds = min(self._shortest_timeout() / SWEEPS_PER_TIMEOUT, most_seconds)
@@ -110,8 +112,8 @@ class BalancedListener(Generic[SettingsT]):
 
     # Methods that each proxy overrides
 
-    def new_connection(self, client: Socket, host: str) -> Relayed:
-        """Return the connection of a client that was accepted from the address `host`."""
+    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Relayed:
+        """Return the connection of a client of the address `host`; `origin` is the PROXY header that it came with."""
         raise NotImplementedError
 
     def tidy(self, now: float) -> None:
@@ -151,35 +153,17 @@ class BalancedListener(Generic[SettingsT]):
                     self.complain(error)
                     return
                 continue  # the client has gone again (accept(2): ECONNABORTED and pending network errors)
-            if self._is_for_all or self._is_for(client, host):
-                self._admit(client, host)
+            if self._entrance.is_open:
+                self._admit(client, host, None)
+            else:
+                self._entrance.enter(client, host)
         self._notices.changed()
 
-    def _is_for(self, client: Socket, host: str) -> bool:
-        """Return whether `client` may begin: it may be turned away, or be a proxy that first tells of its client."""
-        if not self.options.source_ranges.has(host):
-            client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
-            client.close()
-            return False
-        greeted_by = self.options.greeted_by
-        if greeted_by and greeted_by.has(host):
-            self._greetings.add(Greeting(self._loop, client, host, self._greeted))
-            return False
-        return True
-
-    def _admit(self, client: Socket, host: str) -> None:
-        connection = self.new_connection(client, host)
+    def _admit(self, client: Socket, host: str, origin: Origin | None) -> None:
+        connection = self.new_connection(client, host, origin)
         self._connections.add(connection)
         self._accepted += 1
         connection.start()
-
-    def _greeted(self, greeting: Greeting, host: str | None) -> None:
-        """Begin with a client that a proxy has told of, or leave the proxy that has told nothing."""
-        self._greetings.discard(greeting)
-        if host is None:
-            greeting.sock.close()
-        else:
-            self._admit(greeting.sock, host)
 
     # Backends
 
@@ -342,6 +326,8 @@ class BalancedListener(Generic[SettingsT]):
         for key in before - self.backends.keys:
             self._leaving[key] = now + drain_seconds
         self._loop.call_at(now + drain_seconds, self._reset_strangers)
+        if self.options.closes_when_down and (ill := {target.key for target in targets if target.illness}):
+            self._reset_connections_to(ill)
         if self._queue is not None:
             self._queue.wake()
         self._notices.changed()
@@ -349,13 +335,17 @@ class BalancedListener(Generic[SettingsT]):
     def _reset_strangers(self) -> None:
         """Reset connections to backends that were removed long enough ago; those that came back meanwhile stay."""
         over = {key for key, when in self._leaving.items() if when <= self.now}
-        for connection in [one for one in self._connections if one.target is not None and one.target.key in over]:
+        self._reset_connections_to(over)
+        for key in over:
+            del self._leaving[key]
+
+    def _reset_connections_to(self, keys: Collection[str]) -> None:
+        """Reset the connections to these backends; clients that none of them has accepted yet try another one."""
+        for connection in [one for one in self._connections if one.target is not None and one.target.key in keys]:
             if connection.is_up:
                 connection.reset()
             else:
                 connection.redirect()
-        for key in over:
-            del self._leaving[key]
 
     def close(self, drain_seconds: float) -> None:
         """Stop listening at once; reset the connections after `drain_seconds` and tell when all are over."""
@@ -374,20 +364,16 @@ class BalancedListener(Generic[SettingsT]):
 
     def _wind_up(self) -> None:
         """End the connections on which nothing is under way."""
-        self._close_greetings()
+        self._entrance.close()
         for connection in tuple(self._connections):
             connection.wind_up()
         if not self._connections:
             self._finish()
 
-    def _close_greetings(self) -> None:
-        for greeting in tuple(self._greetings):
-            greeting.close()
-
     def _expire(self) -> None:
         if self._is_closed or self.now < self._close_at:  # another end was set meanwhile
             return
-        self._close_greetings()
+        self._entrance.close()
         over = tuple(self._connections)
         for connection in over:
             connection.hang_up()

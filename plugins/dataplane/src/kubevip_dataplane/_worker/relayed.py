@@ -17,6 +17,7 @@ class Settings:
 
     __slots__ = (
         "backend_limit",
+        "closes_when_down",
         "connect_seconds",
         "greeted_by",
         "has_affinity",
@@ -24,6 +25,7 @@ class Settings:
         "is_least_first",
         "keepalive_seconds",
         "most_connections",
+        "routed",
         "slow_start_seconds",
         "source_ranges",
         "tries",
@@ -43,6 +45,10 @@ class Settings:
         """Where proxies are that begin with the address of their client."""
         self.is_least_first = wire["balance"] == "leastConnections"
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
+        self.closes_when_down = bool(wire.get("closeConnections"))
+        """Whether the connections to a backend are reset when it fails its health check."""
+        self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])
+        """The backends that any route names, as "HOST:PORT"."""
 
 
 class Attempt(Protocol):

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Sequence
     from ssl import SSLContext
 
-    from kubevip_dataplane.worker import Message, Notices, Socket, Target, Workshop
+    from kubevip_dataplane.worker import Message, Notices, Origin, Socket, Target, Workshop
     from kubevip_proxy_http._message.heads import Request
     from kubevip_proxy_http._message.routing import Route
     from kubevip_proxy_http._relay.access_log import AccessLog
@@ -59,7 +59,7 @@ class HttpListener(BalancedListener[HttpSettings]):
             self.log = AccessLog(shop.loop, *settings.access_log)
         super().__init__(shop, listening, targets, settings, notices)
 
-    def new_connection(self, client: Socket, host: str) -> Client:
+    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Client:
         """Return the connection of a client that was accepted."""
         return Client(self, client, host)
 

@@ -39,7 +39,7 @@ class HttpSettings(Settings):
         """File and format."""
         self.cookie = str(wire["cookieAffinity"] or "").encode()
         """The cookie that keeps a client at its backend; empty: there is none."""
-        routes = [Route(*route) for route in wire["routes"]]
+        routes = [Route(**route) for route in wire["routes"]]
         self.routes = Routes(routes) if routes else None
         self.trusts = SourceRanges(wire["trustedProxies"]).has if wire["trustedProxies"] else None
         """Says of an address whether a proxy is there that is believed."""

@@ -20,7 +20,7 @@ from kubevip_dataplane._control.workers.spawn import WorkerProcess, show_status
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Sequence
+    from collections.abc import AsyncGenerator, Callable, Sequence
     from random import Random
 
     from anyio.abc import TaskStatus
@@ -39,6 +39,9 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
 
 #: A worker that lived this long did not end because of how it began: the next pause starts anew.
 GOOD_LIFE_SECONDS = 60.0
+
+#: After so many short lives in a row the pool counts as broken, until a worker has lived for `STEADY_SECONDS`.
+CRASHES, STEADY_SECONDS = 3, 10.0
 
 
 class Tenant(Protocol):
@@ -113,6 +116,7 @@ class Worker:
     async def run(self, *, task_status: TaskStatus[None]) -> None:
         """Keep a process running until told to stop; started = there is one, or there cannot be one now."""
         backoff, pause = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), 0.0
+        ends = 0
         reason = self._begin()
         task_status.started()
         with self._scope:
@@ -122,7 +126,10 @@ class Worker:
                     reason = await self._live(self._process, self._link)
                 if current_time() - began >= GOOD_LIFE_SECONDS:
                     backoff.reset()
-                    pause = 0.0
+                    pause, ends = 0.0, 0
+                ends += 1
+                if ends >= CRASHES:
+                    self._pool.set_failure(self._index, f"its workers keep ending ({reason})")
                 if self._first_end.value is None:
                     self._first_end.set(reason)
                 logger.warning("worker ended index=%d reason=%r next_in=%.1fs", self._index, reason, pause)
@@ -151,6 +158,7 @@ class Worker:
             async with create_task_group() as tg:
                 tg.start_soon(link.flush)
                 tg.start_soon(self._watch, process, link)
+                tg.start_soon(self._clear_failure_when_steady)
                 try:
                     await link.receive(self._handle_message)
                 except LinkError as error:
@@ -168,6 +176,10 @@ class Worker:
             for tenant in self._pool.tenants():
                 tenant.lost(self._index, reason)
         return reason
+
+    async def _clear_failure_when_steady(self) -> None:
+        await sleep(STEADY_SECONDS)
+        self._pool.set_failure(self._index, "")
 
     async def _watch(self, process: WorkerProcess, link: Link) -> None:
         """Ask the process whether it is well, until it gives no answer: it hangs, or somebody stopped it."""
@@ -202,6 +214,19 @@ class WorkerPool:
         self.workers = tuple(Worker(self, index) for index in range(count))
         self._tenants: dict[str, Tenant] = {}
         self._last_name = 0
+        self._failures: dict[int, str] = {}
+        self.failure = ""
+        """Why this node cannot relay, because a worker keeps ending; empty: it can."""
+        self.on_failure: dict[object, Callable[[], None]] = {}
+        """The functions to call when `failure` changes, by their owners."""
+
+    def set_failure(self, index: int, reason: str) -> None:
+        """Record why worker `index` keeps ending; "": it works again."""
+        self._failures[index] = reason
+        before, self.failure = self.failure, next(filter(None, self._failures.values()), "")
+        if self.failure != before:
+            for callback in tuple(self.on_failure.values()):
+                callback()
 
     def new_name(self) -> str:
         """Return an id that no listener of this pool had before."""

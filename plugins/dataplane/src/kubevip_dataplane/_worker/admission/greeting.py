@@ -11,6 +11,7 @@ from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decod
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from kubevip_dataplane._worker.admission.proxy_protocol import Origin
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket
 
@@ -19,11 +20,11 @@ GREETING_SECONDS = 5.0
 
 
 class Greeting:
-    """Reads the header, and nothing behind it; then `done` gets the client's address, or None for a wrong header."""
+    """Reads the header, and nothing behind it; then `done` gets it, or None for a wrong header."""
 
-    def __init__(self, loop: Loop, sock: Socket, host: str, done: Callable[[Greeting, str | None], None]) -> None:
-        self.sock = sock
-        self._loop, self._fd, self._host, self._done = loop, sock.fileno(), host, done
+    def __init__(self, loop: Loop, sock: Socket, host: str, done: Callable[[Greeting, Origin | None], None]) -> None:
+        self.sock, self.host = sock, host
+        self._loop, self._fd, self._done = loop, sock.fileno(), done
         self._is_over = False
         loop.add(self._fd, self, select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET)
         loop.call_at(loop.now + GREETING_SECONDS, lambda: self._end(None))
@@ -34,8 +35,8 @@ class Greeting:
             data = self.sock.recv(MOST_BYTES, socket.MSG_PEEK)
             origin = decode_header(data) if data else None
             if origin is not None:
-                self.sock.recv(origin.size)
-                self._end(origin.host or self._host)
+                self.sock.recv(len(origin.header))
+                self._end(origin)
             elif not data or events & (select.EPOLLRDHUP | select.EPOLLHUP):
                 self._end(None)
         except BlockingIOError:
@@ -43,11 +44,11 @@ class Greeting:
         except (OSError, ValueError):
             self._end(None)
 
-    def _end(self, host: str | None) -> None:
+    def _end(self, origin: Origin | None) -> None:
         if not self._is_over:
             self._is_over = True
             self._loop.remove(self._fd)
-            self._done(self, host)
+            self._done(self, origin)
 
     def close(self) -> None:
         """Give it up."""

@@ -21,7 +21,7 @@ MOST_BYTES = 1024
 _MOST_LINE_BYTES = 107
 
 _line = re.compile(
-    rb"PROXY (?:UNKNOWN[^\r\n]*|TCP([46]) ([0-9A-Fa-f.:]+) [0-9A-Fa-f.:]+ ([0-9]{1,5}) [0-9]{1,5})\r\n"
+    rb"PROXY (?:UNKNOWN[^\r\n]*|TCP([46]) ([0-9A-Fa-f.:]+) ([0-9A-Fa-f.:]+) ([0-9]{1,5}) ([0-9]{1,5}))\r\n"
 ).match
 
 #: How an IPv4 address begins that is written as IPv6 (RFC 4291 2.5.5.2).
@@ -29,11 +29,18 @@ _MAPPED = bytes(10) + b"\xff\xff"
 
 
 class Origin(NamedTuple):
-    """Where a connection comes from: `host` "" means from where it seems to. `size` is what the header takes."""
+    """A header that was received. `source` and `target` are an address and a port each; None: it names no client."""
 
-    host: str
-    port: int
-    size: int
+    header: bytes
+    source: tuple[str, int] | None = None
+    target: tuple[str, int] | None = None
+
+    def pass_on(self, version: Literal["v1", "v2"]) -> bytes:
+        """Return it for the next hop; unchanged in its own version, so with all extensions. Empty: it has no client."""
+        if self.source is None or self.target is None:
+            return b""
+        is_same = self.header.startswith(_SIGNATURE) == (version == "v2")
+        return self.header if is_same else encode_header(version, self.source, self.target)
 
 
 def encode_header(version: Literal["v1", "v2"], source: tuple[str, int], target: tuple[str, int]) -> bytes:
@@ -63,11 +70,12 @@ def decode_header(data: bytes) -> Origin | None:
             raise ValueError("no PROXY header")
         return None
     if line[1] is None:
-        return Origin("", 0, line.end())
-    host = line[2].decode()
-    if (":" in host) != (line[1] == b"6") or not _packed(host):
-        raise ValueError("a PROXY header whose address is of the other family")
-    return Origin(host, int(line[3]), line.end())
+        return Origin(line[0])
+    source, target = (line[2].decode(), int(line[4])), (line[3].decode(), int(line[5]))
+    for host, port in (source, target):
+        if (":" in host) != (line[1] == b"6") or not _packed(host) or port > 65535:
+            raise ValueError("a PROXY header with an address of the other family, or a port above 65535")
+    return Origin(line[0], source, target)
 
 
 def _decode_binary(data: bytes) -> Origin | None:
@@ -81,13 +89,14 @@ def _decode_binary(data: bytes) -> Origin | None:
         return None
     width = {_TCP4: 4, _TCP6: 16}.get(family)
     if command == _LOCAL or width is None:
-        return Origin("", 0, size)
+        return Origin(data[:size])
     if length < 2 * width + _PORTS.size:
         raise ValueError("a PROXY header that is too short for its addresses")
     family = socket.AF_INET if width == 4 else socket.AF_INET6
-    source = socket.inet_ntop(family, data[_HEAD.size : _HEAD.size + width])
-    port, _ = _PORTS.unpack_from(data, _HEAD.size + 2 * width)
-    return Origin(source, port, size)
+    source, target, source_port, target_port = struct.unpack_from(f"!{width}s{width}sHH", data, _HEAD.size)
+    return Origin(
+        data[:size], (socket.inet_ntop(family, source), source_port), (socket.inet_ntop(family, target), target_port)
+    )
 
 
 def _packed(host: str) -> bytes:

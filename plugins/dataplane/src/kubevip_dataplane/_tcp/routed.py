@@ -1,0 +1,83 @@
+"""A connection whose backend is chosen by the server name of TLS."""
+
+from __future__ import annotations
+
+import select
+from typing import TYPE_CHECKING
+
+from kubevip_dataplane._tcp.client_hello import HelloReader
+from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
+
+if TYPE_CHECKING:
+    from collections.abc import Hashable, Iterable
+
+    from kubevip_dataplane.worker import End, Message, Target
+
+#: How long a client may take for its ClientHello; then it goes to the backends that no route names.
+HELLO_SECONDS = 5.0
+
+
+class ServerNames:
+    """The routes of a load balancer: a name itself counts first, then the longest `*.domain` that it is below."""
+
+    def __init__(self, routes: Iterable[Message]) -> None:
+        self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
+
+    def find_backends(self, name: str) -> frozenset[str]:
+        """Return the backends of the route for `name`; empty when no route has it."""
+        labels = name[-253:].split(".")  # no name is longer (RFC 1035 2.3.4)
+        patterns = (name, *("*." + ".".join(labels[start:]) for start in range(1, len(labels))))
+        return next((self._backends[it] for it in patterns if it in self._backends), frozenset())
+
+
+class RoutedConnection(Connection):
+    """Reads the ClientHello first, then goes on like any connection, with the backends of its route."""
+
+    __slots__ = ("_hello", "_route")
+
+    def start(self) -> None:
+        """Wait for the ClientHello."""
+        self._hello: HelloReader | None = HelloReader()
+        loop = self._listener.shop.loop
+        self.watch_client()
+        self._read_hello()
+        if self._hello is not None:
+            loop.call_at(loop.now + HELLO_SECONDS, lambda: self._take_route(""))
+
+    def on_connecting(self, end: End, events: int) -> None:
+        """Read on while the ClientHello is incomplete."""
+        if self._hello is None or events & (select.EPOLLERR | select.EPOLLHUP):
+            super().on_connecting(end, events)
+        else:
+            self._read_hello()
+
+    def _read_hello(self) -> None:
+        while self._hello is not None:
+            try:
+                data = self._client.sock.recv(FIRST_BYTES)
+            except BlockingIOError:
+                return
+            except OSError:
+                data = b""
+            if not data:
+                self._hello = None
+                self.reset()
+            elif (name := self._hello.feed(data)) is not None:
+                self._take_route(name)
+
+    def _take_route(self, name: str) -> None:
+        hello, self._hello = self._hello, None
+        if hello is not None and not self.is_over:
+            routes = self._listener.options.routes
+            assert routes is not None
+            self._first, self._route = bytes(hello.received), routes.find_backends(name)
+            self._listener.find_backend(self)
+
+    @property
+    def line(self) -> Hashable:
+        """Connections of one route wait together."""
+        return self._route
+
+    def _choose(self, client: str) -> Target | None:
+        backends = self._listener.backends
+        return backends.choose(self._listener.now, self._tried, client, among=backends.of_route(self._route))

@@ -1,0 +1,212 @@
+"""One connection that finds out whether a backend works. It reaches the backend as clients' traffic does."""
+
+from __future__ import annotations
+
+import os
+import select
+import socket
+from typing import TYPE_CHECKING, cast
+
+from kubevip_dataplane._backends.expectation import Expectation
+from kubevip_dataplane._worker.admission.proxy_protocol import encode_header
+from kubevip_dataplane._worker.sockets import LINGER_ZERO, new_socket
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from ssl import SSLContext
+
+    from kubevip_dataplane._backends.backends import Target
+    from kubevip_dataplane._messages import Message
+    from kubevip_dataplane._worker.loop import Loop
+    from kubevip_dataplane._worker.sockets import Socket, Stream
+
+#: As much of an answer is searched for the expected text.
+MOST_ANSWER_BYTES = 64 << 10
+
+_LOST = select.EPOLLERR | select.EPOLLHUP
+_WATCH = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
+
+
+class ProbeSettings:
+    """How to reach a backend, what to send, and what a good answer is.
+
+    :param wire: as `wire_check` of the control process makes it; only `type` and `timeoutSeconds` are needed.
+    """
+
+    def __init__(self, wire: Message) -> None:
+        self._wire, self._backend_tls = wire, cast("Message", wire.get("backendTls") or {})
+        self._is_http = wire["type"] in ("http", "https")
+        self._send = bytes.fromhex(wire.get("sendHex", ""))
+        self._context: SSLContext | None = None
+        self.certificate: tuple[str, str] | None = self._backend_tls.get("certificate")
+        """The files of the client certificate and of its key."""
+        self.expectation = Expectation(self._is_http, wire.get("status"), bytes.fromhex(wire.get("expectHex", "")))
+        self.timeout_seconds = float(wire["timeoutSeconds"])
+        self.is_dialogue = self._is_http or bool(self._send or self.expectation.text)
+        """Whether the backend has to do more than to accept or encrypt a connection."""
+
+    def address_of(self, target: Target) -> tuple[str, int]:
+        """Return where to connect to."""
+        return target.address[0], self._wire.get("port") or target.address[1]
+
+    def _is_traffic_port(self, target: Target) -> bool:
+        return self.address_of(target) == target.address
+
+    def header_for(self, target: Target, sock: Socket) -> bytes:
+        """Return the PROXY header that `sock` begins with; empty where `target` expects none."""
+        version = self._wire.get("proxyProtocol")
+        if version is None or not self._is_traffic_port(target):
+            return b""
+        return encode_header(version, sock.getsockname()[:2], target.address)
+
+    def _is_encrypted(self, target: Target) -> bool:
+        is_like_traffic = self.is_dialogue and target.is_encrypted and self._is_traffic_port(target)
+        return is_like_traffic or self._wire["type"] in ("tls", "https")
+
+    def context_for(self, target: Target) -> SSLContext | None:
+        """Return how to encrypt for `target`; None: the connection is plain.
+
+        :raises OSError: when the file of the authorities or of the client certificate cannot be used.
+        """
+        if not self._is_encrypted(target):
+            return None
+        if self._context is None:
+            from kubevip_dataplane.tls import client_context
+
+            ca_file = self._wire.get("caFile")
+            self._context = client_context(ca_file=ca_file, verify=ca_file is not None, certificate=self.certificate)
+        return self._context
+
+    def server_name_of(self, target: Target) -> str:
+        """Return the name that the certificate of `target` has to bear."""
+        return self._backend_tls.get("serverName") or str(self._wire.get("host") or "").partition(":")[0] or target.name
+
+    def request_for(self, target: Target) -> bytes:
+        """Return what is sent to `target`."""
+        if not self._is_http:
+            return self._send
+        name = self.server_name_of(target) if self._is_encrypted(target) else target.name
+        host = self._wire.get("host") or (f"[{name}]" if ":" in name else name)
+        line = f"{self._wire.get('method', 'GET')} {self._wire['path']} HTTP/1.1"
+        return f"{line}\r\nHost: {host}\r\nUser-Agent: kubevip\r\nConnection: close\r\n\r\n".encode()
+
+
+class Probe:
+    """Connects to `target` once, after `begin`.
+
+    :param done: called once: with "" if the backend works, else with the reason; with None if nothing was found out.
+    """
+
+    def __init__(self, loop: Loop, settings: ProbeSettings, target: Target, done: Callable[[str | None], None]) -> None:
+        self._loop, self._settings, self._target, self._done = loop, settings, target, done
+        self._sock: Stream | None = None
+        self._context: SSLContext | None = None
+        self._fd = -1
+        self._is_over = self._is_connected = False
+        self.answer = b""
+        """What the backend has sent so far."""
+        self.is_timed_out = False
+
+    def begin(self) -> None:
+        """Connect."""
+        try:
+            self._context = self._settings.context_for(self._target)
+            sock = new_socket(self._target.family)
+        except OSError:
+            self.end(None)  # this machine lacks what it needs, which says nothing about the backend
+            return
+        self._sock, self._fd = sock, sock.fileno()
+        sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
+        self._loop.add(self._fd, self, _WATCH)
+        self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
+
+    def on_events(self, events: int) -> None:
+        """Go on: it is connected, or the backend has answered."""
+        try:
+            if self._is_connected:
+                self._read()
+            else:
+                self._on_connected(cast("Socket", self._sock), events)
+        except OSError as error:
+            self._fail(error)
+
+    def _on_connected(self, sock: Socket, events: int) -> None:
+        if events & _LOST:
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+            self.end(os.strerror(code).lower() if code else "it ended the connection")
+            return
+        self._is_connected = True
+        if header := self._settings.header_for(self._target, sock):
+            sock.send(header)
+        if self._context is None:
+            self._send_request()
+        else:
+            from kubevip_dataplane.tls import start_handshake
+
+            name = self._settings.server_name_of(self._target)
+            self._sock = start_handshake(self._loop, sock, self._context, self, name)
+
+    def on_encrypted(self) -> None:
+        """Send the request, if there is one."""
+        self._loop.hand_over(self._fd, self)
+        try:
+            self._send_request()
+        except OSError as error:
+            self._fail(error)
+
+    def on_no_encryption(self, reason: str) -> None:
+        """Take that for the result."""
+        self.end(reason)
+
+    def _send_request(self) -> None:
+        assert self._sock is not None
+        if request := self._settings.request_for(self._target):
+            self._sock.send(request)  # the buffer of a new socket takes all of it
+        if self._settings.expectation.needs_answer:
+            self._read()
+        else:
+            self.end("")
+
+    def _read(self) -> None:
+        assert self._sock is not None
+        is_complete, error = True, None
+        try:
+            while (room := MOST_ANSWER_BYTES - len(self.answer)) and (data := self._sock.recv(room)):
+                self.answer += data
+        except BlockingIOError:
+            is_complete = False
+        except OSError as caught:  # what came before it counts: many servers end TLS without a word
+            error = caught
+        if error is not None and not self.answer:
+            self._fail(error)
+        elif (reason := self._settings.expectation.judge(self.answer, is_complete=is_complete)) is not None:
+            self.end(reason)
+
+    def _fail(self, error: OSError) -> None:
+        self.end((error.strerror or str(error)).lower())
+
+    def _time_out(self) -> None:
+        if self._is_over:
+            return
+        self.is_timed_out = True
+        if self.answer:
+            self.end(self._settings.expectation.judge(self.answer, is_complete=True))
+        else:
+            self.end(f"no answer within {self._settings.timeout_seconds:g} s")
+
+    def end(self, reason: str | None) -> None:
+        """End the connection and report the result. Harmless when it is over."""
+        if self._is_over:
+            return
+        self._is_over = True
+        if (sock := self._sock) is not None:
+            self._sock = None
+            # A RST leaves no socket in TIME_WAIT. Databases log it as an error, so a dialogue with them ends by a FIN.
+            if not self._settings.is_dialogue or self._settings.expectation.is_http:
+                try:
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
+                except OSError:
+                    pass  # it is gone already
+            self._loop.discard(self._fd, sock)
+        self._done(reason)
+        self.answer = b""  # the timer keeps this object until it is due
