@@ -39,7 +39,7 @@ def make_daemonset(directory: Path, *options: str) -> Callable[[Any, Any, Kubect
     """Apply what the manifest prints, and run its Pods."""
 
     def make(network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
-        printed = manifests("daemonset", "--services", "--pool", f"shop={POOL[0]}/31", *options)
+        printed = manifests("daemonset", "--services", "--pool", f"shop={POOL[0]}/31", "--balance", "kubevip", *options)
         (pools,) = (it for it in printed if it["metadata"]["name"] == "plndr")
         kubectl.create(CONFIG_MAPS, "kube-system", pools)
         return run_daemonset(network, plan, directory, kubectl, printed)

@@ -90,6 +90,7 @@ def test_service_account_comes_first_unless_a_file_is_named() -> None:
         "/etc/kubernetes/super-admin.conf",
         "/etc/rancher/k3s/k3s.yaml",
         "/etc/rancher/rke2/rke2.yaml",
+        "/var/lib/k0s/pki/admin.conf",
     ]
     assert [access.kubeconfig for access in own_server(Path("/tmp/mine.conf"))] == [Path("/tmp/mine.conf")]
 
