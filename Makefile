@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports wheels image reference site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster wheels image reference site simulate constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -30,6 +30,19 @@ test: setup      ## Run the test suite, side by side; ARGS="-k name" for a part 
 
 apiserver:       ## Make the Kubernetes programs that tests use, outside this checkout; needs Go, minutes the first time
 	@tools/apiserver
+
+cluster:         ## As root: a real kubeadm cluster in namespaces, with the image of this checkout; see tools/cluster
+	@tools/cluster/cluster prepare
+	@tools/cluster/cluster create 3 1
+	@echo "tools/cluster/cluster exec n1 kubectl get nodes; tools/cluster/cluster down"
+
+# The last release, from which a test upgrades.
+RELEASED := eb40972c
+
+test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
+	@tools/cluster/cluster prepare $(RELEASED)
+	@$(BIN)/python -m pytest --timeout 5400 --verbose --capture no $(ARGS) \
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright

@@ -41,6 +41,8 @@ settings.load_profile("kubevip")
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
+collect_ignore = ["cluster"]  # `make test-cluster` names its files
+
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 
 refusals = pytest.StashKey[dict[str, str]]()

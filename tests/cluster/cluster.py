@@ -1,0 +1,129 @@
+"""A cluster of tools/cluster, as a user of the documentation sees it: commands on nodes, and a client."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+import time
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+from tests.integration import looking
+
+ROOT = Path(__file__).parents[2]
+TOOL = ROOT / "tools" / "cluster" / "cluster"
+VIP = "192.168.0.75"
+CLIENT = "203.0.113.10"
+SHOP = "localhost/cluster/shop:1"
+SERVICES_STATE = "/var/lib/kubevip-kube-svc"
+
+eventually = partial(looking.eventually, seconds=240.0)
+
+
+class CommandError(OSError):
+    """A command failed; for `eventually` that means not yet."""
+
+
+def pause(seconds):
+    time.sleep(seconds)  # noqa: TID251 -- plain code that waits for a real system
+
+
+def documented(page, *parts):
+    """Return the first line of a page of docs/ that begins with the first part and contains the others."""
+    lines = (ROOT / "docs" / page).read_text().splitlines()
+    return next(line for line in lines if line.startswith(parts[0]) and all(part in line for part in parts))
+
+
+class Cluster:
+    def __init__(self, name):
+        self.environment = os.environ | {"CLUSTER": name}
+        self.folder = Path(os.environ.get("CLUSTER_DIR", "/var/tmp/kubevip-cluster"))
+        self.state = self.folder / "clusters" / name
+        self.admin = "n1"  # the node on which kubectl runs
+
+    def tool(self, *arguments, **options):
+        command = [TOOL, *map(str, arguments)]
+        done = subprocess.run(command, env=self.environment, capture_output=True, text=True, check=False, **options)
+        if done.returncode:
+            raise CommandError(f"{arguments}: {done.stdout}{done.stderr}")
+        return done.stdout
+
+    def sh(self, node, line, **options):
+        return self.tool("exec", node, "bash", "-e", "-o", "pipefail", "-c", line, **options)
+
+    def kubectl(self, line, **options):
+        return self.sh(self.admin, f"kubectl {line}", **options)
+
+    def get(self, what):
+        return json.loads(self.kubectl(f"get {what} -o json"))
+
+    def status(self, node, state="/var/lib/kubevip"):
+        return json.loads(self.sh(node, f"kubevip status --json --state-dir {state}"))
+
+    @property
+    def nodes(self):
+        """The nodes that have power."""
+        prefix = f"kubevip-{self.environment['CLUSTER']}-"
+        return sorted(path.name.removeprefix(prefix) for path in Path("/run/netns").glob(f"{prefix}n?"))
+
+    def holders(self, address):
+        return [node for node in self.nodes if f" {address}/" in self.sh(node, "ip -o address")]
+
+    def holder(self, address):
+        (node,) = eventually(lambda: self.holders(address), f"a holder of {address}")
+        return node
+
+    def wait_for_voters(self, count, state="/var/lib/kubevip"):
+        """Wait until every node that runs this instance hears `count` of `count` voters."""
+
+        def are_heard():
+            nodes = [node for node in self.nodes if self.sh(node, f"ls {state}/control.sock 2>/dev/null || true")]
+            return {self.status(node, state)["elections"][0]["quorum"] for node in nodes} == {f"{count}/{count}"}
+
+        eventually(are_heard, f"{count} voters")
+
+    def wait_for_roll_out(self, what="-n kube-system daemonset/kubevip-services"):
+        self.kubectl(f"rollout status {what} --timeout 600s")
+
+    def replace_static_pod(self, node, text):
+        """Write the manifest, and wait until the kubelet runs a new Pod that is ready."""
+
+        def pod():
+            return self.get(f"-n kube-system pod kubevip-{node}")
+
+        before = eventually(pod, f"the Pod of {node}")["metadata"]["uid"]
+        self.sh(node, "cat >/root/new.yaml; mv /root/new.yaml /etc/kubernetes/manifests/kubevip.yaml", input=text)
+        eventually(lambda: (now := pod())["metadata"]["uid"] != before and is_ready(now), f"a new Pod on {node}")
+
+    def start_shop(self, replicas):
+        self.kubectl(f"create deployment shop --image {SHOP} --replicas {replicas}")
+        self.wait_for_roll_out("deployment/shop")
+
+    def address_of(self, service):
+        def ingress():
+            return self.get(f"service {service}")["status"]["loadBalancer"].get("ingress")
+
+        return eventually(ingress, f"an address of {service}")[0]["ip"]
+
+    def ask(self, address):
+        """Return the Pod that answers the client, and the address that it sees."""
+        return self.sh("client", f"curl --silent --fail --max-time 2 http://{address}/cgi-bin/who").split()
+
+    @contextmanager
+    def watching(self, kind, address):
+        """Probe an address from the client while the body runs. The dictionary has probe.py's result afterwards."""
+        command = [TOOL, "exec", "client", sys.executable, Path(__file__).with_name("probe.py"), kind, address]
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+        with subprocess.Popen(command, env=self.environment, text=True, **pipes) as probe:
+            assert probe.stdout.readline() == "answered\n"
+            result = {}
+            yield result
+            result |= json.loads(probe.communicate(timeout=60)[0])
+            print(f"{kind} {address}: {result}")
+
+
+def is_ready(pod):
+    return any(it["type"] == "Ready" and it["status"] == "True" for it in pod["status"].get("conditions", ()))

@@ -1,0 +1,55 @@
+"""Without any setting the Pods keep their addresses beside Pods that spin. MINUTES=... shortens the hour."""
+
+import os
+
+import pytest
+from tests.cluster.cluster import SERVICES_STATE, SHOP, VIP, pause
+
+MINUTES = float(os.environ.get("MINUTES", "60"))
+SPINNERS = f"""
+apiVersion: apps/v1
+kind: DaemonSet
+metadata: {{name: spin}}
+spec:
+  selector: {{matchLabels: {{app: spin}}}}
+  template:
+    metadata: {{labels: {{app: spin}}}}
+    spec:
+      containers:
+      - name: spin
+        image: {SHOP}
+        command: [sh, -c, "while :; do :; done"]
+        resources: {{requests: {{cpu: 250m}}}}
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster(nodes):
+    nodes.tool("create", 3, 0)
+    nodes.kubectl("taint nodes --all node-role.kubernetes.io/control-plane-")
+    nodes.sh(
+        "n1", "kubevip manifest daemonset --services --pool default=192.168.0.200/29 --last-resort | kubectl apply -f -"
+    )
+    nodes.start_shop(1)
+    nodes.kubectl("expose deployment shop --type LoadBalancer --port 80")
+    nodes.wait_for_roll_out()
+    nodes.wait_for_voters(3)
+    nodes.wait_for_voters(3, SERVICES_STATE)
+    nodes.kubectl("apply -f -", input=SPINNERS)
+    nodes.wait_for_roll_out("daemonset/spin")
+    return nodes
+
+
+def test_no_ping_is_lost_beside_spinning_pods(cluster):
+    with cluster.watching("ping", VIP) as api, cluster.watching("ping", cluster.address_of("shop")) as service:
+        pause(60 * MINUTES)
+    assert (api["outages"], service["outages"]) == ([], [])
+
+
+def test_power_cut_costs_at_most_a_second(cluster):
+    service, holder = cluster.address_of("shop"), cluster.holder(VIP)
+    with cluster.watching("ping", VIP) as api, cluster.watching("ping", service) as shop:
+        cluster.tool("off", holder)
+        pause(5)
+    assert 0 < api["longest"] <= 1
+    assert shop["longest"] <= 1

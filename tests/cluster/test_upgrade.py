@@ -1,0 +1,57 @@
+"""A rolling update from the manifests and the image of the last release, `kubevip:released`."""
+
+import pytest
+from tests.cluster.cluster import SERVICES_STATE, VIP, eventually
+
+NODES = ("n1", "n2", "n3")
+SERVICES = "daemonset --services --pool default=192.168.0.200/29 --last-resort"
+
+
+def released(cluster, node, options):
+    """Return a manifest as the last release prints it."""
+    run = "ctr -n k8s.io run --rm docker.io/library/kubevip:released manifest"
+    return cluster.sh(node, f"{run} kubevip manifest {options} --image kubevip:released", input="")
+
+
+def static_pod(node):
+    return f"pod --vip {VIP}{' --first' if node == 'n1' else ''}"
+
+
+@pytest.fixture(scope="module")
+def cluster(nodes):
+    nodes.tool("up", len(NODES))
+    for node in NODES:
+        with (nodes.folder / "images" / "released.tar").open("rb") as image:
+            nodes.sh(node, "ctr -n k8s.io images import -", stdin=image)
+        write = "mkdir -p /etc/kubernetes/manifests; cat >/etc/kubernetes/manifests/kubevip.yaml"
+        nodes.sh(node, write, input=released(nodes, node, static_pod(node)))
+        nodes.tool("kubeadm", node, "first" if node == "n1" else "control-plane")
+    nodes.kubectl("taint nodes --all node-role.kubernetes.io/control-plane-")
+    nodes.kubectl("apply -f -", input=released(nodes, "n1", SERVICES))
+    nodes.start_shop(2)
+    nodes.kubectl("expose deployment shop --type LoadBalancer --port 80")
+    nodes.wait_for_roll_out()
+    return nodes
+
+
+def test_static_pods_are_replaced_one_by_one(cluster):
+    cluster.wait_for_voters(3)
+    with cluster.watching("ping", VIP) as seen:
+        for node in NODES:
+            cluster.replace_static_pod(node, cluster.sh(node, f"kubevip manifest {static_pod(node)}"))
+    assert seen["longest"] <= 2
+    cluster.wait_for_voters(3)
+
+
+def test_service_stays_while_kube_proxy_takes_over_balancing(cluster):
+    """With `--pool` the release balanced itself."""
+    address = cluster.address_of("shop")
+    eventually(lambda: cluster.ask(address), "an answer")
+    with cluster.watching("http", address) as seen:
+        cluster.sh("n1", f"kubevip manifest {SERVICES} | kubectl apply -f -")
+        cluster.wait_for_roll_out()
+        eventually(lambda: cluster.ask(address), "an answer")
+    assert seen["longest"] <= 3
+    cluster.wait_for_voters(3, SERVICES_STATE)
+    (ingress,) = cluster.get("service shop")["status"]["loadBalancer"]["ingress"]
+    assert (ingress["ip"], ingress["ipMode"]) == (address, "VIP")

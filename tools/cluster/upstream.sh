@@ -1,0 +1,24 @@
+# Runs test/e2e/network/loadbalancer.go of Kubernetes from the client. The cluster needs two workers, and a pool `global`.
+
+AGNHOST=registry.k8s.io/e2e-test-images/agnhost:2.56 # the name that these tests ask for
+
+upstream() { # [OPTIONS OF ginkgo]
+    local programs node
+    programs=$("$CHECKOUT/tools/apiserver" upstream)
+    [ -f "$IMAGES/agnhost.tar" ] || unshare --mount "$SELF" _agnhost "$programs/agnhost"
+    for node in "$STATE"/n?; do import_images "${node##*/}" agnhost; done
+    run n1 cat /etc/kubernetes/admin.conf >"$STATE/admin.conf"
+    run client "$programs/ginkgo" --no-color --procs 4 --label-filter 'Feature: containsAny LoadBalancer' \
+        --json-report upstream.json --output-dir "$STATE" "$@" "$programs/e2e.test" -- \
+        --kubeconfig "$STATE/admin.conf" --kubectl-path "$ROOT/usr/local/bin/kubectl" --provider skeleton \
+        --dump-logs-on-failure=false
+}
+
+_agnhost() { # PROGRAM
+    stage_busybox
+    stage /usr/bin/curl /usr/bin/nc
+    cp "$1" "$STAGE/agnhost"
+    rm "$STAGE/bin/nc" "$STAGE/bin/sh"
+    stage /bin/sh # busybox's shell would prefer its own nc, which lacks options that the tests use
+    make_staged_image "$AGNHOST" --entrypoint '["/agnhost"]' --cmd pause
+}
