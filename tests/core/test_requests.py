@@ -17,6 +17,7 @@ from attrs import frozen
 from kubevip import Desired, Group, Host, Kind, Latest, Provider, VirtualIP
 from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._config.sources import Sources
+from kubevip._daemon.backend_drain import BackendDrain
 from kubevip._daemon.control_socket import Request
 from kubevip._daemon.requests import Requests
 from kubevip._plugins.plugin import built_in, load_plugin
@@ -67,7 +68,7 @@ class Rig:
         )
         context = Context(board=self.board, observers=Observers(), rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context)
-        self.requests = Requests(self.reconciler, self.sources, self.board, self.status, self)
+        self.requests = Requests(self.reconciler, self.sources, self.board, self.status, self, BackendDrain(state_dir))
         services = {(Kind.ELECTION, "raft"): election, (Kind.ANNOUNCER, "arp"): FakeAnnouncer(self.record)}
         vip = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("arp",))
         self.resolved = Resolved(

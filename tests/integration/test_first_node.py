@@ -129,3 +129,30 @@ def test_control_plane_grows_from_its_first_node(tmp_path: Path) -> None:
         "the first node is lost": True,
         "one holder": 1,
     }
+
+
+def test_control_plane_finds_itself_when_all_addresses_change(tmp_path: Path) -> None:
+    rig, nodes = Rig(tmp_path), ["n1", "n2", "n3"]
+
+    def body() -> tuple[str, str]:
+        with open_lab(lab_plan(nodes=3, backends=1), rig.make):
+            for node in nodes:
+                rig.join(node, *["--first"] * (node == "n1"))
+            for node in nodes:
+                eventually(lambda node=node: rig.voters(node) == nodes, "three that vote")
+            for node in nodes:
+                rig.switch_off(node)
+            for node in nodes:
+                for words in ("-4 address flush dev e0", f"address add 10.77.0.20{node[1]}/24 dev e0"):
+                    looking.output(rig.hosts[node], "ip", *words.split())
+                rig.subject.daemons[node].start()
+            for node in nodes:
+                warnings = eventually(lambda node=node: rig.status(node)["elections"][0]["warnings"], "a remedy")
+            asked = {"address": "10.77.0.202"}
+            answer = Client(rig.subject.state["n3"]).request("locate", asked, ("election", "raft"))
+            eventually(lambda: rig.voters("n1") == nodes and len(rig.holders()) == 1, "the third member")
+        return str(warnings), str(answer)
+
+    warnings, answer = sandbox.call(body)
+    assert "to 10.77.0.203. If all members have moved, run here: kubevip raft locate ADDRESS" in warnings
+    assert answer.startswith("n2 is at 10.77.0.202")

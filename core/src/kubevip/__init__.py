@@ -42,6 +42,7 @@ if TYPE_CHECKING:
         Section,
         VirtualIP,
     )
+    from kubevip._contract.drained import DrainedBackends
     from kubevip._contract.election import Candidacy, Cause, Following, Leadership, Leading
     from kubevip._contract.handover import Handover
     from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth, RequestCounts
@@ -87,6 +88,7 @@ __all__ = [
     "Command",
     "Description",
     "Desired",
+    "DrainedBackends",
     "Duration",
     "ElectionProvider",
     "Event",
@@ -157,6 +159,7 @@ _HOMES = {
         "kubevip._contract.desired": (
             "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"
         ),
+        "kubevip._contract.drained": "DrainedBackends",
         "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
         "kubevip._contract.handover": "Handover",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts",

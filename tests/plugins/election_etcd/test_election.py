@@ -178,3 +178,15 @@ async def test_thousand_groups_hang_on_one_lease(etcd_server: Member, tmp_path: 
                 await sleep(0.01)
         assert await revision(etcd_server) - before < 100  # many keys go in one transaction
         tg.cancel_scope.cancel()
+
+
+async def test_nodes_share_their_drained_backends(etcd_server: Member, tmp_path: Path) -> None:
+    async with standing(tmp_path, etcd_server.url, "n1", "n2") as nodes:
+        one, other = (node.election._drained for node in nodes.all)
+        with fail_after(15):
+            one.change(["192.0.2.1:80"], is_drained=True)
+            await other.text.wait_until(lambda _: other.names == {"192.0.2.1:80"})
+    async with standing(tmp_path, etcd_server.url, "n3") as nodes:  # a new node learns it from etcd alone
+        late = nodes["n3"].election._drained
+        with fail_after(15):
+            await late.text.wait_until(lambda _: late.names == {"192.0.2.1:80"})

@@ -142,6 +142,9 @@ class Way:
         found = server.objects[name]
         if method == "GET":
             return deepcopy(found)
+        if method == "PATCH":
+            annotations = found["metadata"].get("annotations", {}) | lease["metadata"]["annotations"]
+            return server.put(name, found | {"metadata": found["metadata"] | {"annotations": annotations}})
         if method == "DELETE":
             wanted, metadata = lease["preconditions"], found["metadata"]
             if any(wanted[key] != metadata.get(key, "") for key in wanted):

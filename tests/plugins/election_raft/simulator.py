@@ -55,7 +55,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Holding, Outgoing, Ready, Role, SoftState
-from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, RELAXED, Timing
 
 from .group import receive
 
@@ -239,6 +239,7 @@ class World:
         self._answered_at: defaultdict[str, dict[str, float]] = defaultdict(dict)  # by leader and follower
         self.groups = tuple(f"g{number + 1}" for number in range(self.weather.groups))
         self.has_good_network = self._has_wiped = False
+        self._alone_at = -math.inf  # when a member was last the only one: others may have to wait for its long lease
         self._gains = 0  # how often a machine got other holdings
         names = [f"n{number + 1}" for number in range(self.weather.members)]
         self.machines = {name: self._new_machine(name) for name in names}
@@ -268,6 +269,7 @@ class World:
             self.at(moment, self._do_harm)
         self.at(self.weather.seconds, self.heal)
         self._play(until)
+        self._play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
         for group in self.groups if not self.weather.is_reckless else ():
             if not any(self._holds(machine, group) for machine in self.machines.values()):
                 self._fail(f"nobody holds {group} although the network is good")
@@ -685,6 +687,11 @@ class World:
 
         self._do(machine, stand)
 
+    def _retime(self, machine: Machine) -> None:
+        """Give a running member other time spans, at once."""
+        timing = machine.timing = self.rng.choice((Timing(), FAST, Timing(promise_seconds=0.6)))
+        self._do(machine, lambda node, now: node.set_timing(timing, now))
+
     def _suspend(self, machine: Machine) -> None:
         self._do(machine, lambda node, now: node.suspended(now))
 
@@ -745,13 +752,15 @@ class World:
         if self._led_since.get(run, ((), 0.0))[0] != members:
             self._led_since[run] = members, self.now
         since = max(newest, self._led_since[run][1])
-        if self.now - since > 4 * machine.node.timing.promise_seconds:
+        if self.now - since > 4 * machine.node.timing.promise_seconds and "retime" not in self.weather.harms:
             self._fail(f"{machine.name} leads although no majority answers it")
 
     def _check(self, machine: Machine) -> None:
         assert machine.node is not None
         node = machine.node
         state, process, log = node.state, node.process, node._log
+        if node.is_alone:
+            self._alone_at = min(self.now, self.weather.seconds + LIVENESS_SECONDS)
         for entry in log.between(max(log.commit - 40, 0), log.commit):
             agreed = self._committed.setdefault(entry.index, (entry.term, entry.command, state.term))
             if agreed[:2] != (entry.term, entry.command):
@@ -784,7 +793,8 @@ class World:
             machine.holdings = state.holdings
             self._gains += 1
         if machine.checked_gains == self._gains and machine.shared_until <= state.until:
-            machine.holds_until.update(dict.fromkeys(state.holdings, state.until))
+            for group in state.holdings:  # a shorter lease may not have reached the fence
+                machine.holds_until[group] = max(machine.holds_until.get(group, -math.inf), state.until)
             machine.shared_until = state.until
             return
         for group, holding in state.holdings.items():

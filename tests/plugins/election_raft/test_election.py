@@ -21,8 +21,8 @@ from tests.event_loops import on_asyncio
 from kubevip import Candidacy, Duration, Following, Host, Latest, Leadership, Leading, Placement, Port
 from kubevip.abc import SupportsFitness, SupportsPlacement, SupportsRelief, SupportsStatus
 from kubevip.errors import Awaited, ElectionError, NotPermittedError
-from kubevip.testing import free_port
-from kubevip_election_raft import _election, _instance, _leader_requests
+from kubevip.testing import free_port, make_host
+from kubevip_election_raft import _election, _leader_requests
 from kubevip_election_raft._config import MemberConfig, Profile, RaftConfig, TimingConfig
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -37,6 +37,7 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._disk.storage import StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
+from kubevip_election_raft._machine import pace
 from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft.plugin import RAFT
@@ -56,10 +57,15 @@ def config(size: int, **options: Any) -> RaftConfig:
     return RaftConfig(members=members, **given | options)
 
 
+@asynccontextmanager
+async def in_real_time(priority: int) -> AsyncGenerator[bool]:
+    yield True
+
+
 def host(folder: Path, name: str, **options: Any) -> Host:
     state_dir = folder / name
     state_dir.mkdir(exist_ok=True)
-    given: dict[str, Any] = {"rng": Random(name), "incarnation": 1, "will": lambda *_: None}
+    given: dict[str, Any] = {"rng": Random(name), "incarnation": 1, "will": lambda *_: None, "urgent": in_real_time}
     return Host(node_name=name, instance="default", state_dir=state_dir, **given | options)
 
 
@@ -955,11 +961,11 @@ async def test_fast_is_refused_where_the_machine_cannot_keep_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = config(1, timing=Profile.FAST)
-    monkeypatch.setattr(_instance, "clock_getres", lambda clock: 0.010)
+    monkeypatch.setattr(pace, "clock_getres", lambda clock: 0.010)
     with pytest.raises(NotPermittedError, match="tick is 10 ms"):
         async with RAFT.open(settings, host(tmp_path, "n1")):
             pass
-    monkeypatch.setattr(_instance, "clock_getres", lambda clock: 0.004)
+    monkeypatch.setattr(pace, "clock_getres", lambda clock: 0.004)
     with pytest.raises(NotPermittedError, match="CAP_SYS_NICE"):
-        async with RAFT.open(settings, host(tmp_path, "n1")):
+        async with RAFT.open(settings, make_host(tmp_path)):
             pass

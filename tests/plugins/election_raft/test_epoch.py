@@ -33,7 +33,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.epoch import EPOCH_STEP, count_of, joining, members_of, recovered
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._consensus.values.timing import DEFAULT
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, DEFAULT
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._membership.departure import SupersededError
@@ -155,7 +155,7 @@ def test_member_added_after_recovery_can_succeed_the_others() -> None:
 
         group.do(group.leaders[0], add)
         assert refused == [""]
-        group.advance(1.0)
+        group.advance(ALONE_PROMISE_SECONDS + 1.0)
     assert group["n2"].members == ("n1", "n2", "n3")
     group.crash("n1")
     group.advance(2.0)
@@ -180,8 +180,8 @@ def test_single_member_keeps_its_groups_when_another_is_added(*, answers: bool) 
     assert group["n1"]._quorum == 2
     group.advance(0.1, delivers=False)
     assert group["n1"].state.holdings["g"].tenure == before.tenure
-    assert group["n1"].state.holdings["g"].until <= group.now - 0.1 + DEFAULT.lease_seconds
-    group.advance(1.0, delivers=answers)
+    assert group["n1"].state.holdings["g"].until <= group.now - 0.1 + DEFAULT.for_only_member().lease_seconds
+    group.advance(ALONE_PROMISE_SECONDS, delivers=answers)
     assert group.holders == (["n1"] if answers else [])
     if answers:
         assert group["n1"].state.holdings["g"].tenure == before.tenure

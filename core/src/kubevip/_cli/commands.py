@@ -121,6 +121,11 @@ def drain(parsed: argparse.Namespace, options: Options) -> int:
     return _ask(options, "drain", undo=parsed.undo)
 
 
+def backend(parsed: argparse.Namespace, options: Options) -> int:
+    """Drain a backend, or enable it again."""
+    return _ask(options, "backend", name=parsed.name, drain=parsed.action == "drain")
+
+
 def reload(parsed: argparse.Namespace, options: Options) -> int:
     """Have the daemon read its configuration again, and perhaps become the version that is installed now."""
     if parsed.upgrade:

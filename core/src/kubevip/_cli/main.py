@@ -217,6 +217,10 @@ def _make_parser() -> _Parser:
     drain = make("drain", "move all addresses of this node to others, as far as they can hold them", commands.drain)
     drain.add_argument("--undo", action="store_true", help="let this node hold addresses again")
 
+    backend = make("backend", "give a backend no new connections, on any node; or use it again", commands.backend)
+    backend.add_argument("action", choices=("drain", "enable"))
+    backend.add_argument("name", metavar="NAME", help="ADDRESS:PORT, or an address or host name for all its ports")
+
     reload = make("reload", "have the daemon read its configuration again", commands.reload)
     reload.add_argument(
         "--upgrade",
@@ -225,7 +229,7 @@ def _make_parser() -> _Parser:
     )
     cleanup = make("cleanup", "remove the addresses and firewall tables that a dead daemon left", commands.cleanup)
     cleanup.add_argument("--plugins", metavar="NAMES", help="ask only these, separated by commas")
-    for command in (status, move, drain, reload, cleanup):
+    for command in (status, move, drain, backend, reload, cleanup):
         _add_place(command)
 
     make("version", "print the version", commands.version)

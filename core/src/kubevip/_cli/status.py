@@ -223,7 +223,7 @@ def _listeners(status: Mapping[str, object]) -> list[list[str]]:
     for it in rows(status, "listeners"):
         backends = rows(it, "backends")
         count = f"{sum(backend.get('is_up') is True for backend in backends)}/{len(backends)}"
-        down = "; ".join(_down_backends(it, number(status, "time")))
+        down = "; ".join((*_down_backends(it, number(status, "time")), *_drained_backends(it)))
         table.append(
             [
                 text(it, "name", "?"),
@@ -255,10 +255,17 @@ def _agents(status: Mapping[str, object]) -> list[list[str]]:
 
 def _down_backends(listener: Mapping[str, object], now: float | None) -> Iterator[str]:
     for it in rows(listener, "backends"):
-        if it.get("is_up") is not True:
+        if it.get("is_up") is not True and it.get("weight") != 0:  # a drained one may be down
             since, reason = number(it, "since"), text(it, "reason")
             how_long = f" {span(now - since, units=1)}" if since is not None and now is not None else ""
             yield f"{text(it, 'name', '?')} down{how_long}" + (f": {reason}" if reason else "")
+
+
+def _drained_backends(listener: Mapping[str, object]) -> Iterator[str]:
+    for it in rows(listener, "backends"):
+        if it.get("weight") == 0:
+            state = f", {count} open" if (count := text(it, "connections")) else ""
+            yield f"{text(it, 'name', '?')} drained" + (state if it.get("is_up") is True else ", down")
 
 
 def _down(status: Mapping[str, object]) -> Iterator[str]:

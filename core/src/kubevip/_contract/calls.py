@@ -6,9 +6,11 @@ The parameter lists of the protocols can never change, so new parameters become 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from attrs import field, frozen
+
+from kubevip._contract.drained import DrainedBackends
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -141,7 +143,7 @@ class Host:
     `config_digest()` names the configuration that this node runs now, at most eight characters, "" while there is none:
     for elections whose members tell each other. `urgent(priority)` has this process scheduled in real time (SCHED_FIFO,
     1 to 99) while the context that it returns is entered, which yields whether that is permitted: for elections that
-    count in milliseconds. Nothing that the process starts inherits it, and 100 ms of work without a pause suspends it.
+    count in milliseconds. Nothing that the process starts inherits it, and 500 ms of work without a pause suspend it.
     `keep_open(descriptor)` has the keeper hold a descriptor as well until it has carried out the last wills, and
     returns how to end that, which is due before the descriptor is closed: for descriptors that take the kernel long to
     release, like raw sockets, since nobody may speak for a process before all that it had is released. `marks(group)`
@@ -165,6 +167,14 @@ class Host:
     machine: Callable[[], Machine] = _unknown_machine
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
     handed_over: Handover | None = None
+    drained_backends: DrainedBackends = field(factory=DrainedBackends)
+    """For elections, which pass it on to their other nodes."""
+    on_reconfigure: Callable[[Callable[[Any], bool]], None] = lambda apply: None  # Any: the provider's own class
+    """`on_reconfigure(apply)` lets an open instance take a changed section: the core calls `apply(config)`.
+
+    `apply` returns at once: True if the instance goes on with that configuration. Otherwise the core closes the
+    instance and opens it anew, as it does for every instance that has not called this.
+    """
 
 
 @frozen(kw_only=True, eq=False)

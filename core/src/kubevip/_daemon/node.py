@@ -27,6 +27,7 @@ from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
 from kubevip._contract.toolbox.background import in_background
 from kubevip._daemon import control_socket as control
+from kubevip._daemon.backend_drain import BackendDrain
 from kubevip._daemon.handover import read_handed_over, rehearsal
 from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
@@ -145,6 +146,7 @@ class _Node:
             resolved=first,
         )
         self._observers, self._urgency = Observers(), Urgency()
+        self._backend_drain = BackendDrain(options.state_dir)
         host = Host(
             node_name=self._name,
             instance=options.instance,
@@ -159,6 +161,7 @@ class _Node:
             marks=lambda group: self._reconciler.marks(group),
             machine=read_machine,
             status=self._status_from_thread,
+            drained_backends=self._backend_drain.drained,
         )
         handed_over = read_handed_over(os.environ)
         context = Context(board=self._board, observers=self._observers, rng=rng, handed_over=handed_over)
@@ -174,7 +177,9 @@ class _Node:
     async def run(self) -> int:
         """Run until asked to stop; leaves with everything withdrawn, released and closed."""
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
-        requests = Requests(self._reconciler, self._sources, self._board, self._status_from_thread, self._upgrades)
+        requests = Requests(
+            self._reconciler, self._sources, self._board, self._status_from_thread, self._upgrades, self._backend_drain
+        )
         async with (
             self._link.serve(self._obey),
             control.serve(self._options.state_dir / "control.sock", requests.answer),
@@ -184,6 +189,7 @@ class _Node:
                 tg.start_soon(ease_large_start, self._urgency, self._started)
             tg.start_soon(self._board.run)
             tg.start_soon(self._merge)
+            tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
             tg.start_soon(self._garbage.keep_settling)
@@ -247,9 +253,14 @@ class _Node:
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
         """Note everything as it is now; return what makes the status of it, in any thread."""
         services = {(kind.value, name): task.status() for kind, name, task in self._reconciler.services()}
-        sources = self._sources
         return partial(
-            status_of, snapshot, services, since=sources.since, refused=sources.refused, text_digest=sources.text_digest
+            status_of,
+            snapshot,
+            services,
+            since=self._sources.since,
+            refused=self._sources.refused,
+            text_digest=self._sources.text_digest,
+            drained=self._backend_drain.drained.names,
         )
 
     def _step_back(self) -> None:

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from kubevip._config.sources import Sources
+    from kubevip._daemon.backend_drain import BackendDrain
     from kubevip._daemon.control_socket import Request
     from kubevip._daemon.upgrades import Upgrades
     from kubevip._runtime.board import Board
@@ -28,9 +29,10 @@ class Requests:
         board: Board,
         status: Callable[[], Awaitable[Mapping[str, object]]],
         upgrades: Upgrades,
+        backend_drain: BackendDrain,
     ) -> None:
         self._reconciler, self._sources, self._board, self._status = reconciler, sources, board, status
-        self._upgrades = upgrades
+        self._upgrades, self._backend_drain = upgrades, backend_drain
 
     async def answer(self, request: Request) -> object:
         """Carry out one request.
@@ -53,6 +55,9 @@ class Requests:
                 return await self._move(_text(request.args, "group"), _text(request.args, "to"))
             case "drain":
                 return self._drain(undo=_truth(request.args, "undo"))
+            case "backend":
+                name, is_drained = _text(request.args, "name"), _truth(request.args, "drain")
+                return await self._backend_drain.change(name, await self._reconciler.backends(), is_drained=is_drained)
             case verb:
                 raise ControlError(f"unknown request {verb!r}")
 

@@ -16,8 +16,9 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                 health: {level: "good" | "degraded" | "failed", reason}}
     listeners[]                 {name, on, proxy, is_listening, connections, waiting, problem, accepted, connect_errors,
                                 requests: null | {count, by_class: {"2xx": count}, latency: as `renewals`},
-                                backends: [{name, host, is_up, reason, since, connections, accepted, transferred_bytes,
-                                            requests}]}
+                                backends: [{name, host, weight, is_up, reason, since, connections, accepted,
+                                            transferred_bytes, requests}]}
+    drained_backends[]          text
     services[], agents[]        {kind, name, provider, state, problem, detail}
     problems[]                  text
 
@@ -65,6 +66,7 @@ def status_of(
     since: float | None = None,
     refused: Refused | None = None,
     text_digest: str = "",
+    drained: Collection[str] = (),
     now: float | None = None,
     up_seconds: float | None = None,
 ) -> dict[str, object]:
@@ -74,6 +76,7 @@ def status_of(
     :param since: since when the configuration is in force.
     :param refused: the newest configuration that was refused, if no good one has followed.
     :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
+    :param drained: the backends that `kubevip backend` has drained.
     :param now: the time of now; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
@@ -101,6 +104,7 @@ def status_of(
         "groups": [_group(it, snapshot.node) for it in snapshot.groups],
         "vips": [_vip(it, unheard) for it in snapshot.vips],
         "listeners": [_listener(it) for it in snapshot.listeners],
+        "drained_backends": sorted(drained),
         "services": [_service(it, services) for it in snapshot.services],
         "agents": [_service(it, services) for it in snapshot.agents],
         "problems": list(snapshot.problems),
@@ -178,6 +182,7 @@ def _listener(listener: ListenerStatus) -> dict[str, object]:
             {
                 "name": str(it.backend),
                 "host": it.backend.host,
+                "weight": it.backend.weight,
                 "is_up": it.is_up,
                 "reason": it.reason,
                 "since": it.since,

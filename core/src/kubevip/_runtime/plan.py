@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Literal
 from attrs import evolve, field, frozen
 
 from kubevip._config.resolved import Resolved
-from kubevip._contract.desired import AgentItem, Group, Kind, LoadBalancer, NodeCheck, VirtualIP
+from kubevip._contract.desired import AgentItem, Backend, Group, Kind, LoadBalancer, NodeCheck, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
@@ -164,6 +164,13 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
             return "update" if is_same else "restart"
         case _:
             return "none" if wanted == running else "restart"
+
+
+def backends_of(unit: Unit) -> Iterator[Backend]:
+    """Yield the backends of a unit's load balancers."""
+    if isinstance(unit, VipUnit | ListenerUnit):
+        for balancer in unit.balancers if isinstance(unit, VipUnit) else (unit.balancer,):
+            yield from balancer.backends
 
 
 def start_stage(key: Key) -> int:

@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
-from attrs import define, field
+from attrs import define, evolve, field
 
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
@@ -32,6 +32,7 @@ from kubevip._runtime.plan import (
     ServiceUnit,
     Units,
     VipUnit,
+    backends_of,
     plan,
     service_key,
     start_stage,
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls import Host
-    from kubevip._contract.desired import LoadBalancer
+    from kubevip._contract.desired import Backend, LoadBalancer
     from kubevip._runtime.board import Context
     from kubevip._runtime.plan import Key, Unit
 
@@ -86,6 +87,16 @@ class Running:
     scope: CancelScope = field(factory=lambda: CancelScope(shield=True))
     """Shielded, because only the reconciler knows the order in which to stop."""
     done: Event = field(factory=Event)
+
+    def reconfigure(self, unit: Unit | None) -> bool:
+        """Hand a changed instance to its open service; return whether that spares it a restart."""
+        if (
+            isinstance(unit, ServiceUnit)
+            and isinstance(self.task, ServiceTask)
+            and self.task.reconfigure(unit.instance)
+        ):
+            self.unit = unit
+        return self.unit is unit
 
     def cancel(self) -> None:
         """Have it unwind."""
@@ -151,6 +162,7 @@ class Reconciler:
         async with create_task_group() as tg:
             tg.start_soon(take_over)
             tg.start_soon(self._context.vacancies.run)
+            tg.start_soon(self._follow_drained_backends)
             try:
                 units: TaskGroup | None = None
                 with CancelScope(shield=True):  # bounded: one turn
@@ -177,6 +189,8 @@ class Reconciler:
         async for key in in_turns(touched, COMPARED_PER_TURN):
             new, old = self._units.wanted.get(key), self._running.get(key)
             if old is not None and old.unit == new:  # nearly all, when a large file has changed
+                continue
+            if old is not None and old.reconfigure(new):
                 continue
             if new is not None:
                 wanted[key] = new
@@ -306,7 +320,7 @@ class Reconciler:
                 self._bound[unit.vip.name].set(self._listeners_of(unit))
             case ListenerUnit():
                 assert isinstance(running.task, ListenerTask)
-                running.task.backends.set(unit.balancer.backends)
+                running.task.backends.set(self._weigh(unit.balancer).backends)
             case GroupUnit():
                 self._apply_group_drain(unit)
             case _:
@@ -385,13 +399,35 @@ class Reconciler:
                 )
             case ListenerUnit(balancer=balancer):
                 report = partial(self._report_unbound, balancer.name)
-                return ListenerTask(balancer, None, self._proxy(balancer), self._context, report=report)
+                return ListenerTask(self._weigh(balancer), None, self._proxy(balancer), self._context, report=report)
             case AgentUnit(agent=agent):
                 campaign = self._standings[agent.group].campaign if agent.group is not None else None
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)
 
     def _listeners_of(self, unit: VipUnit) -> tuple[BoundListener, ...]:
-        return tuple(BoundListener(balancer=balancer, proxy=self._proxy(balancer)) for balancer in unit.balancers)
+        return tuple(BoundListener(balancer=self._weigh(it), proxy=self._proxy(it)) for it in unit.balancers)
+
+    def _weigh(self, balancer: LoadBalancer) -> LoadBalancer:
+        """Return a load balancer in which the drained backends have the weight 0."""
+        if not (drained := self._host.drained_backends.names):
+            return balancer
+        backends = [evolve(it, weight=0) if str(it) in drained else it for it in balancer.backends]
+        return evolve(balancer, backends=tuple(backends))
+
+    async def _follow_drained_backends(self) -> None:
+        drained = self._host.drained_backends
+        text, names = drained.text.value, drained.names
+        while True:
+            text = await drained.text.wait_for_change(text)
+            changed, names = names ^ drained.names, drained.names
+            async for key in in_turns(tuple(self._running), COMPARED_PER_TURN):
+                if (running := self._running.get(key)) and not changed.isdisjoint(map(str, backends_of(running.unit))):
+                    self._update(key, running.unit)
+
+    async def backends(self) -> list[Backend]:
+        """Return the backends of all load balancers, whichever node holds their addresses."""
+        units = [running.unit for running in self._running.values()]
+        return [backend async for unit in in_turns(units, COMPARED_PER_TURN) for backend in backends_of(unit)]
 
     def _proxy(self, balancer: LoadBalancer) -> Slot[Any]:
         return self._slots[service_key(Kind.PROXY, balancer.proxy)]

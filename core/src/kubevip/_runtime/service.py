@@ -57,6 +57,18 @@ class ServiceTask:
         self._instance, self._slot, self._host = instance, slot, host
         self._board, self._rng, self._inside = context.board, context.rng, inside
         self._handed_over, self._takeovers = context.handed_over, context.takeovers
+        self._apply_config: Callable[[object], bool] | None = None  # of the open service
+
+    def reconfigure(self, instance: ResolvedInstance) -> bool:
+        """Offer a changed configuration to the open service; return whether it goes on with it."""
+        if self._apply_config is None or self.service is None or instance.provider is not self._instance.provider:
+            return False
+        if is_taken := self._apply_config(instance.config):
+            self._instance = instance
+        return is_taken
+
+    def _on_reconfigure(self, apply: Callable[[object], bool]) -> None:
+        self._apply_config = apply
 
     @property
     def service(self) -> Any:
@@ -94,7 +106,8 @@ class ServiceTask:
             # After an upgrade an election must give no address away that no announcer here could silence yet.
             while key[0] == Kind.ELECTION.value and any(kind == Kind.ANNOUNCER.value for kind, _ in self._handed_over):
                 await sleep(_LOOK_SECONDS)
-            host = evolve(self._host, handed_over=left) if (left := self._handed_over.get(key)) else self._host
+            self._apply_config = None
+            host = evolve(self._host, handed_over=self._handed_over.get(key), on_reconfigure=self._on_reconfigure)
             async with self._instance.provider.open(self._instance.config, host) as service:
                 scope.shield = True  # only opening may be cut short
                 if self._handed_over.pop(key, None) is not None and isinstance(service, SupportsBatches):

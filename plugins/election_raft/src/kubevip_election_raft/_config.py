@@ -6,7 +6,7 @@ import enum
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from attrs import field, frozen
+from attrs import evolve, field, frozen
 
 from kubevip import Duration, IPAddress, Port
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED, Timing
@@ -202,3 +202,11 @@ class RaftConfig:
     def time_spans(self) -> Timing:
         """The time spans that `timing` stands for."""
         return _TIMINGS[self.timing] if isinstance(self.timing, Profile) else self.timing.timing
+
+
+def is_live_change(old: RaftConfig, new: RaftConfig, node_name: str) -> bool:
+    """Return whether a running member can take `new`: only the timing, and entries of other members, differ."""
+    old_own, new_own = ([it for it in config.records if it.name == node_name] for config in (old, new))
+    if old_own != new_own or bool(old.members) != bool(new.members):
+        return False
+    return evolve(old, members=new.members, timing=new.timing, stand_first=new.stand_first) == new

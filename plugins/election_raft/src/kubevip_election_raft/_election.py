@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from ipaddress import ip_address
 from random import Random
@@ -20,7 +20,7 @@ from anyio import (
 )
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy, Handover, Latencies, Latest
+from kubevip import Candidacy, Handover, IPAddress, Latencies, Latest
 from kubevip.errors import ElectionError
 from kubevip_election_raft._candidates import TAKEOVER_SECONDS, Candidates
 from kubevip_election_raft._config import DEFAULT_PORT
@@ -86,6 +86,7 @@ class RaftElection:
         explain: Callable[[], str] = lambda: "",
         secret: Callable[[], bytes] = bytes,
         silent: Callable[[], Sequence[str]] = tuple,
+        locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: Before | None = None,
     ) -> None:
         """Prepare.
@@ -96,9 +97,10 @@ class RaftElection:
         :param explain: says why no holder is known.
         :param secret: the secret by which the keeper knows this member.
         :param silent: returns the voters that do not answer.
+        :param locate: asks at an address for a member, and returns its name; None where a file lists the members.
         :param before: the handover from the previous version of kubevip.
         """
-        self._silent, self._handover_seconds = silent, 0.0
+        self._silent, self._locate, self._handover_seconds = silent, locate, 0.0
         self._secret, self._inheritance = secret, Inheritance(None if before is None else before.member, clock)
         self._process, self._members, self._clock, self._describe = process, tuple(members), clock, describe
         self._is_witness, self._explain = is_witness, explain
@@ -254,6 +256,8 @@ class RaftElection:
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Show or change the members: `list`, `add`, `remove`, `replace`, with `name`, and for `add` `address`, `port`.
 
+        `locate` asks at `address` for a member that has moved there.
+
         :raises ElectionError: when it is refused, or nobody leads who could do it in time.
         """
         driver = self._driver
@@ -276,6 +280,11 @@ class RaftElection:
                 case "replace":
                     await self._leader_requests.replace(name)
                     return f"{name} can join again under its name"
+                case "locate" if self._locate is None:
+                    raise ElectionError("the file lists the members: write the new addresses there")
+                case "locate" if self._locate is not None:
+                    address = ip_address(str(args.get("address", "")))
+                    return f"{await self._locate(address)} is at {address}; the members find each other now"
                 case _:
                     raise ElectionError(f"unknown request {verb!r}")
         except ValueError as error:

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import logging
-import sys
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
-from time import clock_getres
 
 from anyio import create_task_group, to_thread
 
-from kubevip import Host
-from kubevip.errors import NotPermittedError
-from kubevip_election_raft._config import Profile, RaftConfig
+from kubevip import Host, Latest
+from kubevip_election_raft._config import RaftConfig, is_live_change
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction
@@ -25,9 +22,11 @@ from kubevip_election_raft._handover import Before
 from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.last_will import LastWill
-from kubevip_election_raft._machine.pace import measure_pace
+from kubevip_election_raft._machine.pace import keep_pace
 from kubevip_election_raft._membership.beginning import begin, endpoint_of, own_member
 from kubevip_election_raft._membership.departure import Departure, is_founded_anew, is_needless, is_obsolete
+from kubevip_election_raft._membership.gossip import Gossip
+from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.meeting import await_meeting
 from kubevip_election_raft._membership.own_keys import find_keys
 from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
@@ -39,14 +38,6 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
 
 logger = logging.getLogger("kubevip.raft")
-
-#: How far before everything ordinary a heartbeat goes. Longer promises bear being late, and are for small machines.
-FIFO_PRIORITY, FAST_FIFO_PRIORITY = 1, 10
-LONGEST_URGENT_PROMISE_SECONDS = 0.5
-
-#: `fast` needs a scheduler that lets a heartbeat through within a few milliseconds, and timers as fine.
-COARSEST_TICK_SECONDS = 0.004
-CLOCK_MONOTONIC_COARSE = 6  # linux/time.h; its resolution is the kernel's tick
 
 LISTEN_BACKLOG = 128
 
@@ -63,7 +54,6 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     :raises ElectionError: when the state cannot be used, or the address or port is not to be had.
     """
     own_member(config, host.node_name)
-    _check_ticks(config)
     meeting = await await_meeting(config)
     keys = await to_thread.run_sync(find_keys, config, host, meeting)
     storage = Storage(host.state_dir / "raft", cluster=keys.cluster, member=host.node_name)
@@ -74,10 +64,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         beginning = await begin(config, host, meeting, keys, storage, rng=rng, clock=clock.now, before=as_before)
         identity, listed = beginning.identity, beginning.listed
         process, finds_itself = identity.process, meeting is not None
-        await stack.enter_async_context(_urgent(config, host))
-        pace = await measure_pace(config.time_spans, storage)
-        for warning in pace.warnings:
-            logger.warning("%s", warning)
+        pace = await stack.enter_async_context(keep_pace(config, host, storage))
         members = tuple(record.name for record in listed)
         node = Node(
             process=process,
@@ -96,6 +83,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             node.resume(before.member, clock.now())
         here = {process.name: identity.own}  # the group hears it from this member, if it has moved
         endpoints = endpoints_of(listed) | endpoints_of((*node.records, *node.guests.values())) | here
+        gossip = Gossip(node, host.drained_backends)
         election: RaftElection = RaftElection(
             process,
             members,
@@ -108,7 +96,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 transport,
                 endpoints,
                 clock.now(),
-                warnings=pace.warnings,
+                pace=pace,
+                gossip=gossip,
                 digest=host.config_digest(),
                 finds_itself=finds_itself,
                 is_unfenced=lambda: election.unfenced_seconds > node.holding_timing.promise_seconds,
@@ -116,6 +105,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             explain=lambda: why_nobody_leads(node, silent_members(node, transport, clock.now())),
             secret=lambda: will.secret,
             silent=lambda: silent_members(node, transport, clock.now()),
+            locate=(lambda address: locator.locate(address)) if finds_itself else None,
             before=before,
         )
         departure = Departure()
@@ -125,6 +115,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
 
         def meet(sender: Process, introduction: Introduction, source: str) -> None:
             if finds_itself and not source and introduction.has_state:
+                locator.note_records(it for it in introduction.records if it.name == sender.name)
                 if is_founded_anew(node.records, sender, introduction):
                     departure.note_founder(sender.name)
                 elif is_needless(node, introduction.members):
@@ -150,7 +141,11 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             listed=endpoints_of(listed),
             takes_in=finds_itself,
             reply=lambda sender, message: driver.reply(sender, message),
+            complete_ping=lambda ping: gossip.complete(ping, clock.now()),
+            hear_ping=gossip.hear,
         )
+        locator = Locator(node, transport, identity, keys.keyring, config.join)
+        stack.callback(host.drained_backends.text.follow(lambda _: transport.ping_all()))
         known, agreed = (node.records, node.guests), node.state.agreed.members
         notices = Notices(finds_itself=finds_itself)
 
@@ -188,19 +183,50 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             election.changed(state)
 
         driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
+        wanted, is_listening = Latest(config), False
+
+        def listen() -> None:
+            """Open the port once there is somebody to hear: removed members must be told, added ones may come."""
+            nonlocal is_listening
+            if is_listening or not (finds_itself or len(wanted.value.members) > 1 or peers):
+                return
+            listeners = [stack.enter_context(listening(identity.own, LISTEN_BACKLOG))]
+            if config.join is not None:
+                door = Endpoint(address=config.join, port=config.port)
+                listeners.append(stack.enter_context(listening(door, LISTEN_BACKLOG, is_virtual=True)))
+            stack.enter_context(will.left(other_voters))
+            tg.start_soon(transport.run, *listeners)
+            tg.start_soon(RollCall(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
+            is_listening = True
+
+        def reconfigure(new: RaftConfig) -> bool:
+            if is_possible := bool(node.state.agreed.members) and is_live_change(config, new, process.name):
+                wanted.set(new)
+            return is_possible
+
+        async def follow_configuration() -> None:
+            nonlocal pace
+            applied = config
+            async with AsyncExitStack() as scheduling:
+                while True:
+                    before, applied = applied, await wanted.wait_for_change(applied)
+                    if applied.members != before.members:
+                        node.introductions.listed = applied.records
+                        transport.set_listed(endpoints_of(applied.records))
+                        listen()
+                    if applied.timing != before.timing:
+                        await scheduling.aclose()
+                        pace = await scheduling.enter_async_context(keep_pace(applied, host, storage))
+                        await driver.change_timing(pace.timing)
+
+        host.on_reconfigure(reconfigure)
         stack.push_async_callback(departure.begin_anew, storage, process.name, listed)
         async with create_task_group() as tg:
             tg.start_soon(departure.leave)
             if keys.shared is not None:
                 tg.start_soon(keys.shared.watch)
-            if finds_itself or len(members) > 1 or peers:  # removed members must be told, added ones may come
-                stack.enter_context(will.left(other_voters))
-                listeners = [stack.enter_context(listening(identity.own, LISTEN_BACKLOG))]
-                if config.join is not None:
-                    door = Endpoint(address=config.join, port=config.port)
-                    listeners.append(stack.enter_context(listening(door, LISTEN_BACKLOG, is_virtual=True)))
-                tg.start_soon(transport.run, *listeners)
-                tg.start_soon(RollCall(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
+            listen()
+            tg.start_soon(follow_configuration)
             tg.start_soon(election.run, driver)
             if config.group_file is not None:
                 tg.start_soon(follow_deleted, node, config.group_file)
@@ -208,6 +234,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 tg.start_soon(remove_lost, node, election, clock.now)
                 places = meeting.endpoints(config.port)
                 tg.start_soon(watch_for_others, places, identity, keys.keyring, node, departure)
+                tg.start_soon(locator.run, places)
             logger.info("member=%s of=%s term=%d", process.name, ",".join(members), node.term)
             yield election
             tg.cancel_scope.cancel()
@@ -221,36 +248,3 @@ def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
 def endpoints_of(records: Iterable[MemberRecord]) -> dict[str, Endpoint]:
     """Return where members listen that the log knows."""
     return {record.name: endpoint_of(record) for record in records if record.address}
-
-
-def _check_ticks(config: RaftConfig) -> None:
-    """Refuse `fast` where timers are too coarse for it.
-
-    :raises NotPermittedError: when they are.
-    """
-    if config.timing is Profile.FAST and sys.platform == "linux":
-        tick = clock_getres(CLOCK_MONOTONIC_COARSE)
-        if tick > COARSEST_TICK_SECONDS:
-            raise NotPermittedError(
-                f"timing fast: this kernel's tick is {tick * 1000:.0f} ms, and short leases need 4 ms or less: "
-                "use timing default"
-            )
-
-
-@asynccontextmanager
-async def _urgent(config: RaftConfig, host: Host) -> AsyncGenerator[None]:
-    """Have heartbeats go before what else this machine does, where it can be had.
-
-    :raises NotPermittedError: when the time spans need it and it is not.
-    """
-    if config.time_spans.promise_seconds > LONGEST_URGENT_PROMISE_SECONDS:
-        yield
-        return
-    priority = FAST_FIFO_PRIORITY if config.timing is Profile.FAST else FIFO_PRIORITY
-    async with host.urgent(priority) as is_real_time:
-        if config.timing is Profile.FAST and not is_real_time and sys.platform == "linux":
-            raise NotPermittedError(
-                "timing fast: this process may not run as SCHED_FIFO: give it CAP_SYS_NICE "
-                f"(systemd: CapabilityBoundingSet=), or LimitRTPRIO={priority}, or use timing default"
-            )
-        yield

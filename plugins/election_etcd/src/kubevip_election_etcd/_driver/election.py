@@ -7,10 +7,11 @@ from collections.abc import Callable, Mapping, MutableMapping, Sequence
 
 from anyio import Event, create_task_group, fail_after, move_on_after, sleep
 
-from kubevip import Candidacy
+from kubevip import Candidacy, DrainedBackends
 from kubevip.errors import ElectionError
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
+from kubevip_election_etcd._client.values import Put
 from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
@@ -41,6 +42,7 @@ class EtcdElection:
         node: str,
         last_terms: MutableMapping[str, int],
         bequeath: Callable[[int, Connection | None], None],
+        drained: DrainedBackends,
     ) -> None:
         """Prepare; nothing happens before `run`, nor before somebody stands.
 
@@ -53,7 +55,7 @@ class EtcdElection:
         self._groups = Groups(node, self._roll, self._writer, self._keeper)
         self._follower = Follower(self._roll, self._groups, self._writer, timing.ttl_seconds, self._works)
         self._connection: Connection | None = None
-        self._is_wanted = Event()
+        self._is_wanted, self._drained = Event(), drained
 
     @property
     def follows_fitness(self) -> bool:
@@ -178,6 +180,7 @@ class EtcdElection:
                 tg.start_soon(self._follower.run, connection)
                 tg.start_soon(self._write, connection)
                 tg.start_soon(self._renew_token, connection)
+                tg.start_soon(self._share_drained, connection)
         except BaseExceptionGroup as group:
             failures, others = group.split(EtcdError)
             if failures is None or others is not None:
@@ -192,6 +195,12 @@ class EtcdElection:
         except LeaseNotFoundError:
             self._keeper.lose()
             raise
+
+    async def _share_drained(self, connection: Connection) -> None:
+        async def write(text: str) -> None:
+            await connection.write([Put(key=self._roll.keys.drained, value=text.encode(), lease=0)])
+
+        await self._drained.keep_in(self._follower.drained, write)
 
     async def _renew_token(self, connection: Connection) -> None:
         while connection.token:

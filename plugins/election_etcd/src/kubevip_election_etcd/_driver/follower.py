@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
+from kubevip import Latest
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import CompactedError
 from kubevip_election_etcd._client.values import Change, Listing, Written
@@ -28,6 +29,8 @@ class Follower:
         self._roll, self._groups, self._writer, self._ttl_seconds = roll, groups, writer, ttl_seconds
         self._listed = listed
         self._cluster = self._revision = 0
+        self.drained: Latest[str | None] = Latest(None)
+        """The value of the key of drained backends; "" if there is none, None before the first list."""
 
     async def run(self, connection: Connection) -> None:
         """Follow over one connection.
@@ -51,6 +54,8 @@ class Follower:
             if isinstance(change, Written):
                 self._revision = max(self._revision, change.key.created)
                 self._writer.settle(change.key.key)
+                if change.key.key == self._roll.keys.drained:
+                    self.drained.set(change.key.value.decode(errors="replace"))
             else:
                 self._writer.settle(change.key)
             if (group := self._roll.change(change)) is not None:
@@ -65,6 +70,8 @@ class Follower:
         self._cluster, self._revision = listing.cluster, listing.revision
         self._writer.forget()
         self._roll.list(listing.keys)
+        drained = next((it.value for it in listing.keys if it.key == self._roll.keys.drained), b"")
+        self.drained.set(drained.decode(errors="replace"))
         self._groups.review_groups(self._roll)
         self.is_current = self.has_begun = True
         self._listed()

@@ -47,6 +47,7 @@ async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdEl
         node=host.node_name,
         last_terms=_last_terms.setdefault((host.state_dir, host.node_name, config.prefix), {}),
         bequeath=will.set,
+        drained=host.drained_backends,
     )
     with will.kept():
         async with create_task_group() as tg:

@@ -2,6 +2,7 @@
 
 PREFIX/GROUP/LEASE is a candidate; its value is the node, and a space and its fitness unless that is 100. Of the keys of
 a group the one that was made first holds it. PREFIX/GROUP:move names the node that the group is to move to.
+PREFIX/:drained has the backends that `kubevip backend` has drained.
 """
 
 from __future__ import annotations
@@ -37,6 +38,11 @@ class Keys:
     def all(self) -> bytes:
         """The prefix of every key."""
         return f"{self.prefix}/".encode()
+
+    @property
+    def drained(self) -> bytes:
+        """The key of the drained backends."""
+        return f"{self.prefix}/:drained".encode()
 
     def election(self, group: str) -> str:
         """Return what `etcdctl elect` calls the election of a group."""

@@ -10,9 +10,10 @@ from random import Random
 from anyio import CancelScope, Event, create_task_group, sleep
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy
+from kubevip import Candidacy, DrainedBackends
 from kubevip.errors import ElectionError
 from kubevip_election_k8s._config import Scope
+from kubevip_election_k8s._election.drained import DrainedAnnotation
 from kubevip_election_k8s._election.elector import Elector
 from kubevip_election_k8s._election.groups import Clock
 from kubevip_election_k8s._election.last_will import LastWill
@@ -57,6 +58,7 @@ class LeaseElection:
         rng: Random,
         will: LastWill,
         last_terms: MutableMapping[str, int],
+        drained: DrainedBackends,
     ) -> None:
         """Prepare; nothing happens before `run`.
 
@@ -67,7 +69,7 @@ class LeaseElection:
         self._timing, self._clock, self._rng, self._will, self._last_terms = timing, clock, rng, will, last_terms
         self._electors: dict[str, Elector] = {}
         self._scopes: dict[str, CancelScope] = {}
-        self._leftovers = Leftovers()
+        self._leftovers, self._drained = Leftovers(), DrainedAnnotation(api, lease.namespace, drained)
         self._tasks = tasks
         self._pace = Pace(clock, timing.retry_seconds)
         self._overload = ""
@@ -103,6 +105,7 @@ class LeaseElection:
         await self._is_wanted.wait()
         async with create_task_group() as tg:
             tg.start_soon(self._watch.run)
+            tg.start_soon(self._drained.run)
             if self._scope is Scope.SERVICE:
                 tg.start_soon(self._clear_up)
                 tg.start_soon(self._tell_of_overload)
@@ -244,6 +247,7 @@ class LeaseElection:
 
     def _on_lease(self, name: str, lease: JsonObject | None, version: str, absent_since: float) -> None:
         self._leftovers.apply_lease(name, lease, self._clock.now())
+        self._drained.apply_lease(name, lease)
         if (elector := self._electors.get(name)) is not None:
             elector.apply_lease(lease, version, absent_since)
 

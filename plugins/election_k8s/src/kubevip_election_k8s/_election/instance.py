@@ -78,6 +78,7 @@ async def open_election(
                 rng=rng,
                 will=will,
                 last_terms=_last_terms.setdefault((host.state_dir, host.node_name, config.lease), {}),
+                drained=host.drained_backends,
             )
             tg.start_soon(will.run)
             tg.start_soon(election.run)

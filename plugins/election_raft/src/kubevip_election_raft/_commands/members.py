@@ -1,4 +1,4 @@
-"""`kubevip raft list|add|remove|replace`: the members of a running group, asked of any of them."""
+"""`kubevip raft list|add|remove|replace|locate`: the members of a running group, asked of any of them."""
 
 from __future__ import annotations
 
@@ -26,9 +26,11 @@ def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
         "replace", help="let a member join again under its old name, after it lost its disk or got new hardware"
     )
     replace.add_argument("name", help="its node name")
-    for parser in (add, remove, replace):
+    locate = verbs.add_parser("locate", help="find the group again after all its members got new addresses")
+    locate.add_argument("address", help="the new address of any other member")
+    for parser in (add, remove, replace, locate):
         parser.set_defaults(carry_out_verb=_change)
-    for parser in (show, add, remove, replace):
+    for parser in (show, add, remove, replace, locate):
         parser.add_argument("--election", metavar="NAME", default="raft", help="default: raft")
 
 

@@ -23,6 +23,7 @@ from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.receiver import Receiver
 from kubevip_election_raft._consensus.state.introductions import Met
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.overload import Overload
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import (
     Introduction,
@@ -36,13 +37,14 @@ from kubevip_election_raft._consensus.values.messages import (
     Repeated,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, Timing
 
 #: A leader at rest repeats its heartbeat for so long; then it looks at what the passing of time alone may change.
 REST_SECONDS = 0.5
 
 
 class Node(Receiver):
-    """A member to which things happen. Not thread-safe."""
+    """The state machine of one member. Not thread-safe."""
 
     _deadline: float | None = None  # None: to be worked out anew
 
@@ -288,6 +290,15 @@ class Node(Receiver):
         self._holder.lengthen(seconds, now)
         return self._finish_step(now)
 
+    def set_timing(self, timing: Timing, now: float) -> Ready:
+        """Go on with other time spans. This is always safe; no lease lapses by way of `Timing.towards`."""
+        self._expire_leases(now)
+        self.overload = Overload(timing)
+        self._voter.set_usual_seconds(timing.promise_seconds, now)
+        self._use_timing(timing)
+        self._report_overload(now)
+        return self._finish_step(now)
+
     def resign(self, now: float) -> Ready:
         """Give leadership away, if this member leads; it keeps the groups that it holds."""
         self._expire_leases(now)
@@ -321,13 +332,16 @@ class Node(Receiver):
     def _note_lateness(self, seconds: float, now: float) -> None:
         """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
         if is_changed := self.overload.record_delay(seconds, now):
-            before, self.timing = self.timing, self.overload.timing
-            self._holder.set_timing(self.holding_timing)
-            self._election_timer.timing = self.timing
-            if self._leader is not None:
-                self._leader.set_timing(self.timing, before)
+            self._use_timing(self.overload.timing)
         if is_changed or self._outbox.is_saving or self.offers.is_overloaded:
             self._report_overload(now)
+
+    def _use_timing(self, timing: Timing) -> None:
+        before, self.timing = self.timing, timing
+        self._holder.set_timing(self.holding_timing)
+        self._election_timer.timing = timing
+        if self._leader is not None:
+            self._leader.set_timing(timing, before)
 
     def _report_overload(self, now: float) -> None:
         """Say in the offers whether this member or its disk is too slow: then the leader prefers other members."""
@@ -350,13 +364,18 @@ class Node(Receiver):
         if self._cadence.ask_at(self._holder.beat_at) <= now and (request := self._holder.ask(now)) is not None:
             self._plan_renewal(now)
             self._send_early(self.other_voters, request)
-            own = self._voter.promise(self.process, request, self._agreed.placements, now)
-            if own is not None:
-                self._give_promise(self.process, own, request.seconds, now)
+            self._promise_to_itself(request, now)
         if self._voter.promises.free_at <= now:
             self._answer(self._voter.promises.answer_due_requests(self._agreed.placements, now), now)
         self._deadline = None
         return self._outbox.hand_out(self._voter.hard_state, now)
+
+    def _promise_to_itself(self, request: PromiseRequest, now: float) -> None:
+        if self.is_alone and request.seconds == ALONE_PROMISE_SECONDS:  # an upgrade asks for longer ones
+            if (own := self._voter.promise_alone(self.process, request, self._agreed.placements, now)) is not None:
+                self._holder.answer(self.process.name, own, now)
+        elif (own := self._voter.promise(self.process, request, self._agreed.placements, now)) is not None:
+            self._give_promise(self.process, own, request.seconds, now)
 
     def _plan_renewal(self, now: float) -> None:
         due, heartbeat_seconds = self._holder.beat_at, self.timing.heartbeat_seconds

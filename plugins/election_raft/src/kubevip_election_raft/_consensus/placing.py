@@ -13,7 +13,14 @@ from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.replicator import Replicator
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
-from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp, Place, Process, SetMembers
+from kubevip_election_raft._consensus.values.entries import (
+    OPENINGS_PER_PROCESS,
+    MemberRecord,
+    NoOp,
+    Place,
+    Process,
+    SetMembers,
+)
 from kubevip_election_raft._consensus.values.messages import Offer, Offers, OffersResponse
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
@@ -116,14 +123,14 @@ class Placing(Replicator):
     def _why_gone(self, process: Process, now: float) -> str:
         """Say why `process` is not there; "" when it is, or may be."""
         if process.name == self.process.name:
-            return "" if process == self.process else f"{process.name} was restarted"
+            return "" if process == self.process else _why_replaced(process, self.process)
         peer = self.peers.get(process.name)
         if peer is None:
             return f"{process.name} was removed"
         if self._voter.promises.is_dead(process):
             return f"{process.name} died"
         if peer.process is not None and peer.process.incarnation > process.incarnation:
-            return f"{process.name} was restarted"
+            return _why_replaced(process, peer.process)
         return f"{process.name} is silent" if now >= self._silent_at(process.name, peer) else ""
 
     def _silent_at(self, name: str, peer: Peer) -> float:
@@ -190,3 +197,9 @@ class Placing(Replicator):
             assert self._placer is not None
             kept = self._placer.count_kept(sender.name)
             self._send_early((sender.name,), OffersResponse(request=offers.request, kept=kept))
+
+
+def _why_replaced(before: Process, after: Process) -> str:
+    """Say how a member came to be another run of itself."""
+    is_same_process = 0 < before.incarnation // OPENINGS_PER_PROCESS == after.incarnation // OPENINGS_PER_PROCESS
+    return f"{before.name} reopened its election" if is_same_process else f"{before.name} was restarted"

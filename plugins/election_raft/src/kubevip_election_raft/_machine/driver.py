@@ -14,12 +14,13 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Protocol
 
-from anyio import CapacityLimiter, Event, create_task_group, to_thread
+from anyio import CapacityLimiter, Event, create_task_group, sleep, to_thread
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.values.messages import Message, Process, PromiseRequest
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
+from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 
 logger = logging.getLogger("kubevip.raft")
@@ -103,6 +104,14 @@ class Driver:
         if not isinstance(message, PromiseRequest):
             return None
         return self.node.renew(sender, message, self._clock.now())
+
+    async def change_timing(self, timing: Timing) -> None:
+        """Go over to other time spans in two steps, so that no lease lapses between them."""
+        between = self.node.timing.towards(timing)
+        self.do(lambda node, now: node.set_timing(between, now))
+        await sleep(between.promise_seconds)
+        self.do(lambda node, now: node.set_timing(timing, now))
+        logger.info("heartbeat=%gms promise=%gms", timing.heartbeat_seconds * 1000, timing.promise_seconds * 1000)
 
     @property
     def is_busy(self) -> bool:

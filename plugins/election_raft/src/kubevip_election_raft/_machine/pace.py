@@ -1,18 +1,36 @@
-"""Measures how fast this machine's disk and timers are, because the time spans of the protocol depend on them.
+"""Fits the time spans of the protocol to this machine: to its disk, its timers and its scheduler.
 
-Both are measured at the start, when everything on a machine starts, so a bad figure counts only when it stays bad.
+Disk and timers are measured at the start, when everything on a machine starts, so a bad figure counts only when it
+stays bad.
 """
 
 from __future__ import annotations
 
+import logging
 import math
-from collections.abc import Awaitable, Callable
+import sys
+from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import asynccontextmanager, nullcontext
+from time import clock_getres
 
 from anyio import current_time, sleep, to_thread
-from attrs import frozen
+from attrs import evolve, frozen
 
-from kubevip_election_raft._consensus.values.timing import Timing
+from kubevip import Host
+from kubevip.errors import NotPermittedError
+from kubevip_election_raft._config import Profile, RaftConfig
+from kubevip_election_raft._consensus.values.timing import ORDINARY_LATE_SECONDS, Timing
 from kubevip_election_raft._disk.storage import Storage
+
+logger = logging.getLogger("kubevip.raft")
+
+#: How far before everything ordinary a heartbeat goes. Longer promises bear being late, and are for small machines.
+FIFO_PRIORITY, FAST_FIFO_PRIORITY = 1, 10
+LONGEST_URGENT_PROMISE_SECONDS = 0.5
+
+#: `fast` needs a scheduler that lets a heartbeat through within a few milliseconds, and timers as fine.
+COARSEST_TICK_SECONDS = 0.004
+CLOCK_MONOTONIC_COARSE = 6  # linux/time.h; its resolution is the kernel's tick
 
 #: How often what looks slow is measured, and the pause between.
 TRIES, TRY_SECONDS = 3, 0.5
@@ -27,6 +45,61 @@ class Pace:
 
     timing: Timing
     warnings: tuple[str, ...] = ()
+    is_real_time: bool | None = None
+    """Whether the kernel granted real-time scheduling; None: these time spans do not need it."""
+
+
+@asynccontextmanager
+async def keep_pace(config: RaftConfig, host: Host, storage: Storage) -> AsyncGenerator[Pace]:
+    """Yield the time spans that suit this machine; ask for real-time scheduling meanwhile if they are short.
+
+    :raises NotPermittedError: when the machine cannot keep `timing: fast`.
+    :raises ElectionError: when the disk refuses.
+    """
+    is_fast = config.timing is Profile.FAST and sys.platform == "linux"
+    if is_fast and (tick := clock_getres(CLOCK_MONOTONIC_COARSE)) > COARSEST_TICK_SECONDS:
+        raise NotPermittedError(
+            f"timing fast: this kernel's tick is {tick * 1000:.0f} ms, and short leases need 4 ms or less: "
+            "use timing default"
+        )
+    priority, wanted = priority_for(config), config.time_spans
+    async with host.urgent(priority) if priority else nullcontext() as is_real_time:
+        if is_real_time is False:
+            if is_fast:
+                raise NotPermittedError(
+                    "timing fast: this process may not run as SCHED_FIFO: give it CAP_SYS_NICE "
+                    f"(systemd: CapabilityBoundingSet=), or LimitRTPRIO={priority}, or use timing default"
+                )
+            wanted = timing_without_real_time(config)
+            logger.warning("real-time scheduling is refused: %s", describe_refusal(config))
+        pace = await measure_pace(wanted, storage)
+        for warning in pace.warnings:
+            logger.warning("%s", warning)
+        yield evolve(pace, is_real_time=is_real_time)
+
+
+def priority_for(config: RaftConfig) -> int:
+    """Return the real-time priority that a member asks for; 0 if it needs none."""
+    if config.time_spans.promise_seconds > LONGEST_URGENT_PROMISE_SECONDS:
+        return 0
+    return FAST_FIFO_PRIORITY if config.timing is Profile.FAST else FIFO_PRIORITY
+
+
+def timing_without_real_time(config: RaftConfig) -> Timing:
+    """Return the time spans of an ordinary process: by default those of a late member, else those that were written."""
+    wanted = config.time_spans
+    return wanted.for_lateness(ORDINARY_LATE_SECONDS) if config.timing is Profile.DEFAULT else wanted
+
+
+def describe_refusal(config: RaftConfig) -> str:
+    """Say what follows when the kernel refuses real-time scheduling."""
+    wanted, used = config.time_spans.promise_seconds, timing_without_real_time(config).promise_seconds
+    if used == wanted:
+        return "this node may lose its addresses for a moment when the machine is busy"
+    return (
+        f"this node asks for promises of {used * 1000:.0f} ms instead of {wanted * 1000:.0f} to keep its addresses "
+        "on a busy machine, and is replaced that much later after a power cut"
+    )
 
 
 async def measure_pace(wanted: Timing, storage: Storage) -> Pace:

@@ -13,7 +13,13 @@ from attrs import evolve, frozen
 
 from kubevip import Host, Port, __version__
 from kubevip_election_raft._config import RaftConfig
-from kubevip_election_raft._consensus.values.entries import HardState, MemberRecord, Process, Saved
+from kubevip_election_raft._consensus.values.entries import (
+    OPENINGS_PER_PROCESS,
+    HardState,
+    MemberRecord,
+    Process,
+    Saved,
+)
 from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.storage import Storage
@@ -30,7 +36,6 @@ BIRTH_BITS = 48
 #: By state folder, how often a member was opened by this process: peers must not take the next one for the one before,
 #: whose rounds and versions are ahead of its own.
 _openings: Counter[Path] = Counter()
-OPENINGS_PER_PROCESS = 1_000_000
 
 #: Nodes of a cluster begin at the same time, as far as a roll-out lets them.
 TOGETHER_SECONDS = 15.0

@@ -25,6 +25,7 @@ class FoundGroup:
     answered_by: str
     members: tuple[MemberRecord, ...]
     epoch: int = 0
+    answered_at: Endpoint | None = None
 
 
 @frozen
@@ -49,7 +50,7 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
                 await connection.shake_hands()
                 connection.write(identity.encode(Hello(to=ANYBODY, software=identity.software)))
                 frames = await read_first_frames(connection, Decoder(LARGEST_FRAME_BYTES, versions=identity.versions))
-                return _group_of(frames[0], connection.peer_names, identity) if frames else NoGroup("refused")
+                return _group_of(frames[0], connection.peer_names, identity, at) if frames else NoGroup("refused")
         except ConnectionRefusedError:
             why = "refused"
         except OSError as error:
@@ -59,7 +60,7 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
     return NoGroup(why, has_other_keys=why == "wrong CA")
 
 
-def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity) -> FoundGroup | NoGroup:
+def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity, at: Endpoint) -> FoundGroup | NoGroup:
     """Return what a first frame tells of the group."""
     answer = frame.message
     if frame.cluster != identity.cluster or not isinstance(answer, Welcome):
@@ -70,4 +71,6 @@ def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity) 
         return NoGroup(answer.refusal)
     if answer.introduction is None or not answer.introduction.has_state:
         return NoGroup(f"{frame.sender.name} is there, and is no member yet")
-    return FoundGroup(answered_by=frame.sender.name, members=answer.introduction.members, epoch=frame.epoch)
+    return FoundGroup(
+        answered_by=frame.sender.name, members=answer.introduction.members, epoch=frame.epoch, answered_at=at
+    )

@@ -62,7 +62,7 @@ async def search_group(
     """
     began, where = clock(), _show(at)
     while True:
-        found = await _look_up_all(at, identity, keyring)
+        found = await look_up_all(at, identity, keyring)
         if isinstance(found, NoGroup):
             why = found.why
         elif others := tuple(it for it in found.members if it.name != own.name):
@@ -94,12 +94,12 @@ async def watch_for_others(
         await sleep(WATCH_SECONDS)
         if len(node.members) > 1 or node.guests:
             continue
-        found = await _look_up_all(at, identity, keyring)
+        found = await look_up_all(at, identity, keyring)
         if isinstance(found, FoundGroup) and found.epoch >= node.epoch and is_needless(node, found.members):
             departure.note_group(found.answered_by)
 
 
-async def _look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
+async def look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
     """Ask at all addresses, some at a time; return the first answer of a member, or why there is none."""
     answers: list[FoundGroup | NoGroup] = [NoGroup("nobody else is known")]
 

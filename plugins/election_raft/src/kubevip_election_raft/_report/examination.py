@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import os
+import sys
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from time import perf_counter
+from typing import Any, cast
 
 from anyio import current_time, fail_after, to_thread
 
@@ -14,7 +16,13 @@ from kubevip import Finding, Outlook
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._consensus.values.timing import Timing
-from kubevip_election_raft._machine.pace import best_of, measure_late_seconds
+from kubevip_election_raft._machine.pace import (
+    best_of,
+    describe_refusal,
+    measure_late_seconds,
+    priority_for,
+    timing_without_real_time,
+)
 from kubevip_election_raft._report.roll_call import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, listening, new_connection
 
@@ -26,13 +34,42 @@ CONNECT_SECONDS = 1.0
 
 async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
     """Measure disk and timers; where no daemon runs, which knows better, try the port and the other members."""
-    timing = config.time_spans
+    timing, findings = config.time_spans, list[Finding]()
+    if priority := priority_for(config):
+        is_real_time = _has_real_time(priority, outlook)
+        timing = timing if is_real_time else timing_without_real_time(config)
+        findings.append(_scheduling(config, is_real_time=is_real_time))
     late = await best_of(measure_late_seconds, lambda seconds: seconds <= timing.slack_seconds / 2)
-    findings = [await _disk(timing, outlook), _timers(timing, late)]
+    findings = [await _disk(timing, outlook), _timers(timing, late), *findings]
     own = next((member for member in config.members if member.name == outlook.node_name), None)
     if own is not None and len(config.members) > 1 and outlook.status is None:
         findings += await _members(config, own)
     return findings
+
+
+def _has_real_time(priority: int, outlook: Outlook) -> bool:
+    """Return whether the running daemon has real-time scheduling; without one, whether this process can get it."""
+    elections = cast("list[dict[str, Any]]", (outlook.status or {}).get("elections", []))  # JSON of the daemon
+    if said := [row["is_real_time"] for row in elections if row.get("is_real_time") is not None]:
+        return all(said)
+    if sys.platform == "linux":
+        policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)
+        try:
+            os.sched_setscheduler(0, os.SCHED_FIFO, os.sched_param(priority))
+        except OSError:
+            return False
+        os.sched_setscheduler(0, policy, parameters)
+    return sys.platform == "linux"
+
+
+def _scheduling(config: RaftConfig, *, is_real_time: bool) -> Finding:
+    if is_real_time:
+        return Finding(fact="real-time scheduling is permitted")
+    return Finding(
+        fact="real-time scheduling is refused",
+        consequence=describe_refusal(config),
+        remedy=f"set LimitRTPRIO={priority_for(config)} in the unit; in a Pod, which cannot get it, accept this",
+    )
 
 
 async def _disk(timing: Timing, outlook: Outlook) -> Finding:

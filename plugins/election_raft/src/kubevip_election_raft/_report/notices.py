@@ -28,7 +28,7 @@ class Notices:
 
     def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
         """Log what there is to notice now and was not before. Cheap while nobody introduces himself."""
-        sources = (node.introductions.count, id(node.records), node.removed_by, node.timing)
+        sources = (node.introductions.count, id(node.records), node.introductions.listed, node.removed_by, node.timing)
         if sources == self._looked_at:
             return
         self._looked_at = sources

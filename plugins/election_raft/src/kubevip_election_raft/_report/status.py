@@ -11,6 +11,8 @@ from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.epoch import count_of
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._machine.driver import describe_hung_disk, describe_probation
+from kubevip_election_raft._machine.pace import Pace
+from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.notices import of_configuration, of_others, of_overload, waits
 from kubevip_election_raft._report.roll_call import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -25,10 +27,11 @@ def describe_members(
     transport: Transport,
     endpoints: Mapping[str, Endpoint],
     now: float,
-    warnings: tuple[str, ...] = (),
+    pace: Pace | None = None,
     digest: str = "",
     *,
     finds_itself: bool = False,
+    gossip: Gossip | None = None,
     is_unfenced: Callable[[], bool] = lambda: True,
 ) -> Mapping[str, object]:
     """Return leader, term, quorum ("2/3": how many answer, of how many) and a row for each member, JSON-compatible.
@@ -36,6 +39,7 @@ def describe_members(
     `epoch` is how often the group was recovered. `refused` counts the connections that were turned away. `waiting`
     says for whom a node without a leader waits, and why each does not answer, or that it waits to be added or replaced,
     or was removed; absent otherwise. `warnings` are those of this machine, of the connections, and of other members.
+    `groups_without_spare` are held here, and no other member could take them over; absent in a group of one.
     """
     state, own = node.state, node.process.name
     silent = silent_members(node, transport, now)
@@ -59,24 +63,30 @@ def describe_members(
             }
         rows.append(row)
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
-    own_warnings = [*warnings]
+    own_warnings = [*pace.warnings] if pace is not None else []
     if node.promise_seconds > node.holding_timing.promise_seconds and is_unfenced():  # else an upgrade asks for that
         own_warnings.append(
-            f"{own} has addresses without a fence: if it is lost, they move after {node.promise_seconds * 1000:.0f} "
-            f"ms, not {node.holding_timing.promise_seconds * 1000:.0f}"
+            f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "
+            f"{node.promise_seconds * 1000:.0f} ms, not {node.holding_timing.promise_seconds * 1000:.0f}"
         )
     own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
     if not finds_itself and (differs := of_configuration(node)):
         own_warnings.append(differs)
+    if finds_itself and state.leader is None and (moved := _describe_move(node, endpoints[own])):
+        own_warnings.append(moved)
     described: dict[str, object] = {
         "leader": state.leader,
         "term": state.term,
         "epoch": count_of(node.epoch),
         "quorum": f"{len(node.members) - len(silent)}/{len(node.members)}",
         "members": rows,
+        "is_real_time": pace and pace.is_real_time,
         "refused": transport.refused_count,
         "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else of_others(node, now))],
     }
+    absent = [row["name"] for row in rows if row["state"] == "unreachable"]
+    if gossip is not None and (groups := gossip.find_groups_without_spare([*map(str, absent)])) is not None:
+        described["groups_without_spare"] = groups
     if wish := waits(node, endpoints[own]):
         described["waiting"] = wish
         return described
@@ -87,6 +97,17 @@ def describe_members(
         )
         described["waiting"] = f"waiting for {missing} of {peers}"  # `kubevip status` says it in words
     return described
+
+
+def _describe_move(node: Node, own: Endpoint) -> str:
+    """Say that this member listens elsewhere than its group knows, with the remedy; "" if it does not."""
+    known = next((it.address for it in (*node.records, *node.guests.values()) if it.name == node.process.name), "")
+    if known in ("", str(own.address)):
+        return ""
+    return (
+        f"{node.process.name} has moved from {known} to {own.address}. If all members have moved, run here: kubevip "
+        "raft locate ADDRESS, with the new address of any other one. If the others are lost: kubevip raft recover"
+    )
 
 
 def _describe_guest(

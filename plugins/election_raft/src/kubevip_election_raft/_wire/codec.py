@@ -23,7 +23,7 @@ from typing import Any, NamedTuple, get_args
 import attrs
 from attrs import evolve, field, frozen
 
-from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT
+from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT, LEFT_OUT_WHEN_EMPTY
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process, Repeated
 from kubevip_election_raft._plain import (
     ShapeError,
@@ -86,13 +86,16 @@ class Welcome:
 
 @frozen(kw_only=True)
 class Ping:
-    """Says that the sender is there when it has nothing to say, and first of all that it says.
+    """Keep-alive; also the first message after the greeting.
 
-    `config` names its configuration, for people. `seal`: see `commitments`.
+    `config` names the sender's configuration, for people. `seal`: see `commitments`. `unfit` and `drained`: see
+    `_membership.gossip`.
     """
 
     config: str = ""
     seal: str = ""
+    unfit: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
+    drained: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
 
 Payload = Message | Hello | Welcome | Ping

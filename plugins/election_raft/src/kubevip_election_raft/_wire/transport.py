@@ -103,6 +103,8 @@ class Transport:
         listed: Mapping[str, Endpoint] | None = None,
         takes_in: bool = False,
         reply: Callable[[Process, Message], Message | None] = lambda sender, message: None,
+        complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
+        hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
     ) -> None:
         """Prepare; nothing is opened yet.
 
@@ -118,11 +120,14 @@ class Transport:
         :param listed: where peers may be found that are not where `peers` has them.
         :param takes_in: the leader takes in whoever proves its name, which is refused only until it has done so.
         :param reply: returns the answer to a repeated message that came alone; None: it goes to `receive`.
+        :param complete_ping: adds to a ping that is about to be sent.
+        :param hear_ping: called with the name of a peer and each of its pings.
         """
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
         self._greeting = Greeting(identity, introduce=introduce, met=met, superseded=superseded, object_to=object_to)
-        self._listed, self._takes_in, self._reply = listed or {}, takes_in, reply
+        self._listed, self._takes_in, self._reply = dict(listed or {}), takes_in, reply
+        self._complete_ping, self._hear_ping = complete_ping, hear_ping
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
@@ -175,6 +180,13 @@ class Transport:
                 link = self.links[name] = self._new_link(name, endpoint)
                 if self._tasks is not None:
                     self._tasks.start_soon(self._keep_connected, link)
+        self._admission.expect(self._addresses)
+
+    def set_listed(self, listed: Mapping[str, Endpoint]) -> None:
+        """Try these peers at these endpoints, too, where they do not answer at those that the group knows."""
+        self._listed |= listed
+        for name, link in self.links.items():
+            link.listed = listed.get(name, link.listed)
         self._admission.expect(self._addresses)
 
     def _new_link(self, name: str, endpoint: Endpoint) -> Link:
@@ -234,9 +246,7 @@ class Transport:
             return False
         logger.info("connected to peer=%s at=%s", link.name, link.tried)
         link.connection, link.problem = connection, ""
-        self.send(
-            link.name, self._death_notices.ping(self._digest())
-        )  # first: a voter has to know when its promise is over
+        self.send(link.name, self._make_ping())  # first: a voter has to know when its promise is over
         try:
             async with create_task_group() as tg:
                 tg.start_soon(link.keep_flushing)
@@ -390,21 +400,29 @@ class Transport:
             if (link := self.links.get(sender.name)) is not None:
                 link.config = message.config
             self._death_notices.note_commitment(sender, message)
+            self._hear_ping(sender.name, message)
             return None
         return None if isinstance(message, Hello | Welcome) else message
 
     # Both
 
     def _new_decoder(self) -> Decoder:
-        """Return what understands somebody who has not greeted yet."""
+        """Return a decoder with the small limit for greetings."""
         return Decoder(LARGEST_GREETING_BYTES, versions=self._identity.versions)
+
+    def ping_all(self) -> None:
+        """Send a ping to each peer for which it says something new, or that was told nothing since the last one."""
+        ping = self._make_ping()
+        for link in self.links.values():
+            link.send_ping(ping)
+
+    def _make_ping(self) -> Ping:
+        return self._complete_ping(self._death_notices.ping(self._digest()))
 
     async def _ping(self) -> None:
         while True:
             await sleep(PING_SECONDS)
-            ping = self._death_notices.ping(self._digest())
-            for link in self.links.values():
-                link.send_ping(ping)
+            self.ping_all()
             for name, connection in self._incoming.items():
                 if self._clock() - self.heard_at(name) > SILENCE_SECONDS:
                     connection.hang_up()

@@ -363,7 +363,9 @@ class Holder:
                 _discard(holdings, lot.claims)
                 leaving |= describe_holdings(lot, until, leaving)
             elif until <= now or not lot.is_committed:
-                lot.tenure = 0  # if it was held, it ran out, and what comes next is another tenure
+                if lot.tenure:  # it ran out, and what comes next is another tenure
+                    ended = until if until > -math.inf else now
+                    lot.tenure, lot.rise = 0, Rise(why="its lease had run out", silent_since=ended, stood_at=ended)
                 _discard(holdings, lot.claims)
                 apart[lot] = None
             else:

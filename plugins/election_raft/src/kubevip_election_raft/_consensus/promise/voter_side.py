@@ -86,6 +86,7 @@ class Promises:
 
     def __init__(self, *, silent_until: float) -> None:
         self.silent_until = silent_until
+        self._reserved_for, self._reserved_until = "", -math.inf
         self.members_index = 0  # of the entry that set the members, as this voter knows them
         self._given: dict[str, Promise] = {}
         self._most_records = FEW_RECORDS
@@ -124,6 +125,10 @@ class Promises:
         for it in promised:
             period = Period(-math.inf if it.until is None else it.until)
             self._given[it.group] = Promise(to=it.to, grant=it.grant, period=period)
+
+    def reserve(self, name: str, until: float) -> None:
+        """Promise nothing to any member but `name` before `until`: an earlier run of that member may still hold."""
+        self._reserved_for, self._reserved_until = name, until
 
     def holder(self, group: str, now: float) -> Process | None:
         """Return to whom `group` is promised."""
@@ -285,6 +290,8 @@ class Promises:
         """Return for how long a claim is refused; 0 if its grant is out of date, None if it can be promised."""
         if now < self.silent_until:
             return self.silent_until - now
+        if now < self._reserved_until and process.name != self._reserved_for:
+            return self._reserved_until - now
         if agreed is not None and grant < agreed.grant:
             return 0.0
         if before is None:

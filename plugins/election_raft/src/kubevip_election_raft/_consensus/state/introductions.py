@@ -16,7 +16,6 @@ from __future__ import annotations
 import enum
 import math
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from ipaddress import ip_address
 
 from attrs import evolve, frozen
 
@@ -111,7 +110,7 @@ class Introductions:
         elif (met := self._met.get(record.name)) is not None and met.process == process:
             said = met.introduction.records if now >= met.at + STAYING_SECONDS else ()
         itself = next((it for it in said if it.name == record.name), record)
-        if itself is record or not _is_address(itself.address):
+        if itself is record or not itself.has_address:
             return record
         new = evolve(itself, is_witness=record.is_witness, birth=record.birth)
         return record if new == record else new
@@ -179,14 +178,6 @@ class Introductions:
     def _listed_met(self) -> Mapping[str, Met]:
         names = {record.name for record in self.listed} - {self._own.name}
         return {name: met for name, met in self._met.items() if name in names}
-
-
-def _is_address(text: str) -> bool:
-    try:
-        ip_address(text)
-    except ValueError:
-        return False
-    return True
 
 
 def _as_set(records: Sequence[MemberRecord]) -> frozenset[MemberRecord]:

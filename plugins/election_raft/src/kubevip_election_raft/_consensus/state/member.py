@@ -7,7 +7,6 @@ groups under any leader, for as long as a majority promises.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from itertools import groupby
 from random import Random
@@ -90,6 +89,8 @@ class Member:
         self._told: Introduction | None = None  # that names newer members than the log of this one
         self._told_index = 0
         self.guests: Mapping[str, MemberRecord] = {}
+        self.is_alone = False
+        """Whether the newest list of members and the agreed one name this member and nobody else."""
         self.most_voters = most_voters
         self.other_voters = tuple(name for name in self.members if name != process.name)
         self.peers = Peers(self.other_voters)
@@ -274,10 +275,23 @@ class Member:
             self._leader.set_followers(self.other_voters, self.guests)
         if self._placer is not None:
             self._placer.order = (*self.members, *self.guests)
+        self._note_being_alone()
+
+    def _note_being_alone(self) -> None:
+        """Hold by a long lease while nobody could take over, and by the usual one as soon as somebody joins."""
+        has_company = self.members != (self.process.name,) or bool(self.guests)
+        if has_company:
+            self._voter.end_being_alone()
+        is_alone = not has_company and len(self._agreed.members) == 1 and not self._agreed.guests
+        if is_alone != self.is_alone:
+            self.is_alone = is_alone
+            self._holder.set_timing(self.holding_timing)
 
     @property
     def holding_timing(self) -> Timing:
         """The time spans by which this member holds."""
+        if self.is_alone:
+            return self.timing.for_only_member()
         return self.timing.for_guests(len(self.guests)) if self.is_guest else self.timing
 
     def _set_guests(self) -> None:
@@ -317,6 +331,7 @@ class Member:
         self._voter.promises.judge_again(groups)
         if agreed.members_index != before.members_index:
             self._count_on_members(now)
+        self._note_being_alone()
         self._apply_placements(groups, before.placements, now)
 
     def _apply_placements(self, groups: Iterable[str], before: Mapping[str, Placement], now: float) -> None:
@@ -342,7 +357,7 @@ class Member:
 
     def _explain_rise(self, placement: Placement, before: Placement | None, now: float) -> Rise:
         peer = self.peers.get(before.process.name) if before is not None else None
-        silent_since = peer.heard_at if peer is not None and peer.heard_at > -math.inf else None
+        silent_since = peer.find_last_contact(before.process) if peer is not None and before is not None else None
         stood_at = self._stood_at if self._leader is not None and silent_since is not None else now
         if silent_since is not None and stood_at < silent_since:
             stood_at = now

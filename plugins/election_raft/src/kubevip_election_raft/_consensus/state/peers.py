@@ -38,16 +38,23 @@ class Peer:
     offers_version: int = 0
     fitness: int = NOT_STANDING
     fitness_among_guests: int = NOT_STANDING
+    _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
 
     def record_contact(self, process: Process, now: float) -> bool:
         """Note that something of `process` was received now; return whether it is a new run."""
-        self.heard_at = now
+        heard_before, self.heard_at = self.heard_at, now
         if process is self.process or process == self.process:  # nearly always the same object
             return False
+        self._earlier_run = self.process, heard_before
         self.process, self.alive_at = process, now
         self.offers, self.offers_version = None, 0
         self.fitness = self.fitness_among_guests = NOT_STANDING
         return True
+
+    def find_last_contact(self, process: Process) -> float | None:
+        """Return when that run of this member was heard last; None if that is not known."""
+        run, heard_at = (self.process, self.heard_at) if process == self.process else self._earlier_run
+        return heard_at if run == process else None
 
     def answer(self, now: float, patience: float) -> None:
         """Note that it answered now; after more than `patience` seconds without an answer it has come anew."""

@@ -4,6 +4,10 @@ A voter refuses votes and pre-votes without looking at terms while it hears a le
 and for one longest promise after its start. Its promises do not matter for a vote: leading is not holding.
 
 A member that is not `is_entitled` does not vote: it may have lost an earlier vote with its disk.
+
+The only member of a group gives itself a long promise, and does not note that length on disk: after a restart it would
+have to keep silent for so long. Two rules make up for that. A voter that starts as the only member promises nothing to
+others for that length. And the length is saved together with the first entry that names another member.
 """
 
 from __future__ import annotations
@@ -27,6 +31,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteRequest,
     VoteResponse,
 )
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS
 
 
 class Voter:
@@ -38,10 +43,16 @@ class Voter:
         self.silent_until = now + max(hard_state.promise_seconds, promise_seconds)
         self.is_entitled = True
         self.settles_at = self.silent_until  # see `settle`
+        self._long_ones: dict[float, float] = {}  # by each unusual length of promises, when the last of them ends
         self.promises = Promises(silent_until=self.silent_until)
         self._log = log
         self._leader: str | None = None
         self._leader_heard_until = -math.inf
+        self._alone_until = -math.inf  # the end of the last promise whose length is not on disk
+        _, members = log.members()
+        if len(members) == 1 and not log.guests():
+            self._alone_until = now + ALONE_PROMISE_SECONDS
+            self.promises.reserve(members[0].name, self._alone_until)
 
     def free_at(self, name: str) -> float:
         """Return until when this voter gives `name` no vote; a time in the past if it may now."""
@@ -71,20 +82,21 @@ class Voter:
         return max(self.hard_state.promise_seconds, self._promise_seconds)
 
     def settle(self, now: float) -> None:
-        """Forget how long promises were when the last of the long ones is over, those of an earlier run included.
+        """Note a shorter length when the last of the longer promises is over, those of an earlier run included.
 
-        No sooner: a voter that starts again before that has to keep silent as long once more. A length that was asked
-        for meanwhile, and is promised now, stays noted: those answers need no save of their own. As long as somebody
-        asks for long ones, nothing is forgotten and saved anew.
+        No sooner: a voter that starts again before that has to keep silent as long once more. A length that members
+        still ask for stays noted: those answers need no save of their own.
         """
         if now < self.settles_at:
             return
-        left = self.promises.longest_left(now)
-        self.settles_at = now + left if left > self._promise_seconds else math.inf
-        if self.settles_at < math.inf:
+        self._long_ones = {seconds: until for seconds, until in self._long_ones.items() if until > now}
+        self.settles_at = min(self._long_ones.values(), default=math.inf)
+        longest = max(self._promise_seconds, self.promises.longest_parked_seconds, *self._long_ones)
+        if self.hard_state.promise_seconds <= longest:
             return
-        longest = max(self._promise_seconds, self.promises.longest_parked_seconds)
-        if self.hard_state.promise_seconds > longest:
+        if (left := self.promises.longest_left(now)) > longest:
+            self.settles_at = now + left
+        else:
             self.hard_state = evolve(self.hard_state, promise_seconds=longest)
 
     def resume(self, promised: Iterable[Promised], silent_until: float) -> None:
@@ -143,12 +155,32 @@ class Voter:
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
         """Give or refuse promises; None for a request that is out of date."""
-        if request.seconds > self.hard_state.promise_seconds:
-            self.hard_state = evolve(self.hard_state, promise_seconds=request.seconds)
-        if request.seconds > self._promise_seconds:
-            after = now + request.seconds
-            self.settles_at = after if self.settles_at == math.inf else max(self.settles_at, after)
+        self._note_length(request.seconds, now + request.seconds)
         return self.promises.ask(process, request, agreed, now)
+
+    def promise_alone(
+        self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
+    ) -> PromiseResponse | None:
+        """Do the same for this member itself while it is the only one; the disk need not know the length."""
+        self._alone_until = now + ALONE_PROMISE_SECONDS
+        return self.promises.ask(process, request, agreed, now)
+
+    def end_being_alone(self) -> None:
+        """Note the length of the promises that this member gave itself: the log names another member now."""
+        if self._alone_until > -math.inf:
+            self._note_length(ALONE_PROMISE_SECONDS, self._alone_until)
+            self._alone_until = -math.inf
+
+    def set_usual_seconds(self, seconds: float, now: float) -> None:
+        """Take another length as the usual one. The disk keeps a longer one until those promises are over."""
+        self._promise_seconds, self.settles_at = seconds, max(now, self.silent_until)
+
+    def _note_length(self, seconds: float, until: float) -> None:
+        if seconds > self.hard_state.promise_seconds:
+            self.hard_state = evolve(self.hard_state, promise_seconds=seconds)
+        if seconds > self._promise_seconds:
+            self._long_ones[seconds] = max(until, self._long_ones.get(seconds, until))
+            self.settles_at = max(min(self.settles_at, until), self.silent_until)
 
     def release(
         self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Mapping
 from functools import cached_property
+from ipaddress import ip_address
 from itertools import groupby
 from operator import attrgetter
 from typing import Any
@@ -35,6 +36,9 @@ LEFT_OUT_WHEN_EMPTY = {"left_out_when_empty": True}
 
 #: Metadata of the first field of a class whose values come in long lists, and mostly differ in that field alone.
 KEY = {"key": True}
+
+#: A member's incarnation is that of its process times this, plus how often the process has opened the election before.
+OPENINGS_PER_PROCESS = 1_000_000
 
 
 @frozen(kw_only=True)
@@ -113,6 +117,15 @@ class MemberRecord:
     birth: int = field(default=0, validator=COUNT)
     zone: str = field(default="", metadata=LEFT_OUT_WHEN_EMPTY)
     is_control_plane: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
+
+    @property
+    def has_address(self) -> bool:
+        """Whether `address` is an IP address."""
+        try:
+            ip_address(self.address)
+        except ValueError:
+            return False
+        return True
 
 
 @frozen(kw_only=True)

@@ -33,6 +33,13 @@ GUEST_HEARTBEATS_PER_PROMISE = 3.6
 #: A member that is always late gets no longer promises than this, so that it is still replaced within two seconds.
 LONGEST_LATE_PROMISE_SECONDS = 1.2
 
+#: A process without real-time scheduling may wait so long for a processor on a busy machine.
+ORDINARY_LATE_SECONDS = 0.2
+
+#: The promise that the only member of a group gives itself: a lease of 5 s, which only a process that hangs misses.
+#: A longer promise would keep a growing group without a spare for longer: its voters change only after the end.
+ALONE_PROMISE_SECONDS = 6.0
+
 
 @frozen(kw_only=True)
 class Timing:
@@ -92,6 +99,17 @@ class Timing:
         promise_seconds = max(self.promise_seconds, GUEST_HEARTBEATS_PER_PROMISE * heartbeat_seconds)
         heartbeat_seconds = max(self.heartbeat_seconds, heartbeat_seconds)
         return evolve(self, heartbeat_seconds=heartbeat_seconds, promise_seconds=promise_seconds)
+
+    def for_only_member(self) -> Timing:
+        """Return the timing by which a member holds while nobody could take over."""
+        return evolve(self, promise_seconds=max(self.promise_seconds, ALONE_PROMISE_SECONDS))
+
+    def towards(self, other: Timing) -> Timing:
+        """Return a timing that suits this one and `other`: a member that uses it between the two loses no lease."""
+        return Timing(
+            heartbeat_seconds=min(self.heartbeat_seconds, other.heartbeat_seconds),
+            promise_seconds=max(self.promise_seconds, other.promise_seconds),
+        )
 
     def for_lateness(self, seconds: float) -> Timing:
         """Return the timing of a member that may be late by so many seconds; no longer than that of slow machines."""

@@ -1,0 +1,83 @@
+"""The backends that an operator has drained, in a form that nodes can exchange in any order."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from typing import TYPE_CHECKING, cast
+
+from anyio import Event, sleep
+
+from kubevip._contract.toolbox.latest import Latest
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Mapping
+
+#: So many backends are remembered; those that were enabled again are forgotten first.
+MOST_BACKENDS = 2000
+LONGEST_NAME = 260
+
+#: The least time between two writes to a store.
+WRITE_SECONDS = 0.5
+
+
+class DrainedBackends:
+    """Counts how often `kubevip backend` has drained or enabled each backend; an odd count means drained.
+
+    Of two counts the higher one is the newer, so nodes agree without a leader or a clock. An election passes `text` on
+    to its other nodes, gives theirs to `merge`, and sets `is_shared`; one that has a store calls `keep_in`.
+    """
+
+    def __init__(self) -> None:
+        self.text: Latest[str] = Latest("")
+        """All counts as JSON; "" while there is none. Nodes that know the same have the same text."""
+        self.names: frozenset[str] = frozenset()
+        """The drained backends, as `str(Backend)` names them."""
+        self.is_shared = False
+        self._counts: Mapping[str, int] = {}
+
+    def change(self, names: Collection[str], *, is_drained: bool) -> None:
+        """Drain or enable backends."""
+        self._raise_counts(
+            {name: self._counts.get(name, 0) + 1 for name in names if (name in self.names) != is_drained}
+        )
+
+    def merge(self, text: str) -> None:
+        """Take the newer counts from another node's `text`; ignore anything that is no count."""
+        if text and text != self.text.value:
+            with suppress(ValueError, RecursionError):
+                self._raise_counts(_read_counts(json.loads(text)))
+
+    async def keep_in(self, stored: Latest[str | None], write: Callable[[str], Awaitable[object]]) -> None:
+        """Share the counts through a store until cancelled; errors of `write` pass through.
+
+        :param stored: the text in the store; "" if there is none, None while that is not known.
+        :param write: replaces that text. It needs no lock: a node whose counts were overwritten writes them again.
+        """
+        self.is_shared = True
+        changed = Event()
+        stops = [cell.follow(lambda _: changed.set()) for cell in (stored, self.text)]
+        try:
+            while True:
+                changed = Event()
+                self.merge(stored.value or "")
+                if self.text.value and stored.value not in (None, self.text.value):
+                    await write(self.text.value)
+                    await sleep(WRITE_SECONDS)
+                else:
+                    await changed.wait()
+        finally:
+            for stop in stops:
+                stop()
+
+    def _raise_counts(self, others: Mapping[str, int]) -> None:
+        counts = {**self._counts, **{name: it for name, it in others.items() if it > self._counts.get(name, 0)}}
+        kept = dict(sorted(counts.items(), key=lambda item: (item[1] % 2 == 0, item[0]))[:MOST_BACKENDS])
+        if kept != self._counts:
+            self._counts, self.names = kept, frozenset(name for name, count in kept.items() if count % 2)
+            self.text.set(json.dumps(kept, separators=(",", ":")))
+
+
+def _read_counts(data: object) -> dict[str, int]:
+    items = cast("dict[str, object]", data).items() if isinstance(data, dict) else ()
+    return {name: it for name, it in items if type(it) is int and it < 2**53 and len(name) <= LONGEST_NAME}

@@ -1,0 +1,87 @@
+"""Carries out `kubevip backend`, and keeps the drained backends in the state directory."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, move_on_after, to_thread
+
+from kubevip._contract.drained import MOST_BACKENDS, DrainedBackends
+from kubevip._contract.toolbox.latest import Latest
+from kubevip.errors import ControlError
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+    from pathlib import Path
+
+    from kubevip._contract.desired import Backend
+
+logger = logging.getLogger("kubevip.backend")
+
+#: A command waits so long for the disk.
+SAVE_SECONDS = 2.0
+
+MOST_NAMED = 8
+
+
+class BackendDrain:
+    """The drained backends of this node, as they were saved last; `run` saves each change."""
+
+    def __init__(self, state_dir: Path) -> None:
+        self.drained, self._path = DrainedBackends(), state_dir / "drained-backends.json"
+        with suppress(OSError):  # none was ever drained; else the other nodes know
+            self.drained.merge(self._path.read_text(errors="replace"))
+        self._saved = Latest(self.drained.text.value)
+
+    async def run(self) -> None:
+        """Log and save every change, whichever node made it, until cancelled."""
+        text, names, limiter = self._saved.value, frozenset[str](), CapacityLimiter(1)
+        while True:
+            for verb, changed in (("drained", self.drained.names - names), ("enabled", names - self.drained.names)):
+                if changed:
+                    logger.info("%s backend=%s", verb, _list(changed))
+            names = self.drained.names
+            try:
+                if text != self._saved.value:
+                    await to_thread.run_sync(self._save, text, limiter=limiter, abandon_on_cancel=True)
+                    self._saved.set(text)
+            except OSError as error:
+                logger.error("cannot write %s: %s", self._path, error.strerror)
+            text = await self.drained.text.wait_for_change(text)
+
+    async def change(self, name: str, backends: Collection[Backend], *, is_drained: bool) -> str:
+        """Drain or enable the backends that `name` stands for, by address and port or by address; say what was done.
+
+        :param backends: all that are configured.
+        :raises ControlError: when it stands for none, or too many are drained.
+        """
+        known = {str(backend) for backend in backends} | self.drained.names
+        found = {it for it in known if name in (it, it.rpartition(":")[0], it.rpartition(":")[0].strip("[]"))}
+        if not found:
+            raise ControlError(f"there is no backend {name[:80]!r} (backends: {_list(known) or 'none'})")
+        if is_drained and len(self.drained.names | found) > MOST_BACKENDS:
+            raise ControlError(f"at most {MOST_BACKENDS} backends can be drained: give others `weight: 0` in the file")
+        self.drained.change(found, is_drained=is_drained)
+        with move_on_after(SAVE_SECONDS) as saving:
+            await self._saved.wait_until(lambda text: text == self.drained.text.value)
+        said = [f"{_list(found)}: {'drained; open connections go on' if is_drained else 'enabled'}"]
+        if not self.drained.is_shared:
+            said.append("No election passes this on: run the command on every node that may hold the address")
+        if saving.cancelled_caught:
+            said.append(f"{self._path} could not be written: this node may forget it at a restart")
+        return ". ".join(said)
+
+    def _save(self, text: str) -> None:
+        with open(new := self._path.with_suffix(".new"), "w") as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(self._path)
+
+
+def _list(names: Collection[str]) -> str:
+    more = len(names) - MOST_NAMED
+    return ", ".join(sorted(names)[:MOST_NAMED]) + (f" and {more} more" if more > 0 else "")

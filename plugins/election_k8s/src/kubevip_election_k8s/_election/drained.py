@@ -1,0 +1,50 @@
+"""Shares the backends that `kubevip backend` has drained, in an annotation of the election's Lease."""
+
+from __future__ import annotations
+
+import logging
+
+from anyio import sleep
+
+from kubevip import DrainedBackends, Latest
+from kubevip_election_k8s._lease.record import annotations_of
+from kubevip_k8s import LEASES, MERGE_PATCH, Api, ApiError, JsonObject
+
+logger = logging.getLogger("kubevip.lease")
+
+ANNOTATION = "kubevip.io/drained-backends"
+
+REQUEST_SECONDS = RETRY_SECONDS = 5.0
+
+
+class DrainedAnnotation:
+    """Reads and writes the annotation. Where each group has a Lease, the one whose name comes first carries it."""
+
+    def __init__(self, api: Api, namespace: str, drained: DrainedBackends) -> None:
+        self._api, self._namespace, self._drained = api, namespace, drained
+        self._carrier: str | None = None
+        self._stored: Latest[str | None] = Latest(None)
+
+    def apply_lease(self, name: str, lease: JsonObject | None) -> None:
+        """Take what the watch says of a Lease; None: it is gone."""
+        if lease is not None and name <= (self._carrier or name):
+            self._carrier, text = name, str(annotations_of(lease).get(ANNOTATION, ""))
+            if text != self._stored.value:
+                self._stored.set(text)
+        elif name == self._carrier:
+            self._carrier = None
+            self._stored.set(None)
+
+    async def run(self) -> None:
+        """Keep the annotation and this node's drained backends equal, until cancelled."""
+        await self._drained.keep_in(self._stored, self._write)
+
+    async def _write(self, text: str) -> None:
+        path, patch = LEASES.path(self._namespace, self._carrier), {"metadata": {"annotations": {ANNOTATION: text}}}
+        try:
+            await self._api.request(
+                "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
+            )
+        except ApiError as error:
+            logger.warning("lease=%s: cannot tell the other nodes of drained backends yet: %s", self._carrier, error)
+            await sleep(RETRY_SECONDS)

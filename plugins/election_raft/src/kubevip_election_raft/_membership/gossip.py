@@ -1,0 +1,60 @@
+"""Facts that need no agreement, which members tell each other in their pings.
+
+These are the groups that a member could not take over, and the backends that an operator has drained.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from attrs import evolve
+
+from kubevip import DrainedBackends
+from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._wire.codec import Ping
+
+#: A member that is unfit for all its groups, or for more than so many, says `ALL_GROUPS`; no group has that name.
+MOST_UNFIT, ALL_GROUPS = 100, ""
+
+#: The text of the drained backends goes in pieces, because a frame takes short strings only.
+PIECE_LENGTH = 250
+
+
+class Gossip:
+    """Adds this member's facts to its pings, and remembers those of its peers."""
+
+    def __init__(self, node: Node, drained: DrainedBackends) -> None:
+        self._node, self._drained = node, drained
+        self._unfit: dict[str, frozenset[str]] = {}  # by peer
+        drained.is_shared = True
+
+    def complete(self, ping: Ping, now: float) -> Ping:
+        """Return `ping` with the facts of this member."""
+        offers = self._node.offers
+        unfit = tuple([offer.group for offer in offers.offers if offer.fitness <= 0])
+        is_unable = offers.is_leaving or self._node.has_hung_disk(now) or len(unfit) == len(offers.offers)
+        unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MOST_UNFIT else unfit
+        text = self._drained.text.value
+        drained = tuple([text[at : at + PIECE_LENGTH] for at in range(0, len(text), PIECE_LENGTH)])
+        return evolve(ping, unfit=unfit, drained=drained)
+
+    def hear(self, peer: str, ping: Ping) -> None:
+        """Take the facts from a peer's ping."""
+        self._unfit[peer] = frozenset(ping.unfit)
+        self._drained.merge("".join(ping.drained))
+
+    def find_groups_without_spare(self, silent: Collection[str]) -> list[str] | None:
+        """Return the groups held here that no other member could take over; None where nobody is meant to.
+
+        A member that has said nothing, such as one guest to another, counts as able.
+
+        :param silent: the members that do not answer.
+        """
+        node = self._node
+        others = [it.name for it in (*node.records, *node.guests.values()) if not it.is_witness]
+        if not (others := [name for name in others if name != node.process.name]):
+            return None
+        said = [self._unfit.get(name, frozenset()) for name in others if name not in silent]
+        able = [unfit for unfit in said if ALL_GROUPS not in unfit]
+        held = node.state.holdings.keys()
+        return sorted(held & frozenset[str].intersection(*able) if able else held)

@@ -1,0 +1,70 @@
+"""Finds members that have new addresses, in a group that nobody lists.
+
+The leader writes a member's new address into the log, but without a majority there is no leader. Until then a member
+also tries each peer where that peer says it listens, and where other members know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from anyio import sleep
+
+from kubevip import IPAddress
+from kubevip.errors import ElectionError
+from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._membership.beginning import endpoint_of
+from kubevip_election_raft._membership.lookup import NoGroup
+from kubevip_election_raft._membership.search import look_up_all
+from kubevip_election_raft._tls.keyring import Keyring
+from kubevip_election_raft._wire.identity import Identity
+from kubevip_election_raft._wire.tcp.sockets import Endpoint
+from kubevip_election_raft._wire.transport import Transport
+
+#: The pause between two searches of a member that knows no leader.
+SEARCH_SECONDS = 3.0
+
+
+class Locator:
+    """Tells the transport further places at which to try peers. `virtual_ip` is no address of any one member."""
+
+    def __init__(
+        self, node: Node, transport: Transport, identity: Identity, keyring: Keyring, virtual_ip: IPAddress | None
+    ) -> None:
+        self._node, self._transport, self._identity, self._keyring = node, transport, identity, keyring
+        self._virtual_ip = virtual_ip
+
+    def note_records(self, records: Iterable[MemberRecord]) -> None:
+        """Take the addresses that a member has named after it proved its name."""
+        links = self._transport.links
+        found = {it.name: endpoint_of(it) for it in records if it.name in links and it.has_address}
+        self._transport.set_listed({name: at for name, at in found.items() if at != links[name].endpoint})
+
+    async def locate(self, address: IPAddress) -> str:
+        """Ask at `address` for a member of this group, and return its name.
+
+        :raises ElectionError: when no other member answers there.
+        """
+        found = await self._ask([Endpoint(address=address, port=self._identity.own.port)])
+        if isinstance(found, NoGroup):
+            raise ElectionError(f"no other member answers at {address} ({found.why}): name another member's address")
+        return found
+
+    async def run(self, places: Sequence[Endpoint]) -> None:
+        """Ask at `places` whenever this member knows no leader, until cancelled."""
+        while True:
+            await sleep(SEARCH_SECONDS)
+            if self._node.state.leader is None:
+                await self._ask([place for place in places if place != self._identity.own])
+
+    async def _ask(self, places: Sequence[Endpoint]) -> str | NoGroup:
+        found = await look_up_all(places, self._identity, self._keyring)
+        if isinstance(found, NoGroup):
+            return found
+        if found.answered_by not in self._transport.links:
+            return NoGroup(f"{found.answered_by} is there")
+        self.note_records(found.members)
+        if found.answered_at is not None and found.answered_at.address != self._virtual_ip:
+            self._transport.set_listed({found.answered_by: found.answered_at})
+        return found.answered_by
