@@ -25,7 +25,7 @@ import yaml
 from tests.integration import looking
 
 from kubevip.control import Client
-from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SERVICES, Resource
+from kubevip_k8s import CONFIG_MAPS, ENDPOINT_SLICES, EVENTS, LEASES, NAMESPACES, NODES, SECRETS, SERVICES, Resource
 from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES, SERVICE_ACCOUNTS
 from kubevip_k8s.testing.http import write_kubeconfig
 from kubevip_lab._network import kernel, sandbox
@@ -81,8 +81,8 @@ class Kubectl:
         return self.ask("GET", resource.path(namespace, name))
 
     def apply(self, manifests: list[Any]) -> None:
-        """Create those that give rights."""
-        resources = {resource.kind: resource for resource in GRANTED}
+        """Create those that give rights, and those that kubevip reads and writes."""
+        resources = {resource.kind: resource for resource in (*GRANTED, CONFIG_MAPS, SECRETS)}
         for each in manifests:
             if (resource := resources.get(each["kind"])) is not None:
                 self.create(resource, each["metadata"].get("namespace", ""), each)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -27,7 +28,6 @@ from kubevip_lab._subjects.kubevip import Kubevip, prepare_kubevip
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from pathlib import Path
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
@@ -40,8 +40,9 @@ def make_daemonset(directory: Path, *options: str) -> Callable[[Any, Any, Kubect
 
     def make(network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
         printed = manifests("daemonset", "--services", "--pool", f"shop={POOL[0]}/31", "--balance", "kubevip", *options)
-        (pools,) = (it for it in printed if it["metadata"]["name"] == "plndr")
-        kubectl.create(CONFIG_MAPS, "kube-system", pools)
+        for node in plan.nodes:
+            with network.hosts[node].entered():
+                Path("/proc/sys/net/ipv4/ip_forward").write_text("1")  # as on every node of a cluster
         return run_daemonset(network, plan, directory, kubectl, printed)
 
     return make

@@ -1,14 +1,30 @@
-"""The rights that `kubevip manifest daemonset --services --pool` grants are enough for the cloud provider."""
+"""The code of a Pod runs with the objects and rights of its manifest: they are enough, and it needs each verb."""
+
+import copy
+from pathlib import Path
+from random import Random
 
 import pytest
-from anyio import sleep
+import yaml
+from anyio import create_task_group, sleep
 from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_service, service
+from tests.plugins.control_plane.test_pools_manifest import manifest
+from tests.plugins.control_plane.test_rights import KINDS, without_one
+from tests.plugins.source_k8s.following import following
+from tests.plugins.source_k8s.test_group_agent import until
 
-from kubevip_control_plane._manifest.rights import SERVICE_RIGHTS, pool_rights, rules
-from kubevip_k8s import CONFIG_MAPS, EVENTS, NODES, SERVICES
-from kubevip_k8s.testing import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES
+from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
+from kubevip_k8s.testing import Fail
+from kubevip_source_k8s._cluster.group_agent import GroupAgent
+from kubevip_source_k8s._group_config import K8sGroupConfig
 
 pytestmark = pytest.mark.anyio
+
+POOL = ("--pool", "global=192.168.0.200/29")
+#: `manifest daemonset --services` with `POOL`, as it was released.
+RELEASED = Path(__file__).with_name("released.yaml")
+RESOURCES = {**KINDS, "ConfigMap": CONFIG_MAPS, "Secret": SECRETS}
+LEASE = "plndr-svcs-lock"
 
 
 @pytest.fixture
@@ -16,24 +32,99 @@ def anyio_backend(virtual_time):
     return virtual_time
 
 
-async def test_cloud_provider_needs_no_more_rights_than_granted():
-    """Scenario 158."""
-    cluster = cluster_with(cidr_global="192.168.0.200/29")
-    rights = (*SERVICE_RIGHTS, *pool_rights("plndr"))
-    cluster.put(CLUSTER_ROLES, {"metadata": {"name": "r"}, "rules": list(rules(rights))})
-    subject = {"kind": "ServiceAccount", "name": "kubevip", "namespace": "kube-system"}
-    role = {"kind": "ClusterRole", "name": "r", "apiGroup": "rbac.authorization.k8s.io"}
-    cluster.put(CLUSTER_ROLE_BINDINGS, {"metadata": {"name": "b"}, "roleRef": role, "subjects": [subject]})
-    cluster.put(NODES, {"metadata": {"name": "n1"}})
-    put_service(cluster, "shop/a")
-    async with providing(cluster, api=cluster.api(cluster.service_account_token("kube-system", "kubevip"))) as agent:
-        put_service(cluster, "shop/b")  # the second one changes the objects that the first one made
-        await sleep(5)
-        assert addresses(cluster, "shop/a", "shop/b") == ["192.168.0.200", "192.168.0.201"]
-        assert cluster.get(CONFIG_MAPS, "shop", "plndr")["data"]["plndr-services"].count("192.168.0.20") == 2
+class Recording:
+    """An API that notes the verbs that it is asked for, with their paths, and those that are forbidden."""
+
+    def __init__(self, api):
+        self._api, self.calls, self.forbidden = api, [], []
+
+    async def request(self, method, path, **more):
+        self.calls.append((method, path, more))
+        try:
+            return await self._api.request(method, path, **more)
+        except Forbidden:
+            self.forbidden.append((method, path, more.get("query", {}).get("fieldSelector")))
+            raise
+
+    def watch(self, path, **more):
+        self.calls.append(("WATCH", path, more))
+        return self._api.watch(path, **more)
+
+
+def install(objects):
+    """Return a cluster with the objects of a manifest, and the API as its Pods see it."""
+    cluster = cluster_with()
+    addressed = {"addresses": [{"type": "InternalIP", "address": "192.168.0.70"}]}
+    cluster.put(NODES, {"metadata": {"name": "n1"}, "status": addressed})
+    for it in objects:
+        if it["kind"] in RESOURCES:
+            cluster.put(RESOURCES[it["kind"]], copy.deepcopy(it))
+    return cluster, cluster.api(cluster.service_account_token("kube-system", "kubevip-services"))
+
+
+async def run_pod(objects, folder, *, entries):
+    """Found the group, take the Lease over, give and serve two addresses, and let one go; return the requests."""
+    cluster, api = install(objects)
+    api, reports = Recording(api), []
+    group = GroupAgent(api, K8sGroupConfig(file=folder / "group.json"), node="n1", rng=Random(1))
+    a, b = "shop/a", "shop/b"
+    put_service(cluster, a)
+    async with (
+        create_task_group() as tg,
+        providing(cluster, api=api, entries=entries) as agent,
+        following(api, only_allocated=True, group="services", former_lease=f"kube-system/{LEASE}") as source,
+    ):
+        tg.start_soon(group.run, reports.append)
+        await until(lambda: reports)
+        put_service(cluster, b, externalTrafficPolicy="Local")
+        source.hold("192.168.0.200")
+        await sleep(30)
+        assert addresses(cluster, a, b) == ["192.168.0.200", "192.168.0.201"]
+        assert service(cluster, a)["status"]["loadBalancer"]["ingress"][0]["ip"] == "192.168.0.200"
+        cluster.put(LEASES, {"metadata": {"namespace": "kube-system", "name": LEASE}, "spec": {}})  # released
+        if entries:  # another writer comes between
+            cluster.fail(Fail(status=409, reason="Conflict"), when=lambda it: it.path.endswith("/plndr"), times=1)
         await cluster.api().request("DELETE", SERVICES.path("shop", "a"), timeout_seconds=1)
-        await sleep(5)
-        assert service(cluster, "shop/a") is None
-        assert cluster.get(CONFIG_MAPS, "shop", "plndr")["data"]["plndr-services"].count("192.168.0.20") == 1
-        assert len(cluster.list(EVENTS)) == 2
-        assert agent.problem == ""
+        await sleep(30)
+        assert (service(cluster, a), agent.problem, reports[-1].reason) == (None, "", "")
+        assert (cluster.get(CONFIG_MAPS, "shop", "plndr") is not None) is entries
+        tg.cancel_scope.cancel()
+    return api
+
+
+async def is_enough(objects, calls):
+    """Say whether the rights among `objects` permit all these requests."""
+    _, api = install(objects)
+    for method, path, more in calls:
+        try:
+            if method == "WATCH":
+                async with api.watch(path, **more):
+                    continue
+            await api.request(method, path, **{**more, "each": None})
+        except Forbidden:
+            return False
+        except ApiError:
+            continue
+    return True
+
+
+@pytest.mark.parametrize("options", [(), ("--namespace-lists",)], ids=["default", "lists"])
+async def test_cloud_provider_needs_no_more_rights_than_granted(options, tmp_path):
+    """Scenario 158."""
+    api = await run_pod([*manifest(*POOL, *options).values()], tmp_path, entries=bool(options))
+    assert api.forbidden == []
+
+
+@pytest.mark.parametrize("options", [(), ("--namespace-lists",)], ids=["default", "lists"])
+async def test_pod_needs_each_verb_that_the_manifest_grants(options, tmp_path):
+    """Only Pods that elect by the Lease get it by name; they have this account until they are replaced."""
+    objects = [*manifest(*POOL, *options).values()]
+    api = await run_pod(objects, tmp_path, entries=bool(options))
+    unused = [right for right, less in without_one(objects) if await is_enough(less, api.calls)]
+    assert unused == [f"get leases ['{LEASE}']"]
+
+
+async def test_pod_works_with_the_rights_of_a_released_manifest(tmp_path):
+    """They lack the Secret, the reservations, and any right to the ConfigMap of today's `--pool`."""
+    api = await run_pod([*yaml.safe_load_all(RELEASED.read_text())], tmp_path, entries=True)
+    assert {selector for _, _, selector in api.forbidden} == {"metadata.name=kubevip-pools"}

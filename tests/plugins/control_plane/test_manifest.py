@@ -65,13 +65,14 @@ def words(arguments: tuple[str, ...]) -> str:
 
 
 def manifest(*arguments: str) -> dict[str, Any]:
-    """Return the objects by kind; there is at most one of each."""
+    """Return the objects by kind; but for the cloud provider's ConfigMap there is at most one of each."""
     parser = argparse.ArgumentParser()
     configure(parser)
     args = parser.parse_args(arguments)
     from kubevip_control_plane._manifest import objects as _objects
 
     made: list[dict[str, Any]] = getattr(_objects, args.kind)(_wanted(args))
+    made = [it for it in made if it["metadata"]["name"] != "kubevip-reservations"]
     found = {it["kind"]: it for it in made}
     assert len(found) == len(made)
     return found

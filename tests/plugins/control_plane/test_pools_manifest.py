@@ -11,7 +11,7 @@ from kubevip._config.resolve import resolve
 from kubevip._plugins.registry import PluginRegistry
 from kubevip_control_plane._manifest import objects as _objects
 from kubevip_control_plane._manifest.command import _wanted, configure
-from kubevip_control_plane._manifest.rights import pool_rights, rules
+from kubevip_control_plane._manifest.rights import LIST_RIGHTS, POOL_RIGHTS, rules
 from kubevip_k8s.pools import read_pools
 from kubevip_source_file._reading import read_configuration
 
@@ -28,7 +28,7 @@ def manifest(*arguments):
 
 
 def pools_of(*arguments):
-    pools = read_pools(manifest(*arguments)["ConfigMap", "plndr"])
+    pools = read_pools(manifest(*arguments)["ConfigMap", "kubevip-pools"])
     assert pools.problems == ()
     return {key: [str(found) for found in pool.usable] for key, pool in pools.pools.items()}
 
@@ -38,7 +38,7 @@ def resolved(*arguments):
     (text,) = (
         it["data"]["config.yaml"]
         for (kind, name), it in manifest(*arguments).items()
-        if kind == "ConfigMap" and name != "plndr"
+        if "config.yaml" in it.get("data", ())
     )
     desired, warnings = read_configuration(text.encode(), "config.yaml", {})
     found = resolve((desired,), PluginRegistry.load(None))
@@ -70,7 +70,7 @@ def test_agents_run_beside_what_serves_the_services(more):
     assert agents == {"cloud-provider": "cloud-provider", "starboard": None}
     (source,) = found.of_kind(Kind.SOURCE)
     assert source.config.only_allocated
-    assert source.config.balances
+    assert (source.config.balances, source.config.proxy) == (True, "nft")
     namespace = "lb" if "lb" in more else "kube-system"
     for agent in found.of_kind(Kind.AGENT):
         assert agent.config.namespace == namespace
@@ -93,20 +93,21 @@ def test_starboard_stays_out_where_kube_proxy_balances():
 
 def test_existing_pools_are_used_and_left_alone():
     without, with_pools = manifest("--existing-pools"), manifest(*POOLS)
-    assert without == {key: it for key, it in with_pools.items() if key != ("ConfigMap", "plndr")}
+    assert without == {key: it for key, it in with_pools.items() if key != ("ConfigMap", "kubevip-pools")}
+    assert not {"plndr", "kubevip"} & {name for _, name in with_pools}
 
 
 @pytest.mark.parametrize("election", ["raft", "k8s"])
 def test_rbac_grants_the_rights_to_give_addresses(election, capsys):
     assert main(["manifest", "rbac", "--election", election, *POOLS]) == 0
     objects = {it["kind"]: it for it in yaml.safe_load_all(capsys.readouterr().out)}
-    assert objects["ConfigMap"]["metadata"]["name"] == "plndr"
-    assert objects["ClusterRole"]["rules"][-len(pool_rights("plndr")) :] == list(rules(pool_rights("plndr")))
+    assert objects["ConfigMap"]["metadata"]["name"] == "kubevip-pools"
+    assert objects["Role"]["rules"][-len(POOL_RIGHTS) :] == list(rules(POOL_RIGHTS))
     assert ("plndr-svcs-lock" in str(objects.get("Role"))) is (election == "k8s")
 
 
 def test_each_right_is_narrow_and_says_why():
-    for right in pool_rights("plndr"):
+    for right in (*POOL_RIGHTS, *LIST_RIGHTS):
         assert right.why
         assert right.resource != "configmaps" or right.names or right.verbs == ("create",)
 
@@ -125,6 +126,7 @@ def test_each_right_is_narrow_and_says_why():
         (("--services", "--pool", "shop=0.0.0.0/0"), "--pool: shop contains 0.0.0.0, which no load balancer can have"),
         (("--pool", "shop=10.0.0.0/24"), "--pool: use it together with --services"),
         (("--existing-pools",), "--existing-pools: use it together with --services"),
+        (("--services", "--namespace-lists"), "--namespace-lists: use it together with --pool"),
         (("--last-resort",), "--last-resort: use it together with --services"),
         (("--balance", "kubevip"), "--balance: use it together with --services"),
         (

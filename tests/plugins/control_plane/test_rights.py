@@ -60,7 +60,7 @@ class Deed:
                     return
             body = {"metadata": {"name": self.name}} if self.verb in ("create", "update", "patch") else None
             kind = "application/merge-patch+json" if self.verb == "patch" else "application/json"
-            method = _METHODS[self.verb]
+            method = "PUT" if self.verb == "create" and self.name else _METHODS[self.verb]
             await api.request(method, path, query=query, body=body, content_type=kind, timeout_seconds=1)
         except Forbidden:
             raise
@@ -100,9 +100,10 @@ SERVING = [
 ]
 #: The nodes elect among themselves: they take the Lease over from Pods of before, which have the same account.
 FINDING = [
-    *SERVING,
+    Deed(verb="create", resource=LEASES, namespace="shop", name="plndr-svcs-lock"),
+    *(deed for deed in SERVING if (deed.verb, deed.resource) != ("create", LEASES)),
     Deed(verb="get", resource=SECRETS, namespace="shop", name="kubevip-services"),
-    Deed(verb="create", resource=SECRETS, namespace="shop"),
+    Deed(verb="patch", resource=SECRETS, namespace="shop", name="kubevip-services"),
     *following(NODES, None),
 ]
 RBAC = [*(deed for deed in standing("shop", "plndr-cp-lock") if deed.verb != "create"), *SERVING]

@@ -28,6 +28,9 @@ SECONDS = 20.0
 NOT_GRANTED = (
     Deed(verb="get", resource=SECRETS, namespace=NAMESPACE, name="any"),
     Deed(verb="list", resource=SECRETS),
+    Deed(verb="create", resource=SECRETS, namespace=NAMESPACE),
+    Deed(verb="create", resource=CONFIG_MAPS, namespace=NAMESPACE),
+    Deed(verb="patch", resource=SERVICES, namespace=NAMESPACE, name="web"),
     Deed(verb="list", resource=NODES),
     Deed(verb="create", resource=SERVICES, namespace=NAMESPACE),
     Deed(verb="update", resource=SERVICES, namespace=NAMESPACE, name="web"),
@@ -86,7 +89,7 @@ async def is_permitted(api: Api, deed: Deed) -> bool:
         "resource": deed.resource.plural,
         "subresource": deed.subresource,
         "namespace": deed.namespace or "",
-        "name": deed.name if deed.verb != "create" else "",
+        "name": deed.name,
     }
     answer: Any = await api.request(
         "POST",

@@ -168,6 +168,11 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
         action="store_true",
         help="give Services addresses of the pools that the cluster has already, and leave their ConfigMap alone",
     )
+    parser.add_argument(
+        "--namespace-lists",
+        action="store_true",
+        help="also list each namespace's addresses in its ConfigMap plndr; grants the right to create any ConfigMap",
+    )
     purpose = f"also serve Services of externalTrafficPolicy Local{otherwise}"
     rights = "grants rights to all Leases of the namespace"
     parser.add_argument("--local-policy", action="store_true", help=f"{purpose}; {rights}")
@@ -236,6 +241,7 @@ def _wanted(args: argparse.Namespace) -> Wanted:
         addresses=tuple(_networks(getattr(args, "addresses", None) or "")),
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
         uses_existing_pools=getattr(args, "existing_pools", False),
+        has_namespace_lists=getattr(args, "namespace_lists", False),
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),

@@ -79,7 +79,7 @@ def _add_agents(written: Json, wanted: Wanted) -> None:
         written.setdefault("elections", {})[name] = election
     written.setdefault("groups", {})[name] = {"election": by}
     pools = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
-    written.setdefault("agents", {})[name] = {"group": name, **pools, **access}
+    written.setdefault("agents", {})[name] = {"group": name, "entries": wanted.has_namespace_lists, **pools, **access}
     if wanted.is_balanced_by_kubevip:
         written["agents"]["starboard"] = {**pools, **access}
 
@@ -94,7 +94,8 @@ def _services(wanted: Wanted) -> Json:
     if wanted.gives_addresses:
         source["onlyAllocated"] = True
     if wanted.is_balanced_by_kubevip:
-        source["balance"] = "kubevip"
+        # the kernel needs no socket, so a Service's port never meets a port of the node; and it can keep the client
+        source |= {"balance": "kubevip", "proxy": "nft"}
     if wanted.addresses:
         source["addresses"] = [str(it) for it in wanted.addresses]
     if wanted.interface != "auto":

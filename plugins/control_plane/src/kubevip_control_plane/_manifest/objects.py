@@ -31,23 +31,25 @@ from kubevip_control_plane._manifest.pod import (
     static_spec,
 )
 from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
-from kubevip_control_plane._manifest.pools import pool_data
+from kubevip_control_plane._manifest.pools import RESERVATIONS, pool_data
 from kubevip_control_plane._manifest.rights import (
+    LIST_RIGHTS,
     NODE_RIGHTS,
+    POOL_RIGHTS,
     SERVICE_RIGHTS,
     Right,
     any_lease_rights,
     config_map_rights,
     election_rights,
     group_rights,
-    pool_rights,
     rules,
+    takeover_rights,
 )
 from kubevip_control_plane._manifest.text import render
 from kubevip_control_plane._manifest.wanted import Wanted, Ways
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator, Sequence
 
 
 def pod(wanted: Wanted) -> list[Json]:
@@ -67,6 +69,8 @@ def daemonset(wanted: Wanted) -> list[Json]:
         objects += [_account(wanted, part), *_roles(wanted, part)]
     elif wanted.checks_with_token:
         objects.append(_account(wanted, part))
+    if wanted.finds_nodes:
+        objects.append(_named("Secret", GROUP_SECRET, wanted, part))
     if wanted.has_configuration:
         text = render(configuration(wanted))
         objects.append(_object("v1", "ConfigMap", wanted, part) | {"data": {"config.yaml": text}})
@@ -107,6 +111,8 @@ def rbac(wanted: Wanted) -> list[Json]:
     roles: Sequence[Json] = _role(wanted, ACCOUNT, _rights_to_services(wanted), is_cluster_wide=True)
     if wanted.election is Ways.K8S:
         roles = _service_roles(wanted, ACCOUNT, (CONTROL_PLANE_LEASE,))
+    elif wanted.gives_addresses:
+        roles = (*_role(wanted, ACCOUNT, POOL_RIGHTS), *roles)
     return [_account(wanted, ACCOUNT), *roles, *_pools(wanted, ACCOUNT)]
 
 
@@ -135,24 +141,38 @@ def _service_roles(wanted: Wanted, part: Part, leases: Sequence[str]) -> tuple[J
 
     Nodes that elect among themselves take their Lease over from Pods of the same account that stand for it.
     """
-    to_elect = any_lease_rights() if wanted.is_local_policy else election_rights(*leases, SERVICES_LEASE)
-    if wanted.finds_nodes:
-        to_elect = (*to_elect, *group_rights(GROUP_SECRET))
-    to_serve = (*_rights_to_services(wanted), *(NODE_RIGHTS if wanted.election is Ways.RAFT else ()))
-    return (*_role(wanted, part, to_elect), *_role(wanted, part, to_serve, is_cluster_wide=True))
+    is_raft = wanted.election is Ways.RAFT
+    to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
+    in_namespace = (
+        *(any_lease_rights() if wanted.is_local_policy else to_elect),
+        *(group_rights(GROUP_SECRET) if wanted.finds_nodes else ()),
+        *(POOL_RIGHTS if wanted.gives_addresses else ()),
+    )
+    to_serve = _rights_to_services(wanted, follows_nodes=is_raft)
+    return (*_role(wanted, part, in_namespace), *_role(wanted, part, to_serve, is_cluster_wide=True))
 
 
-def _rights_to_services(wanted: Wanted) -> tuple[Right, ...]:
-    return (*SERVICE_RIGHTS, *(pool_rights(POOLS) if wanted.gives_addresses else ()))
+def _rights_to_services(wanted: Wanted, *, follows_nodes: bool = False) -> tuple[Right, ...]:
+    return (
+        *SERVICE_RIGHTS,
+        *(NODE_RIGHTS if follows_nodes or wanted.gives_addresses else ()),
+        *(LIST_RIGHTS if wanted.has_namespace_lists else ()),
+    )
 
 
-def _pools(wanted: Wanted, part: Part) -> tuple[Json, ...]:
-    """Return the ConfigMap of pools, if there are any; its name is not the part's, as all read the same."""
-    if not wanted.pools:
-        return ()
-    pools = _object("v1", "ConfigMap", wanted, part)
-    pools["metadata"]["name"] = POOLS
-    return (pools | {"data": pool_data(wanted.pools)},)
+def _pools(wanted: Wanted, part: Part) -> Iterator[Json]:
+    """Yield the ConfigMaps of the cloud provider."""
+    if wanted.gives_addresses:
+        yield _named("ConfigMap", RESERVATIONS, wanted, part)
+    if wanted.pools:
+        yield _named("ConfigMap", POOLS, wanted, part) | {"data": pool_data(wanted.pools)}
+
+
+def _named(kind: str, name: str, wanted: Wanted, part: Part) -> Json:
+    """Return an object without data, so that applying it again keeps what kubevip has written into it."""
+    made = _object("v1", kind, wanted, part)
+    made["metadata"]["name"] = name
+    return made
 
 
 def _role(wanted: Wanted, part: Part, rights: Sequence[Right], *, is_cluster_wide: bool = False) -> tuple[Json, Json]:

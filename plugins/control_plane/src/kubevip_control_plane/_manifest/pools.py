@@ -17,8 +17,12 @@ if TYPE_CHECKING:
 
 Network = IPv4Network | IPv6Network
 
-#: The ConfigMap of kube-vip's first cloud provider, which kubevip's reads, too.
-CONFIG_MAP = "plndr"
+#: The manifest's pools have a ConfigMap of their own: `kubectl apply` would delete the other keys of an existing one.
+CONFIG_MAP = "kubevip-pools"
+#: The ConfigMaps of kube-vip's cloud providers, which kubevip's reads, too.
+OTHER_CONFIG_MAPS = ("plndr", "kubevip")
+#: The ConfigMap in which the cloud provider reserves addresses.
+RESERVATIONS = "kubevip-reservations"
 _NAMESPACE = re.compile(r"[a-z0-9](?:[a-z0-9-]{0,61}[a-z0-9])?")
 _EXPECTED = "expected NAMESPACE=RANGE, such as default=192.168.0.200/29 or global=192.168.0.96-192.168.0.110"
 

@@ -6,10 +6,12 @@ from collections.abc import Iterable, Sequence
 
 from attrs import frozen
 
+from kubevip_control_plane._manifest.pools import CONFIG_MAP, OTHER_CONFIG_MAPS, RESERVATIONS
+
 
 @frozen(kw_only=True)
 class Right:
-    """Some verbs on one kind of object; `names`: on those objects only. Creating cannot be limited to a name."""
+    """Some verbs on one kind of object; `names`: on those objects only. A POST cannot be limited to a name."""
 
     group: str
     resource: str
@@ -52,6 +54,19 @@ def election_rights(*leases: str) -> tuple[Right, ...]:
     )
 
 
+def takeover_rights(lease: str) -> tuple[Right, ...]:
+    """Return the rights that nodes which elect among themselves need to keep others from holding by a Lease."""
+    return (
+        Right(
+            group=_LEASES,
+            resource="leases",
+            verbs=("create", "get", "list", "watch", "update", "patch"),
+            why="take it for good, with a PUT where there is none; until then Pods that elect by it have this account",
+            names=(lease,),
+        ),
+    )
+
+
 def any_lease_rights() -> tuple[Right, ...]:
     """Return the rights in a namespace that standing for Leases takes whose names nobody knows beforehand."""
     return (
@@ -67,14 +82,24 @@ def any_lease_rights() -> tuple[Right, ...]:
 def group_rights(secret: str) -> tuple[Right, ...]:
     """Return the rights in a namespace that nodes need to find one another, and to share a key."""
     return (
-        Right(group="", resource="secrets", verbs=("create",), why="make the key of the group, once"),
-        Right(group="", resource="secrets", verbs=("get",), why="read that key", names=(secret,)),
+        Right(
+            group="",
+            resource="secrets",
+            verbs=("get", "patch"),
+            why="read the key of the group; the first node writes it",
+            names=(secret,),
+        ),
     )
 
 
-#: The rights across the cluster of nodes that elect among themselves for Services.
+#: The rights across the cluster of nodes that elect among themselves for Services, or give them addresses.
 NODE_RIGHTS = (
-    Right(group="", resource="nodes", verbs=("list", "watch"), why="find the other nodes, see cordons and deletions"),
+    Right(
+        group="",
+        resource="nodes",
+        verbs=("list", "watch"),
+        why="find the other nodes, see cordons and deletions; give no service an address of a node",
+    ),
 )
 
 
@@ -102,7 +127,12 @@ def config_map_rights(name: str) -> tuple[Right, ...]:
 
 SERVICE_RIGHTS: tuple[Right, ...] = (
     Right(group="", resource="services", verbs=("list", "watch"), why="know which services want an address"),
-    Right(group="", resource="services/status", verbs=("patch",), why="write down the address of a service"),
+    Right(
+        group="",
+        resource="services/status",
+        verbs=("patch",),
+        why="write the address of a service, with its annotation and finalizer",
+    ),
     Right(
         group="discovery.k8s.io",
         resource="endpointslices",
@@ -115,27 +145,35 @@ SERVICE_RIGHTS: tuple[Right, ...] = (
 """Across the cluster: following Services of type LoadBalancer."""
 
 
-def pool_rights(config_map: str) -> tuple[Right, ...]:
-    """Return the further rights across the cluster that giving Services addresses takes."""
-    return (
-        Right(group="", resource="services", verbs=("patch",), why="write the address of a service into it"),
-        Right(group="", resource="nodes", verbs=("list", "watch"), why="give no service an address of a node"),
-        Right(
-            group="",
-            resource="configmaps",
-            verbs=("list", "watch", "get", "patch"),
-            why="read the pools, and list the addresses of each namespace",
-            names=(config_map, "kubevip"),
-        ),
-        Right(
-            group="",
-            resource="configmaps",
-            verbs=("get", "update"),
-            why="reserve an address before a service gets it, so that no other one does",
-            names=("kubevip-reservations",),
-        ),
-        Right(group="", resource="configmaps", verbs=("create",), why="make these ConfigMaps where there are none"),
-    )
+#: The rights in the namespace of the pools that giving Services addresses takes.
+POOL_RIGHTS = (
+    Right(
+        group="",
+        resource="configmaps",
+        verbs=("list", "watch"),
+        why="read the pools",
+        names=(CONFIG_MAP, *OTHER_CONFIG_MAPS),
+    ),
+    Right(
+        group="",
+        resource="configmaps",
+        verbs=("get", "update"),
+        why="reserve an address before a service gets it, so that no other one does",
+        names=(RESERVATIONS,),
+    ),
+)
+
+#: The rights across the cluster to list the addresses of each namespace in its ConfigMap.
+LIST_RIGHTS = (
+    Right(
+        group="",
+        resource="configmaps",
+        verbs=("list", "watch", "get", "patch"),
+        why="list the addresses of each namespace, for the Pods of a Deployment",
+        names=("plndr",),
+    ),
+    Right(group="", resource="configmaps", verbs=("create",), why="make that ConfigMap where there is none"),
+)
 
 
 def rules(rights: Iterable[Right]) -> Sequence[dict[str, object]]:

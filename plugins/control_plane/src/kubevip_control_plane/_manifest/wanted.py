@@ -69,6 +69,8 @@ class Wanted:
     pools: tuple[Pool, ...] = ()
     uses_existing_pools: bool = False
     """Give Services addresses of the pools that the cluster has already."""
+    has_namespace_lists: bool = False
+    """The cloud provider also writes the ConfigMap of each namespace, which the Pods of a Deployment follow."""
     balance: str | None = None
     is_local_policy: bool = False
     """Each Service of externalTrafficPolicy Local has a Lease of its own, or had one before the change to raft."""
@@ -146,6 +148,8 @@ class Wanted:
 
         :raises ValueError: naming the option and the remedy.
         """
+        if self.has_namespace_lists and not self.gives_addresses:
+            raise ValueError("--namespace-lists: use it together with --pool or --existing-pools")
         own = (*self.vips, *(address for _, address in self.members))
         for pool in self.pools:
             if taken := [str(address) for address in own if address in pool]:

@@ -11,6 +11,8 @@ from collections import deque
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip_k8s._resources import NAMESPACES
 from kubevip_k8s.testing._objects.document import Document, at, mapping
 from kubevip_k8s.testing._objects.objects import Objects
@@ -271,6 +273,9 @@ class FakeCluster:
             case "POST", False:
                 return Answer(status=201, body=self.objects.create(target, request))
             case "PUT", True:
+                key = Key(resource=target.kind.resource, namespace=target.namespace, name=target.name)
+                if target.kind.is_made_by_put and self.store.get(key) is None:
+                    self._authorize(user, evolve(self._deed(request, target), verb="create"))
                 document, is_new = self.objects.replace(target, request)
                 return Answer(status=201 if is_new else 200, body=document)
             case "PATCH", True:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 
 from anyio import Event, create_task_group, current_time, move_on_at
 
-from kubevip_k8s import LEASES, MERGE_PATCH, AlreadyExists, ApiError, Conflict, NotFound, Reflector, as_mapping
+from kubevip_k8s import LEASES, MERGE_PATCH, AlreadyExists, ApiError, Conflict, Invalid, NotFound, Reflector, as_mapping
 from kubevip_k8s.leases import SCOPE_LABEL, lease_of_group, micro_time, parse_lease_name, scope_label
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._objects.quorum.former_lease import FormerLease, kept_lease
@@ -156,9 +156,10 @@ class FormerLeases:
             else:
                 labels = {} if name == self._base.name else {SCOPE_LABEL: scope_label(self._base)}
                 body = {**body, "metadata": {"namespace": namespace, "name": name, "labels": labels}}
-                method, path, kind = "POST", LEASES.path(namespace), "application/json"
+                # Unlike a POST, a PUT can be granted by name. Without a version it only creates: else it is Invalid.
+                method, path, kind = "PUT", LEASES.path(namespace, name), "application/json"
             made = await self._api.request(method, path, body=body, content_type=kind, timeout_seconds=REQUEST_SECONDS)
-        except (AlreadyExists, Conflict, NotFound):
+        except (AlreadyExists, Conflict, Invalid, NotFound):
             lease.postpone(current_time() + RETRY_SECONDS)  # somebody was faster, and the watch tells
         except ApiError as error:
             if str(error) != self._trouble:
