@@ -324,7 +324,7 @@ def test_reader_refuses_what_is_no_port(path: tuple[str | int, ...], port: objec
         (("loadBalancers", 0, "backends"), [], "loadBalancers[0].backends: backends lists nothing"),
         (("loadBalancers", 0, "backends", 0), {"port": 1}, "backends[0]: expected one of address, url, members"),
         (("loadBalancers", 0, "backends", 0, "url"), "http://a", "backends[0]: expected one of address, url, members"),
-        (("loadBalancers", 0, "backends", 0, "weight"), 257, "backends[0]: expected a weight of 1-256, got 257"),
+        (("loadBalancers", 0, "backends", 0, "weight"), 257, "backends[0]: expected a weight of 0-256, got 257"),
         (
             ("loadBalancers", 0, "backends", 0),
             {"members": "x", "port": 1},
@@ -478,3 +478,37 @@ def test_health_check_has_defaults_when_only_its_type_is_given() -> None:
 def test_reader_refuses_a_health_check_that_cannot_work(check: object, problem: str) -> None:
     (told,) = problems_of(variant(("groups", "api", "healthCheck"), check))
     assert problem in told
+
+
+def balancer_with(keys: str) -> Any:
+    text = f"apiVersion: kubevip/v1\nloadBalancers: [{{name: a, port: 80, bindTo: all, {keys}}}]"
+    return read(text).load_balancers[0]
+
+
+@pytest.mark.parametrize("name", ["db", "mysql_1", "_db.example.", "192.168.0.81.nip.io", "3com"])
+def test_backend_may_be_a_host_name(name: str) -> None:
+    listed = f"{{address: {name}, port: 81, weight: 0}}, {{url: 'http://{name}'}}"
+    assert balancer_with(f"type: tcp, backends: [{listed}]").backends == (
+        Backend(address=name, port=81, weight=0),
+        Backend(address=name, port=80, url=f"http://{name}"),
+    )
+
+
+@pytest.mark.parametrize("text", ["192.168.0.300", "192.168.0", "192.168.0.8l", "192.168.0.081", "a b", "-a", "7", ""])
+def test_mistyped_address_is_no_host_name(text: str) -> None:
+    with pytest.raises(ConfigError, match="expected an IPv4 or IPv6 address, or a host name"):
+        balancer_with(f"type: tcp, backends: [{{address: '{text}', port: 80}}]")
+
+
+def test_port_in_the_address_of_a_backend_gets_a_hint() -> None:
+    with pytest.raises(ConfigError, match="the port has a key of its own"):
+        balancer_with("type: tcp, backends: [{address: 'db:80', port: 80}]")
+
+
+def test_udp_takes_the_options_of_nft_without_naming_it() -> None:
+    balancer = balancer_with("type: udp, backends: [{address: 192.0.2.1, port: 53}], nft: {balance: roundRobin}")
+    assert balancer.options["nft"].data == {"balance": "roundRobin"}
+
+
+def test_load_balancer_that_only_redirects_needs_no_backends() -> None:
+    assert balancer_with("type: http, http: {redirectToHttps: true}").backends == ()

@@ -52,6 +52,9 @@ T = TypeVar("T")
 #: The address of a virtual IP whose own cannot be read; it never comes about.
 NOWHERE = IPv4Address(0)
 
+#: By type, the proxy whose options a load balancer may have without naming it.
+_USUAL_PROXIES = {"udp": "nft"}
+
 
 def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tuple[Problem, ...]]:
     """Return what a native file wants, and warnings.
@@ -279,7 +282,7 @@ class _Reader:
                 proxy=balancer.proxy or protocol,
                 port=balancer.port,
                 bind_to=self._bind_to(balancer, index),
-                backends=self._backends(balancer, index),
+                backends=self._backends(balancer, options, index),
                 drain_seconds=balancer.drain,
                 health_check=self._backend_check(balancer.health_check, index),
                 options=options,
@@ -323,7 +326,7 @@ class _Reader:
         """Take out the section that is named like the provider, or the type: `http: {requestTimeout: 60s}`."""
         own = dict(data)
         options: dict[str, Section] = {}
-        for name in (data.get("proxy"), data.get("type")):
+        for name in (data.get("proxy", _USUAL_PROXIES.get(text_at(data, "type").lower())), data.get("type")):
             if isinstance(name, str) and name in own and name not in LOAD_BALANCER_KEYS:
                 section = own.pop(name)
                 if isinstance(section, Mapping):
@@ -345,9 +348,11 @@ class _Reader:
             self._problem("names a virtual IP twice", "loadBalancers", index, "bindTo")
         return names
 
-    def _backends(self, balancer: NativeLoadBalancer, index: int) -> tuple[Backend, ...]:
+    def _backends(
+        self, balancer: NativeLoadBalancer, options: Mapping[str, Section], index: int
+    ) -> tuple[Backend, ...]:
         found: dict[tuple[str, int], Backend] = {}
-        if not balancer.backends:
+        if not balancer.backends and not any(it.data.get("redirectToHttps") for it in options.values()):
             self._problem(
                 "backends lists nothing: there is nothing to balance over", "loadBalancers", index, "backends"
             )

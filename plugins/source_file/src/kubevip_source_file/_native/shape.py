@@ -11,9 +11,9 @@ from attrs.validators import optional
 
 from kubevip import Duration, IPAddress, Kind, Placement, Port
 from kubevip_source_file._values.checks import (
+    backend_host,
     backend_url,
     free_text,
-    host_address,
     interface_name,
     object_name,
     virtual_address,
@@ -106,9 +106,9 @@ class NativeVirtualIP:
 
 @frozen(kw_only=True)
 class NativeBackend:
-    """An entry of `backends`: an address and port, a URL, or the members of an election and a port."""
+    """An entry of `backends`: an address or host name and a port, a URL, or the members of an election and a port."""
 
-    address: IPAddress | None = field(default=None, validator=host_address)
+    address: IPAddress | str | None = field(default=None, validator=backend_host)
     url: str | None = None
     members: str | None = None
     port: Port | None = None
@@ -118,8 +118,8 @@ class NativeBackend:
     def __attrs_post_init__(self) -> None:
         if sum(way is not None for way in (self.address, self.url, self.members)) != 1:
             raise ValueError("expected one of address, url, members")
-        if not 1 <= self.weight <= 256:
-            raise ValueError(f"expected a weight of 1-256, got {self.weight}")
+        if not 0 <= self.weight <= 256:
+            raise ValueError(f"expected a weight of 0-256, got {self.weight}")
         if self.url is None:
             if self.port is None:
                 raise ValueError('missing required key "port"')

@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 #: The kernel's limit is 15 bytes and forbids "/" and white space (dev_valid_name); shells and rules forbid the rest.
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
-_LABEL = r"[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?"  # RFC 1123 2.1
-_HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*")
+_LABEL = r"[A-Za-z0-9_]([A-Za-z0-9_-]{0,61}[A-Za-z0-9_])?"  # RFC 1123 2.1, and "_", which names of containers have
+_HOST_NAME = re.compile(rf"(?=.{{1,253}}$){_LABEL}(\.{_LABEL})*\.?")
 _BROADCAST = IPv4Address("255.255.255.255")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
@@ -44,6 +44,15 @@ def host_address(_: object, attribute: Attribute[Any], address: IPAddress | None
     """Validate the address of a member or backend: one machine, which may be this one."""
     if address is not None and (why := is_for_one_host(address)):
         raise ValueError(why)
+
+
+def backend_host(_: object, attribute: Attribute[Any], host: IPAddress | str | None) -> None:
+    """Validate the address or host name of a backend. A mistyped address is no name: its last part is a number."""
+    if not isinstance(host, str):
+        host_address(_, attribute, host)
+    elif not _HOST_NAME.fullmatch(host) or re.search(r"^\d+$|\.\d[^.]*\.?$", host):
+        hint = "; the port has a key of its own" if re.fullmatch(r"[^:]+:\d+", host) else ""
+        raise ValueError(f'expected an IPv4 or IPv6 address, or a host name, got "{host[:80]}"{hint}')
 
 
 def interface_name(_: object, attribute: Attribute[Any], name: str) -> None:
