@@ -30,9 +30,9 @@ from typing import Any
 
 import yaml
 from attrs import asdict
-from cluster import FIRST_ADDRESS, START_SECONDS, Cluster, manifest, open_cluster, path_of, wait_for
 from report import Row, argument_parser, publish, row
 
+from cluster import FIRST_ADDRESS, START_SECONDS, Cluster, manifest, open_cluster, path_of, wait_for
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import command_line, descendants, send
 from kubevip_lab._programs.priority import become_punctual

@@ -19,9 +19,9 @@ from pathlib import Path
 from typing import Any
 
 from attrs import asdict
-from cluster import FIRST_ADDRESS, Cluster, manifest, open_cluster, wait_for
 from report import Row, argument_parser, publish, row
 
+from cluster import FIRST_ADDRESS, Cluster, manifest, open_cluster, wait_for
 from kubevip._cli.status import unready
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import send

@@ -227,3 +227,20 @@ def test_examples_name_metrics_that_exist(file: str) -> None:
     served = {name.partition(" ")[0] for name in samples(Metrics(), STATUS)}
     assert len(named) > 5
     assert named <= served
+
+
+def test_requests_are_counted_for_listeners_and_backends() -> None:
+    latency = Latencies()
+    for seconds in (0.004, 0.2):
+        latency.add(seconds)
+    requests = {"count": 2, "by_class": {"2xx": 1, "5xx": 1}, "latency": latency.status()}
+    backends = [{"name": "b:80", "weight": 0, "requests": requests}, {"name": "c:80", "requests": None}]
+    found = samples(
+        Metrics(), {"listeners": [{"name": "web", "on": "*:80", "requests": requests, "backends": backends}]}
+    )
+    assert found["kubevip_listener_http_requests_total 5xx web *:80"] == 1
+    assert found["kubevip_listener_http_request_duration_seconds_bucket 0.005 web *:80"] == 1
+    assert found["kubevip_backend_http_requests_total b:80 2xx web *:80"] == 1
+    assert found["kubevip_backend_http_request_duration_seconds_sum b:80 web *:80"] == 0.204
+    assert found["kubevip_backend_weight b:80 web *:80"] == 0
+    assert not [name for name in found if "http" in name and "c:80" in name]

@@ -125,3 +125,12 @@ def test_graphs_draw_their_numbers() -> None:
     assert 'points="0,39.0 1,2.0"' in line([0, 7], "x")
     assert "points" not in line([7], "x")
     assert 'width="50.00"' in phases([5.0, 0.0], 10.0)
+
+
+def test_page_shows_requests_and_drained_backends() -> None:
+    requests = {"count": 1200, "by_class": {"2xx": 1197, "4xx": 0, "5xx": 3}, "latency": {"sum_seconds": 14.4}}
+    backends = [backend(requests=requests), backend("192.0.2.22:80", weight=0, **DOWN)]
+    text = Text(shown(status(listeners=[listener(0, backends, requests=requests)]))).text
+    assert text.count("1,200 requests (2xx: 1,197, 5xx: 3), 12 ms on average") == 2
+    assert "192.0.2.22:80 (drained)" in text
+    assert "1 problem" not in text

@@ -90,6 +90,19 @@ def _counter(name: str, documentation: str, labels: Sequence[str], samples: Iter
     return _fill(CounterMetricFamily(name, documentation, labels=labels), samples)
 
 
+def _histogram(
+    name: str, documentation: str, labels: Sequence[str], samples: Iterable[tuple[Sequence[str], Row]]
+) -> Metric:
+    """Return a histogram; each sample is as `kubevip.Latencies.status` returns it, or empty."""
+    family = HistogramMetricFamily(name, documentation, labels=labels)
+    for values, counted in samples:
+        if (count := number(counted, "count")) is not None:
+            within = part(counted, "within_seconds")
+            buckets = [(it, number(within, it) or 0) for it in within if it.replace(".", "", 1).isdecimal()]
+            family.add_metric(values, [*buckets, ("+Inf", count)], number(counted, "sum_seconds"))
+    return family
+
+
 def _fill(family: GaugeMetricFamily | CounterMetricFamily, samples: Iterable[Sample]) -> Metric:
     """Add the samples to a metric and return it; a value of None is left out."""
     for values, value in samples:
@@ -181,18 +194,12 @@ def _elections(elections: Sequence[Row]) -> Iterator[Metric]:
 
 def _renewals(elections: Sequence[Row]) -> Metric:
     """Return the histograms that elections keep in `kubevip.Latencies`."""
-    family = HistogramMetricFamily(
+    return _histogram(
         "kubevip_election_renewal_duration_seconds",
         "How long this node waited for each renewal of its lease.",
-        labels=("election",),
+        ("election",),
+        (((text(it, "name"),), part(it, "renewals")) for it in elections),
     )
-    for election in elections:
-        renewals = part(election, "renewals")
-        if (count := number(renewals, "count")) is not None:
-            within = part(renewals, "within_seconds")
-            buckets = [(it, number(within, it) or 0) for it in within if it.replace(".", "", 1).isdecimal()]
-            family.add_metric([text(election, "name")], [*buckets, ("+Inf", count)], number(renewals, "sum_seconds"))
-    return family
 
 
 def _members(elections: Sequence[Row]) -> Iterator[Metric]:
@@ -346,6 +353,32 @@ def _listeners(listeners: Sequence[Row]) -> Iterator[Metric]:
         "Bytes to and from a backend since its listener listens; Envoy counts none.",
         labels,
         ((name, number(backend, "transferred_bytes")) for name, backend in backends),
+    )
+    yield _gauge(
+        "kubevip_backend_weight",
+        "The weight of a backend; 0: it is drained, and gets no new connections.",
+        labels,
+        ((name, number(backend, "weight")) for name, backend in backends),
+    )
+    yield from _requests("listener", labels[:2], list(zip(names, listeners, strict=True)))
+    yield from _requests("backend", labels, backends)
+
+
+def _requests(kind: str, labels: Sequence[str], counting: Sequence[tuple[Sequence[str], Row]]) -> Iterator[Metric]:
+    """Yield the HTTP requests of listeners or of backends, each given with the values of its labels."""
+    counted = [(name, requests) for name, it in counting if (requests := part(it, "requests"))]
+    classes = [(name, part(requests, "by_class")) for name, requests in counted]
+    yield _counter(
+        f"kubevip_{kind}_http_requests",
+        f"HTTP requests that a {kind} has answered, by the class of the status: 1xx to 5xx.",
+        (*labels, "code"),
+        (((*name, code), number(counts, code)) for name, counts in classes for code in counts),
+    )
+    yield _histogram(
+        f"kubevip_{kind}_http_request_duration_seconds",
+        f"The time from the head of a request to the head of the {kind}'s response.",
+        labels,
+        ((name, part(requests, "latency")) for name, requests in counted),
     )
 
 

@@ -138,7 +138,7 @@ def _of_listeners(listeners: Sequence[Row]) -> Iterator[Problem]:
         name = text(it, "name")
         if problem := text(it, "problem"):
             yield Problem(what=f"Load balancer {name} on {text(it, 'on')}: {problem}", is_urgent=True)
-        backends = rows(it, "backends")
+        backends = [it for it in rows(it, "backends") if it.get("weight") != 0]  # a drained one may be down
         down = [it for it in backends if it.get("is_up") is not True]
         if not down:
             continue

@@ -50,6 +50,15 @@ class Member:
 
 
 @frozen(kw_only=True)
+class Requests:
+    """The HTTP requests that a listener or a backend has answered: counts by class of status, and the mean latency."""
+
+    count: int
+    by_class: tuple[tuple[str, int], ...]
+    mean_ms: float
+
+
+@frozen(kw_only=True)
 class Server:
     """A backend; `since` is the wall-clock time from which on it is down."""
 
@@ -57,6 +66,8 @@ class Server:
     is_up: bool
     reason: str
     since: float | None
+    is_drained: bool
+    requests: Requests | None
 
 
 @frozen(kw_only=True)
@@ -72,6 +83,7 @@ class Balancer:
     waiting: int
     accepted: int
     connect_errors: int
+    requests: Requests | None
     samples: tuple[int, ...]
     servers: tuple[Server, ...]
     up: int
@@ -137,7 +149,12 @@ def balancer(node: str, listener: Row, samples: tuple[int, ...], fits: Callable[
     name, on = text(listener, "name"), text(listener, "on")
     servers = [
         Server(
-            name=text(it, "name"), is_up=it.get("is_up") is True, reason=text(it, "reason"), since=number(it, "since")
+            name=text(it, "name"),
+            is_up=it.get("is_up") is True,
+            reason=text(it, "reason"),
+            since=number(it, "since"),
+            is_drained=number(it, "weight") == 0,
+            requests=_requests(it),
         )
         for it in rows(listener, "backends")
     ]
@@ -152,6 +169,7 @@ def balancer(node: str, listener: Row, samples: tuple[int, ...], fits: Callable[
         waiting=_count(listener, "waiting"),
         accepted=_count(listener, "accepted"),
         connect_errors=_count(listener, "connect_errors"),
+        requests=_requests(listener),
         samples=samples,
         servers=tuple(sorted(wanted, key=lambda it: it.is_up)[:most]),
         up=sum(it.is_up for it in servers),
@@ -175,6 +193,15 @@ def service(row: Row) -> Part:
 def numbers(table: Row, key: str) -> tuple[float, ...]:
     """Return the numbers of a list."""
     return tuple(float(it) for it in items(table, key) if isinstance(it, int | float))
+
+
+def _requests(row: Row) -> Requests | None:
+    requests = part(row, "requests")
+    if not (count := _count(requests, "count")):
+        return None
+    classes, seconds = part(requests, "by_class"), number(part(requests, "latency"), "sum_seconds") or 0.0
+    by_class = tuple((code, _count(classes, code)) for code in classes if _count(classes, code))
+    return Requests(count=count, by_class=by_class, mean_ms=1000 * seconds / count)
 
 
 def _count(table: Row, key: str) -> int:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from kubevip_web._facts.history import Takeover
-    from kubevip_web._facts.rows import Address, Balancer, Member, Part, Server
+    from kubevip_web._facts.rows import Address, Balancer, Member, Part, Requests, Server
 
 
 def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> Markup:
@@ -116,8 +116,16 @@ def _connections(balancer: Balancer) -> Markup:
         _aside(f"{balancer.accepted:,} since it listens"),
         _aside(balancer.waiting and f"{balancer.waiting:,} wait for a backend"),
         _aside(balancer.connect_errors and f"connect errors: {balancer.connect_errors:,}"),
+        _requests(balancer.requests),
         element("span", balancer.trouble, class_="trouble") if balancer.trouble else None,
     )
+
+
+def _requests(requests: Requests | None) -> Markup | None:
+    if requests is None:
+        return None
+    classes = ", ".join(f"{code}: {count:,}" for code, count in requests.by_class)
+    return _aside(f"{requests.count:,} requests ({classes}), {millis(requests.mean_ms)} on average")
 
 
 def _servers(balancer: Balancer, now: float) -> Markup | None:
@@ -137,11 +145,12 @@ def _servers(balancer: Balancer, now: float) -> Markup | None:
 
 
 def _server(server: Server, now: float) -> Markup:
+    name, requests = f"{server.name} (drained)" if server.is_drained else server.name, _requests(server.requests)
     if server.is_up:
-        return element("li", element("span", "up: ", class_="hidden"), server.name, class_="good")
+        return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
     how_long = f" {span(now - server.since)}" if server.since is not None else ""
     why = f": {server.reason}" if server.reason else ""
-    return element("li", element("b", server.name), f" down{how_long}{why}", class_="bad")
+    return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
 
 
 def parts(rows: Iterable[Part]) -> Markup:
