@@ -105,17 +105,22 @@ async def test_node_names_the_file_that_it_cannot_use(secure: str, keys: Path, t
         assert f"{key}: {tmp_path / 'missing'}: No such file" in said
 
 
+def add_users(member: Member) -> None:
+    """The user may use /kubevip only."""
+    member.ask("auth/user/add", {"name": "root", "password": PASSWORD})
+    member.ask("auth/user/grant", {"user": "root", "role": "root"})
+    member.ask("auth/user/add", {"name": USER, "password": PASSWORD})
+    member.ask("auth/role/add", {"name": USER})
+    permission = {"permType": "READWRITE", "key": "L2t1YmV2aXAv", "range_end": "L2t1YmV2aXAw"}  # /kubevip/ to 0
+    member.ask("auth/role/grant", {"name": USER, "perm": permission})
+    member.ask("auth/user/grant", {"user": USER, "role": USER})
+
+
 @pytest.fixture(scope="module")
 def guarded(tmp_path_factory: pytest.TempPathFactory) -> Generator[Member]:
-    """An etcd that wants users, and forgets their tokens after two seconds; the user may use /kubevip only."""
+    """An etcd that wants users, and forgets their tokens after two seconds."""
     with running(tmp_path_factory.mktemp("etcd"), options=["--auth-token-ttl=2"]) as (member,):
-        member.ask("auth/user/add", {"name": "root", "password": PASSWORD})
-        member.ask("auth/user/grant", {"user": "root", "role": "root"})
-        member.ask("auth/user/add", {"name": USER, "password": PASSWORD})
-        member.ask("auth/role/add", {"name": USER})
-        permission = {"permType": "READWRITE", "key": "L2t1YmV2aXAv", "range_end": "L2t1YmV2aXAw"}  # /kubevip/ to 0
-        member.ask("auth/role/grant", {"name": USER, "perm": permission})
-        member.ask("auth/user/grant", {"user": USER, "role": USER})
+        add_users(member)
         member.ask("auth/enable", {})
         yield member
 
@@ -130,6 +135,20 @@ async def test_node_gets_a_new_token_when_its_own_expired(guarded: Member, tmp_p
         assert await nodes.watch(4) == {"n1"}
         nodes["n1"].stop()
         assert await nodes.holder() is nodes["n2"]
+
+
+async def test_user_works_before_and_after_auth_is_enabled(tmp_path: Path) -> None:
+    with running(tmp_path) as (member,):
+        add_users(member)
+        async with standing(tmp_path, member.url, "n1", "n2", **user(tmp_path)) as nodes:
+            assert await nodes.holder() is nodes["n1"]
+            with fail_after(20):
+                while nodes["n1"].election.status()["groups_without_spare"]:
+                    await sleep(0.01)
+            member.ask("auth/enable", {})
+            nodes["n1"].stop()
+            assert await nodes.holder() is nodes["n2"]
+            assert nodes["n2"].election.status()["groups_without_spare"] == ["api"]
 
 
 async def test_node_says_why_a_user_is_refused(guarded: Member, tmp_path: Path) -> None:

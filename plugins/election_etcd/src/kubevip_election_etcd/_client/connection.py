@@ -16,7 +16,14 @@ from grpclib.config import Configuration
 from kubevip_election_etcd._client import messages
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.endpoint import Endpoint
-from kubevip_election_etcd._client.errors import CompactedError, EtcdError, LeaseNotFoundError, TokenError, translated
+from kubevip_election_etcd._client.errors import (
+    AuthenticationOffError,
+    CompactedError,
+    EtcdError,
+    LeaseNotFoundError,
+    TokenError,
+    translated,
+)
 from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant, KeyValue, Listing, Put, Write, Written
 
 #: Keys that are asked for at once. An answer stays far below the sizes at which etcd complains.
@@ -40,14 +47,21 @@ class Connection:
         self.endpoint, self.token = endpoint, ""
         self._channel, self._credentials, self._timeout_seconds = channel, credentials, timeout_seconds
 
+    @property
+    def has_user(self) -> bool:
+        """Whether a user is configured, even if etcd does not ask for one yet."""
+        return bool(self._credentials.username)
+
     async def authenticate(self) -> None:
         """Get a new token for everything that is asked from now on, if there is a user to prove."""
         credentials = self._credentials
         if not credentials.username:
             return
         request = messages.AuthenticateRequest(name=credentials.username, password=credentials.password())
-        answer = await self._ask_once("Auth/Authenticate", request, messages.AuthenticateResponse)
-        self.token = answer.token
+        try:
+            self.token = (await self._ask_once("Auth/Authenticate", request, messages.AuthenticateResponse)).token
+        except AuthenticationOffError:  # the first request that is refused after `auth enable` comes here again
+            self.token = ""
 
     async def grant(self, ttl_seconds: int) -> Grant:
         """Get a lease; etcd may make it longer than that."""

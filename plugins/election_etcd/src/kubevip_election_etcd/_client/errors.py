@@ -25,7 +25,11 @@ class LeaseNotFoundError(EtcdError):
 
 
 class TokenError(EtcdError):
-    """The token that says who asks has expired, or the endpoint has forgotten it."""
+    """The token that says who asks is missing or has expired, or the endpoint has forgotten it."""
+
+
+class AuthenticationOffError(EtcdError):
+    """This etcd asks for no users yet."""
 
 
 class BrokenOffError(EtcdError):
@@ -95,6 +99,11 @@ def _error_of(endpoint: str, error: GRPCError) -> EtcdError:
             return CompactedError(f"{endpoint}: {said}")
         case Status.UNAUTHENTICATED:
             return TokenError(f"{endpoint}: {said}")
+        # etcd has no codes of their own for these two; its client compares the texts, too (api/v3rpc/rpctypes/error.go)
+        case Status.INVALID_ARGUMENT if said == "user name is empty":
+            return TokenError(f"{endpoint}: {said}; set username and passwordFile")
+        case Status.FAILED_PRECONDITION if said == "authentication is not enabled":
+            return AuthenticationOffError(f"{endpoint}: {said}")
         case Status.PERMISSION_DENIED:
             return EtcdError(f"{endpoint}: {said}; the user needs to read and write all keys below the prefix")
         case _:

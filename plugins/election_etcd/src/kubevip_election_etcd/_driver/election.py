@@ -155,6 +155,8 @@ class EtcdElection:
             "renewals": keeper.renewals.status(),
             "members": [self._describe_endpoint(url, now) for url in (it.url for it in self._link.endpoints)],
         }
+        if self._follower.is_current:
+            described["groups_without_spare"] = [it for it in self._groups.stands if not self._roll[it].line.has_spare]
         if self._groups.stands and (left <= 0 or not self._follower.has_begun):
             described["waiting"] = f"waiting for etcd: {self._link.problem}"
         return described
@@ -203,7 +205,7 @@ class EtcdElection:
         await self._drained.keep_in(self._follower.drained, write)
 
     async def _renew_token(self, connection: Connection) -> None:
-        while connection.token:
+        while connection.has_user:
             await sleep(TOKEN_SECONDS)
             await connection.authenticate()
             self._bequeath(self._keeper.id, connection)

@@ -71,6 +71,12 @@ class Line:
         """The candidate that holds the group, or will as soon as it knows."""
         return next(iter(self), None)
 
+    @property
+    def has_spare(self) -> bool:
+        """Whether another node that is fit stands behind the first one."""
+        first = self.first
+        return first is not None and any(it.fitness > 0 and it.node != first.node for it in self._candidates.values())
+
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:
         """Return those that came after one of them, the next one first."""
         everybody = tuple(self)
