@@ -127,3 +127,25 @@ async def test_server_leaves_a_client_that_reads_nothing(
             await sleep(0.1)  # by the clock of the server
             await aside(send, port, GET)
             assert await aside(lambda: sum(map(len, iter(lambda: client.recv(1 << 20), b"")))) < size
+
+
+async def test_server_reads_little_of_an_endless_upload() -> None:
+    """The upload is under way before the server accepts, and goes on while the answer is worked out."""
+    port = free_port()
+
+    async def answer(request: Request) -> Answer:
+        await sleep(0.3)
+        return Answer(status=404)
+
+    def upload(client: socket.socket) -> int:
+        for megabytes in range(300):
+            try:
+                client.sendall(bytes(1 << 20))
+            except OSError:
+                return megabytes
+        return 300
+
+    async with server.serving(answer, "127.0.0.1", port, name="test"):
+        with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
+            client.sendall(GET)
+            assert await aside(upload, client) < 64  # what it drops, and the buffers of the kernel

@@ -4,29 +4,23 @@ from __future__ import annotations
 
 import errno
 import logging
-from contextlib import asynccontextmanager, contextmanager
+import os
+from contextlib import asynccontextmanager, closing, contextmanager
 from http import HTTPStatus
 from typing import TYPE_CHECKING
 
 import h11
-from anyio import (
-    BrokenResourceError,
-    CancelScope,
-    ClosedResourceError,
-    EndOfStream,
-    create_task_group,
-    create_tcp_listener,
-    move_on_after,
-)
+from anyio import CancelScope, EndOfStream, create_task_group, move_on_after
 from attrs import field, frozen
 
 from kubevip import Finding
 from kubevip.errors import KubevipError
+from kubevip_observing._sockets import accept, listen
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Generator, Mapping
 
-    from anyio.abc import SocketStream
+    from kubevip_observing._sockets import Connection
 
 OK = 200
 HEAD_LIMIT = 8192  # bytes of a request's line and headers
@@ -36,6 +30,10 @@ ANSWER_SECONDS = 10.0  # and so long until it has read the answer
 MOST_REQUESTS = 8  # are worked on at a time; more are turned away
 MOST_AWAITED = 32  # clients that are waited for; one more takes the place of the slowest
 PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is still sending
+PARTING_READS, PARTING_BYTES = (
+    256,
+    65536,
+)  # so many pieces of this size are read meanwhile, and dropped
 
 
 @frozen(kw_only=True)
@@ -83,21 +81,28 @@ async def serving(
     :raises ServingError: when the port is taken, or this machine does not have the address.
     """
     try:
-        listener = await create_tcp_listener(local_host=host, local_port=port)
+        listener = listen(host, port)
     except OSError as error:
         raise ServingError(f"{name}: {_explain(host, port, error)}; change listen") from error
     logger = logging.getLogger(f"kubevip.{name}")
-    async with listener, create_task_group() as tasks:
-        tasks.start_soon(listener.serve, _Clients(answer, methods, logger).serve)
-        logger.info("listening on=%s port=%d", host, port)
-        yield
-        tasks.cancel_scope.cancel()
+    clients = _Clients(answer, methods, logger)
+
+    async def keep_accepting() -> None:
+        while True:
+            tasks.start_soon(clients.serve, await accept(listener))
+
+    with listener:
+        async with create_task_group() as tasks:
+            tasks.start_soon(keep_accepting)
+            logger.info("listening on=%s port=%d", host, port)
+            yield
+            tasks.cancel_scope.cancel()
 
 
 async def examine_port(host: str, port: int) -> Finding:
     """Try, for `kubevip doctor`, whether an observer could listen there."""
     try:
-        async with await create_tcp_listener(local_host=host, local_port=port):
+        with listen(host, port):
             return Finding(fact=f"{host} port {port} is free")
     except OSError as error:
         return Finding(
@@ -108,7 +113,7 @@ async def examine_port(host: str, port: int) -> Finding:
 
 
 def _explain(host: str, port: int, error: OSError) -> str:
-    reason = "another program listens there" if error.errno == errno.EADDRINUSE else error.strerror
+    reason = "another program listens there" if error.errno == errno.EADDRINUSE else os.strerror(error.errno or 0)
     return f"cannot listen on {host} port {port}: {reason}"
 
 
@@ -120,10 +125,10 @@ class _Clients:
         self._requests = 0
         self._awaited: dict[CancelScope, None] = {}  # the one that is waited for the longest comes first
 
-    async def serve(self, stream: SocketStream) -> None:
+    async def serve(self, stream: Connection) -> None:
         """Answer one request, and close the connection."""
         try:
-            async with stream:
+            with closing(stream):
                 with CancelScope() as client:
                     connection = h11.Connection(h11.SERVER, max_incomplete_event_size=HEAD_LIMIT)
                     with self._waiting_for(client):
@@ -131,10 +136,10 @@ class _Clients:
                     answer = found if isinstance(found, Answer) else await self._answer_to(found)
                     with self._waiting_for(client), move_on_after(ANSWER_SECONDS):
                         await stream.send(self._encode(connection, answer))
-                        await stream.send_eof()
+                        stream.send_eof()
                         if answer.status != OK:
                             await _read_to_the_end(stream)
-        except (BrokenResourceError, ClosedResourceError, EndOfStream):
+        except (ConnectionError, EndOfStream):
             self._logger.debug("a client left before it had its answer")
 
     @contextmanager
@@ -150,7 +155,7 @@ class _Clients:
         finally:
             self._awaited.pop(client, None)
 
-    async def _wait_for_request(self, connection: h11.Connection, stream: SocketStream) -> Request | Answer:
+    async def _wait_for_request(self, connection: h11.Connection, stream: Connection) -> Request | Answer:
         with move_on_after(REQUEST_SECONDS):
             try:
                 return await self._read_request(connection, stream)
@@ -167,7 +172,7 @@ class _Clients:
         finally:
             self._requests -= 1
 
-    async def _read_request(self, connection: h11.Connection, stream: SocketStream) -> Request | Answer:
+    async def _read_request(self, connection: h11.Connection, stream: Connection) -> Request | Answer:
         """Return the request, or why it is refused."""
         head: h11.Request | None = None
         body = b""
@@ -210,8 +215,8 @@ def _request(head: h11.Request, body: bytes) -> Request:
     return Request(method=head.method.decode("ascii"), path=path, query=query, headers=headers, body=body)
 
 
-async def _read_to_the_end(stream: SocketStream) -> None:
+async def _read_to_the_end(stream: Connection) -> None:
     """Let a client that is still sending read why it is turned away: a close would reset the connection."""
     with move_on_after(PARTING_SECONDS):
-        while True:
-            await stream.receive()
+        for _ in range(PARTING_READS):
+            await stream.receive(PARTING_BYTES)
