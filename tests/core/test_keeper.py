@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
+from kubevip_keeper._watchdog import Watchdog
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
@@ -168,6 +170,21 @@ def test_keeper_hands_on_a_graceful_stop(start: Callable[..., Daemon]) -> None:
     assert sorted(path.name for path in daemon.state_dir.iterdir()) == ["incarnation", "lock"]
     assert daemon.state_dir.stat().st_mode & 0o7777 == 0o700
     assert living(daemon.state_dir) == []
+
+
+def test_keeper_replaces_a_control_process_that_hangs(start: Callable[..., Daemon]) -> None:
+    hang = 'will(1, "os:mkdir", os.environ["FACTS"].encode() + b".will")\nsay(alive=1)\nsignal.pause()\n'
+    daemon = start(f"if incarnation == 1:\n    exec({hang!r})\n" + OBEDIENT)
+    assert daemon.wait_for(1)[0][:2] == ["started", 2]
+    assert "the control process has hung for 1 s: killing it" in daemon.log()
+    assert Path(f"{daemon.facts_path}.will").exists()
+
+
+def test_watchdog_counts_a_pause_as_one_second() -> None:
+    watchdog = Watchdog(0)
+    assert not any(watchdog.has_expired(now) for now in range(100)), "a start may take long"
+    watchdog.feed(8, 100)
+    assert [now for now in range(5000, 5020) if watchdog.has_expired(now)] == [5007]
 
 
 def test_keeper_stops_gracefully_on_a_signal_to_its_group(start: Callable[..., Daemon]) -> None:

@@ -9,6 +9,7 @@ from _socket import socket, socketpair  # the half of the module socket that cos
 from kubevip_keeper import _protocol as protocol
 from kubevip_keeper._lines import LineBuffer, LineError, decode, encode
 from kubevip_keeper._processes import spawn
+from kubevip_keeper._watchdog import Watchdog
 from kubevip_keeper._wills import Wills
 
 TYPE_CHECKING = False  # the module typing is not worth its memory here
@@ -38,6 +39,7 @@ class Child:
         self.stop_asked_at: float | None = None
         self.renews_to = ""  # the interpreter that has the keeper of its new version; "" while it has none
         self.started_at = time.monotonic()
+        self.watchdog = Watchdog(self.started_at)
         self._log = log
         self._heard: int | None = heard
         self._told, self._owed = told, owed
@@ -82,6 +84,7 @@ class Child:
         child.pid, child.incarnation, child.started_at = state["pid"], state["incarnation"], state["started_at"]
         child.wills, child.is_ready, child.status = Wills.described(state["wills"]), state["is_ready"], None
         child.stop_asked_at, child.renews_to, child._log = None, "", log
+        child.watchdog = Watchdog(time.monotonic())
         child._heard, child._told, child._owed, kept = state["pipes"]
         for fd in state["pipes"]:
             os.set_inheritable(fd, False)
@@ -168,6 +171,8 @@ class Child:
         if message.get("ready") is True:
             self.is_ready = True
             became_ready()
+        if isinstance(seconds := message.get("alive"), int | float) and seconds > 0:
+            self.watchdog.feed(seconds, time.monotonic())
         if isinstance(program := message.get("renew"), str):
             self.renews_to = program
         if isinstance(will := message.get("will"), dict):

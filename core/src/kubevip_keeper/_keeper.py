@@ -7,6 +7,7 @@ The keeper promises:
 3. Each start has an incarnation that is on the disk before the process exists.
 4. It ends by itself at most `stop_seconds`, and the time of the wills, after it was asked to; a second signal saves it
    the first wait.
+5. A control process that hangs is killed, and replaced like one that died.
 """
 
 from __future__ import annotations
@@ -122,7 +123,8 @@ class Keeper:
     def _watch(self, child: Child) -> None:
         """Obey signals and listen to the child until it is reaped."""
         while child.status is None:
-            self._signals.wait(self._seconds_to_kill(child), *child.fds)
+            seconds = self._seconds_to_kill(child)
+            self._signals.wait(child.watchdog.look_at - time.monotonic() if seconds is None else seconds, *child.fds)
             self._obey_signals(child)
             child.read_messages(self._tell_ready)
             seconds = self._seconds_to_kill(child)
@@ -130,6 +132,10 @@ class Keeper:
                 self._log.error("not stopped within %g s: killing it pid=%d", self._stop_seconds, child.pid)
                 child.kill()
                 self._signals.wait(_LEFTOVER_SECONDS)
+            elif seconds is None and child.watchdog.has_expired(time.monotonic()):
+                silence = child.watchdog.allowed_seconds
+                self._log.error("the control process has hung for %g s: killing it pid=%d", silence, child.pid)
+                child.kill()
             child.reap()
             self._renew(child)
         self._child = None

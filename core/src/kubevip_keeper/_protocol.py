@@ -2,6 +2,7 @@
 
 control process -> keeper
     {"ready": true}             joined, though not leading yet
+    {"alive": 8}                its event loop runs; if it does not say so again within so many seconds, it hangs
     {"will": {"order": 10, "function": "package.module:function", "payload": "BASE64" or null}}
     {"renew": "/path/of/python"} it is another version now, and that interpreter has the keeper that belongs to it
 keeper -> control process
@@ -39,6 +40,10 @@ INCARNATION_VARIABLE = "KUBEVIP_INCARNATION"
 
 LINE_LIMIT = 1 << 20  # bytes; a will of a thousand addresses takes some 64 KiB
 PAYLOAD_LIMIT = 1 << 19  # bytes of one will, before base64
+
+#: How long a control process may give no sign of life: at work, and until it is ready, which can be minutes of
+#: computing on a small machine with thousands of addresses.
+HANG_SECONDS, START_HANG_SECONDS = 8, 120
 
 OWES = b"!"  # the byte in the third pipe
 

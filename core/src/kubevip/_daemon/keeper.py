@@ -15,7 +15,7 @@ import signal
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from anyio import Event, create_task_group, wait_readable, wait_writable
+from anyio import Event, create_task_group, sleep, wait_readable, wait_writable
 
 from kubevip._daemon.kept_descriptors import Kept
 from kubevip_keeper import _protocol as protocol
@@ -26,6 +26,9 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping, MutableMapping
 
 _logger = logging.getLogger("kubevip.keeper")
+
+#: How often the event loop tells the keeper that it runs.
+ALIVE_SECONDS = 2.0
 
 
 class Command(enum.Enum):
@@ -96,6 +99,7 @@ class KeeperLink:
         self._unsent = b""  # the rest of a line that the pipe took in part
         self._waiting: dict[object, bytes] = {}  # the newest line on each matter, so it cannot grow without bound
         self._has_waiting = Event()
+        self._hang_seconds = protocol.START_HANG_SECONDS
 
     @classmethod
     def from_environment(cls, environment: MutableMapping[str, str] | None = None) -> KeeperLink | None:
@@ -125,6 +129,7 @@ class KeeperLink:
         """
         if self._unsent or self._waiting:
             raise BlockingIOError("the keeper is busy")
+        self._say_alive(protocol.START_HANG_SECONDS)  # the successor has to start
         fds = [self._read_fd, self._write_fd, *self._owed_fds]
         variables = {
             protocol.KEEPER_VARIABLE: ",".join(map(str, fds)),
@@ -155,6 +160,7 @@ class KeeperLink:
             async with create_task_group() as tg:
                 tg.start_soon(self._read_commands, obey)
                 tg.start_soon(self._send_waiting)
+                tg.start_soon(self._keep_saying_alive)
                 yield
                 tg.cancel_scope.cancel()
         finally:
@@ -166,7 +172,8 @@ class KeeperLink:
 
     def ready(self) -> None:
         """Say that this node has joined, though it may not lead yet."""
-        self._send_message("ready", protocol.READY)
+        self._hang_seconds = protocol.HANG_SECONDS
+        self._send_message("ready", {**protocol.READY, "alive": self._hang_seconds})
 
     def renew(self, program: str) -> None:
         """Have the keeper become that of this version, which the interpreter `program` has."""
@@ -182,6 +189,16 @@ class KeeperLink:
     def keep_open(self, fd: int) -> Callable[[], None]:
         """Have the keeper hold a descriptor, too, until it has carried out the wills; see `Host.keep_open`."""
         return self._kept.keep(fd) if self._kept is not None else lambda: None
+
+    async def _keep_saying_alive(self) -> None:
+        while True:
+            await sleep(ALIVE_SECONDS)
+            self._say_alive(self._hang_seconds)
+
+    def _say_alive(self, next_within_seconds: int) -> None:
+        """Give a sign of life, unless the pipe is full: the keeper will read that as soon as it runs again."""
+        if not self._unsent:
+            self._write(encode({"alive": next_within_seconds}))  # so short a line goes whole or not at all (pipe(7))
 
     def _send_message(self, matter: object, message: Mapping[str, object]) -> None:
         line = encode(message)

@@ -1,0 +1,32 @@
+"""Tells a control process that hangs from one that was paused together with its keeper."""
+
+from __future__ import annotations
+
+from kubevip_keeper._protocol import START_HANG_SECONDS
+
+TICK_SECONDS = 1.0
+
+
+class Watchdog:
+    """Counts the seconds in which the keeper ran and heard no sign of life.
+
+    A look counts one second at most, however long ago the last one was. So a paused machine or a frozen container
+    costs its control process one second, whatever the clock says afterwards.
+    """
+
+    def __init__(self, now: float) -> None:
+        self.allowed_seconds: float = START_HANG_SECONDS
+        self.look_at = now + TICK_SECONDS
+        self._silent_seconds = 0.0
+
+    def feed(self, allowed_seconds: float, now: float) -> None:
+        """Note a sign of life, and how long the next one may take."""
+        self.allowed_seconds, self._silent_seconds, self.look_at = allowed_seconds, 0.0, now + TICK_SECONDS
+
+    def has_expired(self, now: float) -> bool:
+        """Take a look, if one is due; return whether the silence has just become too long."""
+        if now < self.look_at:
+            return False
+        self.look_at = now + TICK_SECONDS
+        self._silent_seconds += TICK_SECONDS
+        return self._silent_seconds - TICK_SECONDS < self.allowed_seconds <= self._silent_seconds
