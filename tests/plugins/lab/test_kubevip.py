@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import signal
 import subprocess
 import sys
@@ -65,6 +66,16 @@ def test_kubevip_moves_the_address_when_told_to(tmp_path: Path) -> None:
     rounds = json.loads(done.stdout)["rounds"]
     assert [each["holder_before"] == each["holder_after"] for each in rounds] == [False, False]
     assert [each["two_holders_ms"] for each in rounds] == [0, 0]
+
+
+@pytest.mark.skipif(shutil.which("nginx") is None, reason="needs nginx")
+def test_address_leaves_a_node_whose_nginx_is_killed(tmp_path: Path) -> None:
+    done = lab("failover", "--fault", "nginx", "--rounds", "1", "--interval", "5ms", "--json", directory=tmp_path)
+
+    assert done.returncode == 0, done.stdout + done.stderr
+    (killed,) = json.loads(done.stdout)["rounds"]
+    assert killed["holder_after"] not in (killed["holder_before"], None)
+    assert killed["two_holders_ms"] == 0
 
 
 def test_300_groups_are_held_and_move_when_a_node_crashes_or_stops(tmp_path: Path) -> None:

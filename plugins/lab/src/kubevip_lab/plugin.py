@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from kubevip.control import Client
 
-FAULT_NAMES = ("term", "kill", "killall", "freeze", "cut", "poweroff", "move", "partition")
+FAULT_NAMES = ("term", "kill", "killall", "freeze", "cut", "poweroff", "move", "partition", "nginx")
 MANY_FAULTS = ("kill", "crash", "term")
 PEER_NAMES = ("keepalived", "kube-vip")
 GROUPS = ("one", "own")

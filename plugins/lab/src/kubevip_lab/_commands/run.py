@@ -14,6 +14,7 @@ from kubevip_lab._commands.run_directory import KEEP, run_directory
 from kubevip_lab._commands.subcommands import COMMANDS, keep_up
 from kubevip_lab._network.sandbox import INTERRUPTED, Interrupted, call
 from kubevip_lab._rounds.show import open_show
+from kubevip_lab._subjects.nginx import find_nginx
 from kubevip_lab._subjects.peers import PEERS
 
 if TYPE_CHECKING:
@@ -33,6 +34,8 @@ def run_command(args: argparse.Namespace) -> int:
     """
     if peer := getattr(args, "against", None):
         PEERS[peer].find()
+    if "nginx" in (getattr(args, "fault", None) or ()):
+        find_nginx()
     with run_directory() as directory:
         try:
             outcome = call(partial(_in_sandbox, args, directory))

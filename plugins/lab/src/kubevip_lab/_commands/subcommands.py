@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
@@ -25,6 +25,7 @@ from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.etcd_server import open_etcd_server
 from kubevip_lab._subjects.keepalived import prepare_keepalived
 from kubevip_lab._subjects.kubevip import prepare_kubevip
+from kubevip_lab._subjects.nginx import open_nginx
 from kubevip_lab._subjects.peers import PEERS
 
 if TYPE_CHECKING:
@@ -78,6 +79,8 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         place = directory if len(cases) == 1 else directory / f"{fault}-{peer or 'kubevip'}"
         place.mkdir(mode=0o700, exist_ok=True)
         what = plan(args.nodes, serves_on_nodes=peer is not None)
+        if fault == "nginx":
+            what = evolve(what, backends={}, follows_nginx=True)
         least_timeout = 0.0 if peer is None else PEERS[peer].least_timeout_seconds
         with _lab(args, what, place, show.report_progress, peer) as lab:
             figures.append(
@@ -210,7 +213,7 @@ def _lab(
             etcd=etcd,
         )
 
-    with stack, open_lab(what, make) as lab:
+    with stack, open_lab(what, make) as lab, open_nginx(lab, directory) if what.follows_nginx else nullcontext():
         for line in (*_description(lab), *(server.description for server in servers)):
             say(line)
         yield lab

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING
 
-from attrs import define
+from attrs import define, field
 
 from kubevip_lab._network.host import IPV6_SUBNET
 from kubevip_lab._network.network import SUBNET, Network, open_network
@@ -16,6 +16,7 @@ from kubevip_lab._network.network import SUBNET, Network, open_network
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
+    from kubevip_lab._network.daemon import Daemon
     from kubevip_lab._network.host import Host
     from kubevip_lab._network.subject import Subject
 
@@ -36,7 +37,8 @@ class Plan:
     `is_filtered`: the switch has br_netfilter. `serves_on_nodes`: a web server runs on every node, for a subject that
     balances nothing. `is_load`: the backends are a part of the load and run at ordinary priority. `services`: so many
     Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
-    listener. `observers`: the observers that the nodes run, with their defaults.
+    listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
+    follows an nginx on the nodes, by a health check.
     """
 
     nodes: dict[str, IPv4Address]
@@ -50,6 +52,7 @@ class Plan:
     services: int = 0
     balances_services: bool = False
     observers: tuple[str, ...] = ()
+    follows_nginx: bool = False
 
 
 def plan(
@@ -73,6 +76,7 @@ class Lab:
     nodes: tuple[str, ...]
     backends: tuple[str, ...]
     subject: Subject
+    web_servers: dict[str, Daemon] = field(factory=dict[str, "Daemon"])
 
     @property
     def client(self) -> Host:

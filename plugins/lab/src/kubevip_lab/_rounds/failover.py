@@ -91,6 +91,8 @@ def measure(
             wire = stack.enter_context(closing(Wire(vip=VIP)))
             stack.enter_context(watch.reading(wire.fileno(), wire.read_frames))
         for number in range(rounds):
+            if number and (rest_seconds := FAULTS[fault].rest_seconds):
+                watch.pump(rest_seconds)
             holder = wait_until_ready(lab, watch, timeout if number else max(timeout, START_SECONDS))
 
             def report_round(text: str, number: int = number) -> None:

@@ -26,7 +26,8 @@ _STOP_SECONDS = 15.0  # as long as a service manager would wait
 class Fault:
     """One fault. `done` and `undone` are said of the node: "n1 frozen", "n1 resumed".
 
-    `may_stay`: the same node may hold the address again without anything being wrong.
+    `may_stay`: the same node may hold the address again without anything being wrong. `rest_seconds`: the pause
+    before the fault is repeated.
     """
 
     name: str
@@ -35,6 +36,7 @@ class Fault:
     inject: Callable[[Lab, str], None]
     repair: Callable[[Lab, str], None]
     may_stay: bool = False
+    rest_seconds: float = 0.0
 
 
 def _kill(lab: Lab, node: str) -> None:
@@ -105,6 +107,11 @@ def _power_on(lab: Lab, node: str) -> None:
     lab.subject.daemons[node].start()
 
 
+def _restart_nginx(lab: Lab, node: str) -> None:
+    lab.web_servers[node].wait(_STOP_SECONDS)
+    lab.web_servers[node].start()
+
+
 def _move(lab: Lab, node: str) -> None:
     others = [each for each in lab.nodes if each != node]
     if not others:
@@ -149,6 +156,14 @@ FAULTS: Mapping[str, Fault] = {
             undone="joined with them again",
             inject=lambda lab, node: lab.network.partition(node, (other for other in lab.nodes if other != node)),
             repair=lambda lab, node: lab.network.heal(),
+        ),
+        Fault(
+            name="nginx",
+            done="nginx killed",
+            undone="nginx started again",
+            inject=lambda lab, node: send(filter(None, [lab.web_servers[node].pid]), signal.SIGKILL),
+            repair=_restart_nginx,
+            rest_seconds=10.0,  # a group leaves an unfit node at most once in that time
         ),
     )
 }

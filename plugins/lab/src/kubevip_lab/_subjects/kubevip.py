@@ -14,6 +14,7 @@ from kubevip.errors import ControlError, KubevipError, NoDaemonError
 from kubevip_lab._network.daemon import Daemon, command_line
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
+from kubevip_lab._subjects.nginx import pid_file
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -138,16 +139,18 @@ def prepare_kubevip(
     speaks_raft = config is None and not has_judge and len(plan.nodes) > 1
     keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
     election = "k8s" if kubeconfig is not None else "etcd" if etcd is not None else "raft"
-    plugins = ",".join((election, "arp", "tcp", *plan.observers))
+    plugins = ",".join((election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers))
     # Unbuffered, so that the log of a killed process is complete.
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     for node in plan.nodes:
         file = config or directory / f"{node}.yaml"
         if config is None:
             pki = None if keys is None else keys / node
-            is_original = form == "original" and not has_judge  # it has no word for one
-            text = original_file(plan, node, pki) if is_original else native_file(plan, timing, pki, kubeconfig, etcd)
-            file.write_text(text)
+            nginx = pid_file(directory, node) if plan.follows_nginx else None
+            if form == "original" and not has_judge and nginx is None:  # it has no word for either
+                file.write_text(original_file(plan, node, pki))
+            else:
+                file.write_text(native_file(plan, timing, pki, kubeconfig, etcd, nginx))
             subject.files.append(file)
         place = subject.state[node] = directory / node
         place.mkdir(mode=0o700, exist_ok=True)
@@ -221,11 +224,14 @@ def native_file(
     pki: Path | None = None,
     kubeconfig: Path | None = None,
     etcd: str | None = None,
+    nginx: Path | None = None,
 ) -> str:
     """Return a node's file in the native format; all nodes' are the same but for `pki`, where their keys are.
 
-    With a `kubeconfig` they elect by a Lease, with the URL of an `etcd` by that.
+    With a `kubeconfig` they elect by a Lease, with the URL of an `etcd` by that. `nginx` is the pid file of the
+    process that the addresses follow.
     """
+    check = "" if nginx is None else f", healthCheck: {{type: process, pidFile: {nginx}}}"
     judge = "k8s" if kubeconfig is not None else "etcd" if etcd is not None else ""
     election = judge or ("raft" if len(plan.nodes) > 1 else "single")
     members = ", ".join(f"{{name: {name}, address: {address}}}" for name, address in plan.nodes.items())
@@ -248,7 +254,7 @@ def native_file(
     groups = {name: group_name(0) if plan.is_one_group else name for name in vips}
     lines += [
         "groups:",
-        *(f"  {name}: {{election: {election}}}" for name in dict.fromkeys(groups.values())),
+        *(f"  {name}: {{election: {election}{check}}}" for name in dict.fromkeys(groups.values())),
         "virtualIPs:",
         *(
             f"- {{name: {name}, address: {vip}, interface: {DEVICE}, group: {groups[name]}}}"

@@ -30,7 +30,7 @@ class Peer:
     find: Callable[[], str]
     prepare: Callable[[Network, Plan, Path, Path | None], Subject]
     needs_api: bool = False
-    cannot: frozenset[str] = frozenset({"move"})
+    cannot: frozenset[str] = frozenset({"move", "nginx"})
     least_timeout_seconds: float = 0.0
 
 

@@ -1,0 +1,57 @@
+"""A real nginx on every node: the user's own service, which the address has to follow."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from kubevip.errors import NotPermittedError
+from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.lab import VIP_PORT
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+    from pathlib import Path
+
+    from kubevip_lab._network.lab import Lab
+
+_TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
+
+
+def find_nginx() -> str:
+    """Return the program's path.
+
+    :raises NotPermittedError: it is not installed.
+    """
+    program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin:/usr/local/sbin")
+    if program is None:
+        raise NotPermittedError("nginx is not installed: try apt-get install nginx")
+    return program
+
+
+def pid_file(directory: Path, node: str) -> Path:
+    """Return the pid file of a node's nginx. The nodes see each other's processes, so a name would not do."""
+    return directory / f"{node}-nginx.pid"
+
+
+@contextmanager
+def open_nginx(lab: Lab, directory: Path) -> Generator[None]:
+    """Run an nginx on every node while the body runs, as `lab.web_servers`; each answers with its node's name."""
+    try:
+        for node in lab.nodes:
+            file = directory / f"{node}-nginx.conf"
+            folders = "".join(f"{name}_temp_path {directory}/nginx; " for name in _TEMPORARY)
+            # One process: a master would change its workers' user, which a user namespace refuses.
+            file.write_text(
+                f"daemon off; master_process off; user root root; pid {pid_file(directory, node)}; events {{}}\n"
+                f"http {{ access_log off; {folders}server {{ listen {VIP_PORT}; return 200 {node}; }} }}\n"
+            )
+            arguments = [find_nginx(), "-e", "stderr", "-c", str(file)]
+            log = directory / f"{node}-nginx.log"
+            lab.web_servers[node] = Daemon(host=lab.network.hosts[node], arguments=arguments, log=log)
+            lab.web_servers[node].start()
+        yield
+    finally:
+        for server in lab.web_servers.values():
+            server.kill()
