@@ -27,6 +27,13 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: If one more member of {{ $labels.election }} is lost, nobody holds an address
+      - alert: KubevipNoSpareNode
+        expr: kubevip_group_has_spare == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: No other node can take over {{ $labels.group }} from {{ $labels.instance }}
+          description: "`kubevip status` on the other nodes says why."
       - alert: KubevipManyTakeovers
         expr: sum by (job) (increase(kubevip_takeovers_total{cause=~"lost|restarted|returned|unfit"}[15m])) > 5
         labels: {severity: warning}

@@ -656,3 +656,67 @@ async def test_service_is_reopened_unless_it_takes_the_change(rig: Rig, is_taken
         await rig.change(rig.resolved(API, generation=1))
         assert offered == [NoConfig(1)]
         assert [it for it in rig.record.words if it.endswith(" raft")] == events
+
+
+class Watching(FakeAnnouncer):
+    """Tells how the prepared address would do."""
+
+    outlook: Latest[Health]
+
+    @asynccontextmanager
+    async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
+        self.outlook = Latest(Health())
+        yield self.outlook
+
+
+def fitness_of(rig: Rig) -> list[int]:
+    return [group.fitness for group in rig.board.snapshot().groups]
+
+
+async def test_standby_is_unfit_while_its_link_is_down(rig: Rig) -> None:
+    announcer, down = Watching(rig.record), Health(level=Level.FAILED, reason="link eth1 has no carrier")
+    rig.providers[Kind.ANNOUNCER, "address"] = rig._provider("address", announcer)
+    async with rig.running(rig.resolved(API)):
+        for _ in range(3):  # it is foreseen, so it costs no patience
+            announcer.outlook.set(down)
+            assert (fitness_of(rig), rig.board.snapshot().vips[0].health) == ([0], down)
+            announcer.outlook.set(Health())
+            await sleep(RISE_SECONDS + 0.1)
+            assert fitness_of(rig) == [100]
+        rig.election.lead("api", 100)
+        await sleep(1)
+        announcer.outlook.set(down)
+        assert fitness_of(rig) == [100]  # a holder's announcer reports by itself
+        rig.election.follow("api", "n2")
+        await sleep(1)
+        assert fitness_of(rig) == [0]
+
+
+class Crashing(FakeProxy):
+    """Reports every listener as broken."""
+
+    def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> Any:
+        report(ListenerHealth(problem="its workers keep ending", is_broken=True))
+        return super().serve(listener, report)
+
+
+@pytest.mark.parametrize(("balancer", "fitness"), [(BOUND, [0, 100]), (SHOP, [0, 0])])
+async def test_broken_listener_makes_the_node_unfit(rig: Rig, balancer: LoadBalancer, fitness: list[int]) -> None:
+    rig.providers[Kind.PROXY, "tcp"] = rig._provider("tcp", Crashing(rig.record))
+    rig.election.follows_fitness = True
+    async with rig.running(rig.resolved(API, WEB, balancers=(balancer,))):
+        rig.election.lead("api", 100)
+        await sleep(1)
+        assert fitness_of(rig) == fitness
+        await rig.change(rig.resolved(API, WEB))
+        assert fitness_of(rig) == [100, 100]
+
+
+async def test_log_blames_no_lease_for_a_reload(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+    async with rig.running(rig.resolved(API)):
+        rig.election.lead("api", 100)
+        await sleep(1)
+        await rig.change(rig.resolved(API, generation=1), seconds=0.3)
+        rig.election.lead("api", 100)
+        await sleep(1)
+    assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft was closed, to be opened again"]

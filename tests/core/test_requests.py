@@ -11,7 +11,7 @@ from random import Random
 from typing import Any
 
 import pytest
-from anyio import create_task_group, sleep
+from anyio import create_task_group, current_time, sleep
 from attrs import frozen
 
 from kubevip import Desired, Group, Host, Kind, Latest, Provider, VirtualIP
@@ -24,7 +24,7 @@ from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip._runtime.board import Board, Context, Observers
 from kubevip._runtime.reconciler import Reconciler
-from kubevip.errors import ControlError, ElectionError
+from kubevip.errors import AnnounceError, ControlError, ElectionError
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, make_host
 
 pytestmark = pytest.mark.anyio
@@ -47,9 +47,24 @@ class Movable(ManualElection):
         if to == "n9":
             raise ElectionError("'n9' is not a member (members: n1, n2)")
         self._record(f"move {group} {to}")
+        if to == "n1":
+            self.lead(group, 100)
+        else:
+            self.follow(group, to)
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         return {"did": verb, **args}
+
+
+class Looking(FakeAnnouncer):
+    """Sees other nodes answer from `answers_at` on; None: it cannot see that."""
+
+    answers_at: float | None = 0.0
+
+    async def request(self, verb: str, args: Mapping[str, object]) -> object:
+        if self.answers_at is None:
+            raise AnnounceError(f"unknown request {verb!r}")
+        return {args["group"]: current_time() >= self.answers_at}
 
 
 class Rig:
@@ -69,7 +84,12 @@ class Rig:
         context = Context(board=self.board, observers=Observers(), rng=Random(1))
         self.reconciler = Reconciler(make_host(state_dir), context)
         self.requests = Requests(self.reconciler, self.sources, self.board, self.status, self, BackendDrain(state_dir))
-        services = {(Kind.ELECTION, "raft"): election, (Kind.ANNOUNCER, "arp"): FakeAnnouncer(self.record)}
+        self.announcer = Looking(self.record)
+        services = {
+            (Kind.ELECTION, "raft"): election,
+            (Kind.ANNOUNCER, "arp"): self.announcer,
+            (Kind.ANNOUNCER, "mute"): FakeAnnouncer(self.record),
+        }
         vip = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("arp",))
         self.resolved = Resolved(
             instances=tuple(
@@ -134,6 +154,39 @@ async def test_move_is_done_by_the_election_of_the_group(rig: Rig) -> None:
         assert rig.record.words[-1] == "move api n2"
 
 
+async def test_move_returns_when_the_address_answers(rig: Rig) -> None:
+    async with rig.running():
+        rig.announcer.answers_at = current_time() + 10
+        assert await rig.ask("move", group="api", to="n2") == "api is held by n2"
+        assert current_time() == pytest.approx(rig.announcer.answers_at, abs=0.1)
+
+
+async def test_move_fails_when_the_address_never_answers(rig: Rig) -> None:
+    async with rig.running():
+        rig.announcer.answers_at = float("inf")
+        with pytest.raises(ControlError, match="went to n2, but api has not answered within 40 s"):
+            await rig.ask("move", group="api", to="n2")
+
+
+@pytest.mark.parametrize("answers_at", [float("inf"), None])
+async def test_move_fails_when_the_group_goes_on(rig: Rig, answers_at: float | None) -> None:
+    async def give_up() -> None:
+        await sleep(2)
+        rig.election.follow("api", "n3")
+
+    async with rig.running(), create_task_group() as tg:
+        rig.announcer.answers_at = answers_at
+        tg.start_soon(give_up)
+        with pytest.raises(ControlError, match="n2 could not hold it, and n3 has it now"):
+            await rig.ask("move", group="api", to="n2")
+
+
+async def test_move_says_when_it_cannot_see_the_address(rig: Rig) -> None:
+    async with rig.running():
+        rig.announcer.answers_at = None
+        assert "cannot see whether its addresses answer" in await rig.ask("move", group="api", to="n2")
+
+
 async def test_drained_node_is_unfit_until_that_is_undone(rig: Rig) -> None:
     async with rig.running():
         (standing,) = rig.reconciler._standings.values()
@@ -181,7 +234,7 @@ async def test_request_for_an_instance_is_passed_on(rig: Rig) -> None:
         ({"verb": "move", "group": "web", "to": "n2"}, "there is no group 'web' (groups: api)"),
         ({"verb": "add", "kind": "wizard", "name": "raft"}, "there is no kind 'wizard'"),
         ({"verb": "add", "kind": "election", "name": "etcd"}, "election 'etcd' is not open here"),
-        ({"verb": "add", "kind": "announcer", "name": "arp"}, "announcer 'arp' answers no requests"),
+        ({"verb": "add", "kind": "announcer", "name": "mute"}, "announcer 'mute' answers no requests"),
     ],
 )
 async def test_impossible_request_is_refused_by_name(rig: Rig, request_: dict[str, Any], message: str) -> None:

@@ -465,3 +465,24 @@ def test_group_is_left_out_when_its_health_check_is_wrong() -> None:
     ]
     assert found.groups == ()
     assert len(found.causes) == 1
+
+
+@pytest.mark.parametrize(
+    ("fields", "problem"),
+    [
+        ({"port": 99999}, "expected a port of 1-65535, got 99999"),
+        ({"drain_seconds": float("nan")}, "expected a drain of 0 seconds or more, got nan"),
+        ({"backends": (Backend(address="10.0.0.1", port=99999),)}, "backend 10.0.0.1: expected a port of 1-65535"),
+        ({"backends": (Backend(address="10.0.0.1", port="80"),)}, "got '80'"),
+        ({"backends": (Backend(address="10.0.0.1", port=80, weight=-1),)}, "expected a weight"),
+        ({"backends": (Backend(address="a" * 64, port=80),)}, "address or host name"),
+        ({"backends": (Backend(address="a\0", port=80),)}, "address or host name"),
+        ({"backends": (Backend(address=ip_address("10.0.0.1"), port=80),)}, "as text"),
+    ],
+)
+def test_resolver_leaves_out_what_no_worker_could_use(fields: dict[str, Any], problem: str) -> None:
+    bad = evolve(balancer("bad", 81, bind_to=()), **fields)
+    found = resolved(Desired(load_balancers=(bad, balancer("good", bind_to=()))))
+    assert [it.name for it in found.load_balancers] == ["good"]
+    (said,) = told(found)
+    assert problem in said

@@ -464,3 +464,14 @@ def test_status_exits_with_69_when_no_daemon_answers(tmp_path: Path, capsys: pyt
     out, err = capsys.readouterr()
     assert out == ""
     assert err.startswith(f"kubevip: no daemon answers at {tmp_path}/control.sock")
+
+
+def test_holder_says_when_no_other_node_can_take_over() -> None:
+    groups = tuple(GroupStatus(name=f"g{n}", election="raft", is_leading=n < 3) for n in range(4))
+    detail = {("election", "raft"): {"groups_without_spare": ["g0", "g1", "g3"]}}
+    status = status_of(Snapshot(node="n1", groups=groups), detail)
+    assert [it["has_spare"] for it in status["groups"]] == [False, False, True, None]
+    assert degraded(status) == [
+        "no other node can take over 2 groups, such as g0, g1; `kubevip status` on the others says why"
+    ]
+    assert degraded(status_of(Snapshot(node="n1", groups=groups), {})) == []

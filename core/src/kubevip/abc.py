@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import Health, ListenerHealth
     from kubevip._contract.places import Problem
     from kubevip._contract.tenure import Tenure
+    from kubevip._contract.toolbox.latest import Latest
     from kubevip.control import Client
 
 
@@ -143,10 +144,12 @@ class SupportsPreparation(Protocol):
     It opens, builds and records in advance, so that this work costs nothing during a takeover.
     """
 
-    def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[None]:
+    def prepare(self, vip: VirtualIP) -> AbstractAsyncContextManager[Latest[Health] | None]:
         """Be ready to announce `vip` while the body runs; touches neither the wire nor the kernel for the address.
 
         Raise `AnnounceError` when it could not be announced here: another node that is ready is then preferred.
+        To tell of trouble that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
+        counts while this node does not hold the address.
         """
         ...
 
@@ -197,7 +200,11 @@ class SupportsStandby(Protocol):
 
 @runtime_checkable
 class SupportsStatus(Protocol):
-    """A service that has something to show in `kubevip status`."""
+    """A service that has something to show in `kubevip status`.
+
+    The core reads some keys: `problems` (texts) of any service, `unready` (a text) of a source, and
+    `groups_without_spare` of an election: the names of the groups that no node but the holder could hold.
+    """
 
     def status(self) -> Mapping[str, object]:
         """Return JSON-compatible values; called from the event loop, must be cheap."""
@@ -216,7 +223,11 @@ class SupportsTakeover(Protocol):
 
 @runtime_checkable
 class SupportsRequests(Protocol):
-    """A service that answers requests of the control socket (`kubevip raft add ...`)."""
+    """A service that answers requests of the control socket (`kubevip raft add ...`).
+
+    After `kubevip move` the core asks each such announcer "look" with {"group": NAME}. One that can see other nodes'
+    addresses returns {NAME OF A VIRTUAL IP: whether another node answers for it}.
+    """
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Carry out `verb` and return JSON-compatible values; raise a KubevipError to refuse."""

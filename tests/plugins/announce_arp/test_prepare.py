@@ -36,6 +36,9 @@ class OneDevice:
     async def find(self, vip: VirtualIP) -> Device:
         return Device(index=2, name="e0")
 
+    def device(self, index: int) -> Device:
+        return Device(index=2, name="e0")
+
     def where(self, address: object) -> tuple[AddressEvent, ...]:
         return ()
 

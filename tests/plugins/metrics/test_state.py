@@ -50,7 +50,15 @@ STATUS: dict[str, Any] = {
         }
     ],
     "groups": [
-        {"name": "api", "election": "raft", "is_leading": True, "term": 7, "lease_seconds_left": 0.1, "fitness": 50}
+        {
+            "name": "api",
+            "election": "raft",
+            "is_leading": True,
+            "term": 7,
+            "lease_seconds_left": 0.1,
+            "fitness": 50,
+            "has_spare": False,
+        }
     ],
     "vips": [
         {

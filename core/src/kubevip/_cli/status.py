@@ -320,6 +320,9 @@ def _remarks(status: Mapping[str, object]) -> list[str]:
         problem = text(it, "problem")
         if problem and not any(problem in remark for remark in remarks):  # often the reason of one of its addresses
             remarks.append(f"group {text(it, 'name')}: {problem}")
+    if alone := [text(it, "name") for it in rows(status, "groups") if it.get("has_spare") is False]:
+        which = f"group {alone[0]}" if len(alone) == 1 else f"{len(alone)} groups, such as {', '.join(alone[:3])}"
+        remarks.append(f"no other node can take over {which}; `kubevip status` on the others says why")
     return remarks
 
 

@@ -24,10 +24,14 @@ _STOPPED = "the daemon was stopped during the upgrade"
 def upgrade(options: Options) -> int:
     """Have the daemon read its configuration again, and become the version that is installed now, if it is another.
 
-    :raises ControlError: when the upgrade is refused or fails; the message says which version runs.
+    :raises ControlError: when the file is refused, or the upgrade fails; then the message says which version runs.
     """
     client = Client(options.state_dir)
-    client.request("reload")
+    refusal: ControlError | None = None
+    try:
+        client.request("reload")
+    except ControlError as error:  # the installed version may accept the file: it may have a plugin more
+        refusal = error
     try:
         before = _describe_process(client)
     except ControlError as error:
@@ -37,9 +41,11 @@ def upgrade(options: Options) -> int:
     try:
         said = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
     except HungUpError:  # that is how one becomes another
-        said = _wait_for_successor(client, before)
+        said, refusal = _wait_for_successor(client, before), None
     except ControlError as error:
         raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
+    if refusal is not None:
+        raise refusal
     print(said)
     return 0
 

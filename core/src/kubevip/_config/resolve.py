@@ -19,6 +19,7 @@ from kubevip._config.structuring.structure import in_file_order, structure
 from kubevip._contract.backend_check import BackendCheck
 from kubevip._contract.desired import Desired, Group, Kind, Section
 from kubevip._contract.places import Places, Severity
+from kubevip._contract.usable import why_unservable
 from kubevip._plugins.spelling import Guesses
 from kubevip.errors import ConfigError
 
@@ -304,7 +305,7 @@ class _Resolver:
                 why = "none of its virtual IPs is there"
                 self._leave_out("load balancer", balancer.name, why, places, "bindTo", is_told=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
-                if (obstacle := listeners.add(proxied)) is not None:
+                if obstacle := why_unservable(proxied) or listeners.add(proxied):
                     self._leave_out("load balancer", balancer.name, obstacle, places, "port")
                     continue
                 self.use(Kind.PROXY, proxied.proxy)

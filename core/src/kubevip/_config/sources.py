@@ -13,6 +13,7 @@ from anyio.lowlevel import checkpoint
 from attrs import evolve, frozen
 
 from kubevip._config.judgement import judge, problems_to_tell
+from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
 from kubevip._contract.calls import Feed
@@ -80,6 +81,7 @@ class Sources:
         self._mended: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
         self._news = Event()
+        self._verdicts = Latest(0)  # how often the file was accepted or refused
         self._resolution = Resolution(registry)
         if resolved is None:
             resolved = resolve((base, *self._said.values()), registry)
@@ -115,15 +117,28 @@ class Sources:
         """Ask all sources to read again."""
         self.reload.set(self.reload.value + 1)
 
+    async def read_file_again(self) -> Refusal | None:
+        """Ask all sources to read again, and wait for the verdict on the file; return its refusal, if it is one."""
+        seen = self._verdicts.value
+        self.read_again()
+        if FILE_SOURCE in self._said:
+            await self._verdicts.wait_until(lambda verdicts: verdicts != seen)
+        return self._refused.get(FILE_SOURCE)
+
+    def replace_file(self, desired: Desired, problem: Problem) -> None:
+        """Refuse the file that is in force after all, and want `desired` until the file changes."""
+        self._publish(FILE_SOURCE, desired)
+        self._reject(FILE_SOURCE, [problem])
+
     @property
     def refused(self) -> Refusal | None:
         """The newest refusal that no good configuration has followed."""
         return max(self._refused.values(), key=lambda refusal: refusal.at, default=None)
 
     @property
-    def text_digest(self) -> str:
-        """Names the text of the file that is in force; "" where there is none."""
-        return next((it.text_digest for it in self._merged.values() if it.text_digest), "")
+    def file(self) -> Desired:
+        """The configuration file that is in force; an empty value where there is none."""
+        return self._merged.get(FILE_SOURCE, _NOTHING)
 
     def _judge_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
         """Judge what the source `name` would publish, by what those before it want."""
@@ -142,6 +157,11 @@ class Sources:
             self._mended.add(name)
             self._report(*self._reported)
         self._news.set()
+        self._count_verdict(name)
+
+    def _count_verdict(self, name: str) -> None:
+        if name == FILE_SOURCE:
+            self._verdicts.set(self._verdicts.value + 1)
 
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
@@ -150,6 +170,7 @@ class Sources:
             logger.error("%s", problem)
         what = problems[0].place.file if problems else f"source {name}"
         logger.error("%s is refused: the previous configuration stays in force", what)
+        self._count_verdict(name)
         self._report(*self._reported)
 
     def _apply_resolved(

@@ -229,6 +229,8 @@ class Desired:
     whatever else is different in their files."""
     text_digest: str = ""
     """Names the text that this was read from, by which its source knows it again; "" where there is none."""
+    text: bytes = field(default=b"", eq=False, repr=False)
+    """That text itself, of the configuration file: the node keeps a copy of the last good one."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     """The problems that the source found in its text.
 

@@ -1,11 +1,13 @@
-"""Which addresses a machine can hold for others."""
+"""Which addresses a machine can hold for others, and which load balancers a proxy can serve."""
 
 from __future__ import annotations
 
+import math
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
+    from kubevip._contract.desired import LoadBalancer
     from kubevip._contract.scalars import IPAddress
 
 _RESERVED = IPv4Network("240.0.0.0/4")
@@ -26,3 +28,37 @@ def why_unusable(address: IPAddress) -> str:
     if isinstance(address, IPv4Address) and address in _RESERVED:
         return "is reserved and cannot be used"
     return ""
+
+
+def why_unservable(balancer: LoadBalancer) -> str:
+    """Return why no proxy could serve `balancer`; "" if one could.
+
+    A plugin's source makes these values itself, and one bad value would crash a worker that serves other listeners.
+    """
+    if not _is_integer(balancer.port, 0, 65535):
+        return f"expected a port of 1-65535, got {balancer.port!r:.60}"
+    if not _is_duration(balancer.drain_seconds):
+        return f"expected a drain of 0 seconds or more, got {balancer.drain_seconds!r:.60}"
+    for backend in balancer.backends:
+        if not _is_host(backend.address):
+            return f"expected a backend's address or host name as text, got {backend.address!r:.60}"
+        if not _is_integer(backend.port, 1, 65535):
+            return f"backend {backend.address}: expected a port of 1-65535, got {backend.port!r:.60}"
+        if not _is_integer(backend.weight, 0, 65535):
+            return f"backend {backend}: expected a weight of 0-256, got {backend.weight!r:.60}"
+    return ""
+
+
+def _is_integer(value: object, least: int, most: int) -> bool:
+    return isinstance(value, int) and least <= value <= most
+
+
+def _is_duration(value: object) -> bool:
+    return isinstance(value, int | float) and 0 <= value < math.inf
+
+
+def _is_host(value: object) -> bool:
+    """Say whether the resolver would take `value`: 253 characters, in labels of 63 (RFC 1035, 2.3.4)."""
+    if not isinstance(value, str) or len(value) > 254 or not value.isprintable() or " " in value:
+        return False
+    return all(0 < len(label) < 64 for label in value.removesuffix(".").split("."))

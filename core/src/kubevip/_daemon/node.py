@@ -19,12 +19,14 @@ import anyio
 from anyio import CapacityLimiter, Event, create_task_group
 
 from kubevip._config.judgement import judge
+from kubevip._config.last_good import LastGood
 from kubevip._config.loading import FILE_SOURCE, load, load_plugins, node_name
 from kubevip._config.sources import Sources
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
+from kubevip._contract.places import Place, Problem
 from kubevip._contract.toolbox.background import in_background
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
@@ -35,6 +37,7 @@ from kubevip._daemon.requests import Requests
 from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
 from kubevip._daemon.scheduling.large_start import MANY_ADDRESSES, ease_large_start
 from kubevip._daemon.scheduling.realtime import Urgency
+from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._runtime.board import Board, Context, Observers
@@ -76,7 +79,7 @@ def run(options: Options) -> int:
     """
     with without_collection():
         registry = load_plugins(options)
-        loaded = anyio.run(load, options, registry)
+        loaded = LastGood(options, registry).choose()
     sys.setswitchinterval(SWITCH_SECONDS)
     _raise_descriptor_limit()
     link = KeeperLink.from_environment() or NoKeeper()
@@ -125,7 +128,7 @@ class _Node:
     def __init__(
         self, options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper | SharedLink
     ) -> None:
-        self._options, self._link = options, link
+        self._options, self._link, self._last_good = options, link, LastGood(options, registry)
         judged = judge((loaded.base,), loaded.file, registry)
         if judged.errors:
             raise ConfigError(judged.errors)
@@ -193,6 +196,8 @@ class _Node:
             tg.start_soon(self._reconciler.run, self._sources.wanted)
             tg.start_soon(self._watch_start)
             tg.start_soon(self._garbage.keep_settling)
+            tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
+            tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
             logger.info("started node=%s instance=%s", self._name, self._options.instance)
             await self._upgrades.go_on()  # a stop waits: only who holds an address can give it away
             await self._stopping.wait()
@@ -212,17 +217,35 @@ class _Node:
     async def _watch_start(self) -> None:
         """Say when this node is ready: every service opened, or waits to; end when one is refused for good."""
         await self._sources.has_published.wait()
-        await self._reconciler.applied.wait_until(lambda applied: applied is self._sources.wanted.value)
-        for kind, name, task in tuple(self._reconciler.services()):
-            await task.settled.wait()
-            if task.refused is not None:
-                logger.error("%s %s is refused, for the reason above: ending", kind.value, name)
-                self._status_code = NOT_PERMITTED if isinstance(task.refused, NotPermittedError) else REFUSED
+        while (refusal := await self._wait_for_services()) is not None:
+            what, error = refusal
+            if not await self._fall_back(f"{what}: {error}"):
+                logger.error("%s is refused, for the reason above: ending", what)
+                self._status_code = NOT_PERMITTED if isinstance(error, NotPermittedError) else REFUSED
                 self._stopping.set()
                 return
         self._garbage.settle()
         self._started.set()
         self._link.ready()
+
+    async def _wait_for_services(self) -> tuple[str, BaseException] | None:
+        """Wait until each service was tried once; return the first that is refused for good, and why."""
+        await self._reconciler.applied.wait_until(lambda applied: applied is self._sources.wanted.value)
+        for kind, name, task in tuple(self._reconciler.services()):
+            await task.settled.wait()
+            if task.refused is not None:
+                return f"{kind.value} {name}", task.refused
+        return None
+
+    async def _fall_back(self, why: str) -> bool:
+        """Replace the file by its last good version; return False if there is no other one."""
+        text = self._sources.file.text
+        if not text or (kept := await in_background(partial(self._last_good.load, unless=text))) is None:
+            return False
+        before = self._sources.wanted.value
+        self._sources.replace_file(kept.file, Problem(place=Place(file=str(self._options.config)), message=why))
+        await self._sources.wanted.wait_for_change(before)
+        return True
 
     def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
         """Say what a service runs while it is open."""
@@ -259,7 +282,7 @@ class _Node:
             services,
             since=self._sources.since,
             refused=self._sources.refused,
-            text_digest=self._sources.text_digest,
+            text_digest=self._sources.file.text_digest,
             drained=self._backend_drain.drained.names,
         )
 

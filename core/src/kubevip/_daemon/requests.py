@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip._contract.desired import Kind
+from kubevip._daemon.moves import confirm_move
 from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError
 
@@ -45,8 +46,7 @@ class Requests:
             case "status":
                 return dict(await self._status())
             case "reload":
-                self._sources.read_again()
-                return "reading the configuration again"
+                return await self._reload()
             case "upgrade":
                 return await self._upgrades.upgrade(_text(request.args, "software"), _text(request.args, "program"))
             case "process":
@@ -73,6 +73,12 @@ class Requests:
             raise ControlError(f"{kind.value} {request.name!r} answers no requests")
         return await service.request(request.verb, request.args)
 
+    async def _reload(self) -> str:
+        if (refusal := await self._sources.read_file_again()) is not None:
+            problems = "\n".join(map(str, refusal.problems))
+            raise ControlError(f"the file is refused, and the previous configuration stays in force:\n{problems}")
+        return "the configuration was read again"
+
     async def _move(self, group: str, to: str) -> str:
         found = next((it for it in self._board.snapshot().groups if it.name == group), None)
         if found is None:
@@ -84,7 +90,7 @@ class Requests:
         if to == self._board.node and self._reconciler.is_drained:
             raise ControlError(f"group {group!r}: {to} is drained and would give it away; first kubevip drain --undo")
         await election.move(group, to)
-        return f"{group} is held by {to}"
+        return await confirm_move(group, to, self._board, self._reconciler)
 
     def _drain(self, *, undo: bool) -> str:
         self._reconciler.drain(undo=undo)

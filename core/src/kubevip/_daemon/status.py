@@ -10,7 +10,9 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                 warnings: [text], renewals: {count, sum_seconds, within_seconds},
                                 members: [{name, address, state, is_witness, problem, heard_ms, rtt_ms, version,
                                            config}]}
-    groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem}
+    groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem,
+                                has_spare: whether another node could take over; null unless this node holds it and the
+                                election knows}
     vips[]                      {name, address, group, is_held, holder, held_since, why,
                                 last_outage: null | {milliseconds, parts: [detect, elect, add, announce], how},
                                 health: {level: "good" | "degraded" | "failed", reason}}
@@ -82,7 +84,7 @@ def status_of(
     """
     from kubevip._version import __version__
 
-    unheard = _unheard(services)
+    unheard, without_spare = _unheard(services), _without_spare(services)
     return {
         "node": snapshot.node,
         "instance": snapshot.instance,
@@ -101,7 +103,7 @@ def status_of(
             for it in snapshot.services
             if it.kind == "election"
         ],
-        "groups": [_group(it, snapshot.node) for it in snapshot.groups],
+        "groups": [_group(it, snapshot.node, without_spare.get(it.election)) for it in snapshot.groups],
         "vips": [_vip(it, unheard) for it in snapshot.vips],
         "listeners": [_listener(it) for it in snapshot.listeners],
         "drained_backends": sorted(drained),
@@ -139,11 +141,21 @@ def _leader(group: GroupStatus, node: str) -> str | None:
     return node if group.is_leading else group.leader
 
 
-def _group(group: GroupStatus, node: str) -> dict[str, object]:
+def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None) -> dict[str, object]:
     return {
         **asdict(group),
         "leader": _leader(group, node),
         "lease_seconds_left": _rounded(group.lease_seconds_left),
+        "has_spare": group.name not in without_spare if group.is_leading and without_spare is not None else None,
+    }
+
+
+def _without_spare(services: Mapping[tuple[str, str], Mapping[str, object]]) -> dict[str, frozenset[str]]:
+    """Return the groups that only their holder could hold, for each election that knows them."""
+    return {
+        name: frozenset(cast("list[str]", groups))
+        for (kind, name), detail in services.items()
+        if kind == "election" and isinstance(groups := detail.get("groups_without_spare"), list | tuple)
     }
 
 

@@ -87,7 +87,7 @@ class Upgrades:
         if self._is_upgrading or not self._is_in_charge:
             raise ControlError("another upgrade is under way")
         if software == self._software:
-            return f"reading the configuration again; the installed kubevip {__version__} runs already"
+            return f"the configuration was read again; the installed kubevip {__version__} runs already"
         if not isinstance(self._link, KeeperLink):
             raise ControlError("this daemon was started without a keeper, and cannot become another version")
         self._is_upgrading = True

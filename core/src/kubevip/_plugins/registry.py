@@ -45,6 +45,7 @@ class PluginRegistry:
         self.plugins = tuple(plugins)
         self.left_out = tuple(left_out)
         """Installed, but not asked for."""
+        self._installed: set[str] | None = None  # the names of the installed plugins, if it was loaded from them
         self._conflicts = dict(_conflicts(plugins))
         self.broken = (*broken, *self._conflicts.values())
         """The errors of broken plugins, which perhaps nobody has asked for."""
@@ -84,6 +85,8 @@ class PluginRegistry:
                 if trace:
                     _trace(plugins[-1])
         registry = cls(plugins, broken, [origin for origin in available if origin not in taken])
+        if origins is None:
+            registry._installed = {origin.name for origin in available}
         if names is not None and registry.broken:
             raise registry.broken[0]
         for problem in registry.broken:
@@ -143,7 +146,13 @@ class PluginRegistry:
                 return f"{what} cannot be used: {error}"
         if any(origin.name == plugin for origin in self.left_out):
             return f"{what} is installed but not loaded; add {'it' if plugin == name else plugin} to --plugins"
+        if (new := self._installed_since()) and (not extra or extra in new):
+            names = ", ".join(sorted(new))
+            return f"{what} is not loaded: {names} was installed after kubevip started; run: kubevip reload --upgrade"
         return f"{what} is not installed; {how_to_install(extra)}" if extra else ""
+
+    def _installed_since(self) -> set[str]:
+        return set() if self._installed is None else {origin.name for origin in installed()} - self._installed
 
 
 def extra_with(kind: Kind, name: str) -> str:

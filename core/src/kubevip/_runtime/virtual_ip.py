@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import time
-from contextlib import AsyncExitStack, nullcontext
+from contextlib import AsyncExitStack, contextmanager, nullcontext
 from functools import partial
 from itertools import pairwise
 from typing import TYPE_CHECKING
@@ -20,6 +20,7 @@ from attrs import evolve
 
 from kubevip._contract.health import Health, Level
 from kubevip._contract.snapshot import Outage, VipStatus
+from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
 from kubevip._runtime.supervise import causes, describe_error, supervise
@@ -28,11 +29,10 @@ from kubevip.abc import SupportsBatches, SupportsPreparation
 from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Generator, Sequence
 
     from kubevip._contract.desired import VirtualIP
     from kubevip._contract.tenure import Tenure
-    from kubevip._contract.toolbox.latest import Latest
     from kubevip._runtime.board import Context
     from kubevip._runtime.bound_listeners import BoundListener
     from kubevip._runtime.leadership.campaign import Campaign
@@ -66,7 +66,8 @@ class VirtualIPTask:
         self._fitness, self._context = fitness, context
         self._board, self._observers = context.board, context.observers
         self._part = f"vip {vip.name}"
-        self._is_held = self._is_retired = False
+        self._is_held = self._is_in_tenure = self._is_retired = False
+        self._outlooks: list[Latest[Health]] = []
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
         self._is_ready = False  # every announcer is open and got ready for it
@@ -119,14 +120,15 @@ class VirtualIPTask:
         async def with_next(announcer: Announcer) -> None:
             self._is_ready, with_this = False, (*opened, announcer)
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
-            async with ready:
-                await self._with_announcers(closed[1:], with_this)
+            async with ready as outlook:
+                with self._following(outlook):
+                    await self._with_announcers(closed[1:], with_this)
 
         if closed:
             await closed[0].while_filled(with_next)
         self._is_ready = True
         self.prepared.set()
-        self._report(Health())
+        self._report_standby()
         batching = tuple(announcer for announcer in opened if supports(announcer, SupportsBatches))
         if len(batching) < len(opened):
             await self._campaign.while_leading(partial(self._hold, opened, None))
@@ -134,6 +136,31 @@ class VirtualIPTask:
         ready = ReadyAddress(vip=self._vip, announcers=batching, listeners=self._bound)
         with self._context.takeovers.ready(ready):
             await self._campaign.while_holding(partial(self._hold, opened, ready))
+
+    @contextmanager
+    def _following(self, outlook: Latest[Health] | None) -> Generator[None]:
+        """Count what an announcer says of the prepared address, while the body runs."""
+        if not isinstance(outlook, Latest):
+            yield
+            return
+        self._outlooks.append(outlook)
+        stop_following = outlook.follow(lambda _: self._report_standby())
+        try:
+            yield
+        finally:
+            stop_following()
+            self._outlooks.remove(outlook)
+
+    def _report_standby(self) -> None:
+        """Report how well this node could take the address over; in a tenure its announcers report instead."""
+        if self._is_in_tenure or self._is_retired or not self._is_ready:
+            return
+        health = min((it.value for it in self._outlooks), key=lambda it: it.level, default=Health())
+        if health.level is Level.FAILED:
+            self._fitness.refuse(self._part, health.reason, is_foreseen=True)
+            self._show_health(health)
+        else:
+            self._report(health)
 
     async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress | None, tenure: Tenure) -> None:
         if ready is not None:
@@ -153,6 +180,7 @@ class VirtualIPTask:
                     announcing.cancel()  # the listeners are closed, or never will be: withdraw
 
         try:
+            self._is_in_tenure = True
             async with create_task_group() as tg:
                 tg.start_soon(see_to_the_end)
                 with announcing:  # in this task, so that a takeover need not wait for another one to begin
@@ -182,7 +210,8 @@ class VirtualIPTask:
             self._show(is_held=False)
             if not self._is_retired:
                 self._fitness.lowered(self._part)
-            self._report(Health())  # the problems of this tenure say nothing about the next
+            self._is_in_tenure = False
+            self._report_standby()  # the problems of this tenure say nothing about the next
         if self._campaign.tenure.value is tenure:
             await sleep_forever()  # the campaign is about to take the tenure away
 

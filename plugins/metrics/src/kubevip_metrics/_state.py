@@ -250,6 +250,11 @@ def _groups(groups: Sequence[Row]) -> Iterator[Metric]:
         "How fit this node is to hold the group: 1 is fit, 0 unfit.",
         ((number(it, "fitness") or 0) / 100 for it in groups),
     )
+    yield each(
+        "kubevip_group_has_spare",
+        "Whether another node could take over a group that this node holds.",
+        (number(it, "has_spare") for it in groups),
+    )
 
 
 def _vips(vips: Sequence[Row]) -> Iterator[Metric]:

@@ -94,7 +94,7 @@ def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -
         further = [hint for hint in hints if hint.place not in {problem.place for problem in problems}]
         raise ConfigError(problems, evolve(error.rest, problems=(*problems, *further))) from None
     digest, text_digest = digest_of_agreement(desired), digest_of_text(data)
-    return evolve(desired, digest=digest, text_digest=text_digest), (*warnings, *hints)
+    return evolve(desired, digest=digest, text_digest=text_digest, text=data), (*warnings, *hints)
 
 
 def _hints(value: object, places: Places, path: tuple[str | int, ...]) -> Iterator[Problem]:

@@ -13,6 +13,7 @@ from kubevip import Handover
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.occupants import Occupants
 from kubevip_announce_arp._address.parked import ParkedAddresses
+from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._upkeep.belongings import Belongings
@@ -23,7 +24,7 @@ from kubevip_announce_arp._upkeep.upkeep import Upkeep
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 
-    from kubevip import Health, Host, IPAddress, Tenure, VirtualIP
+    from kubevip import Health, Host, IPAddress, Latest, Tenure, VirtualIP
     from kubevip_announce_arp._address.inquiry import Inquiry
     from kubevip_announce_arp._address.occupants import OtherInstances
     from kubevip_announce_arp._netlink.devices import Device, Devices
@@ -85,6 +86,7 @@ class AddressAnnouncer:
         self._occupants = Occupants(devices, self._belongings, look)
         self._parked = ParkedAddresses(devices, self._upkeep.guards, self._belongings.owns)
         self._parked.check_addresses(silenced)
+        self._standby = StandbyWatch(devices)
         self._inquiry, self._raising = inquiry, Lock(fast_acquire=True)
         self._prepared: dict[IPAddress, Place] = {}
         self._left_out: dict[IPAddress, Tenure] = {}  # in which tenure `raise_all` left each to be asked for later
@@ -103,15 +105,22 @@ class AddressAnnouncer:
 
     async def run(self) -> None:
         """Have done in the kernel what is asked for, and repair it, until cancelled."""
-        stop_listening = [self._devices.listen(see) for see in (self._occupants.see, self._parked.see)]
+        stop_listening = [self._devices.listen(it.see) for it in (self._occupants, self._parked, self._standby)]
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._occupants.run)
                 tg.start_soon(self._belongings.run)
+                tg.start_soon(self._standby.run)
                 await self._upkeep.run()
         finally:
             for stop in stop_listening:
                 stop()
+
+    async def request(self, verb: str, args: Mapping[str, object]) -> object:
+        """Tell which addresses of a group another member answers for; see `kubevip.abc.SupportsRequests`."""
+        if verb != "look" or self._inquiry is None:
+            raise AnnounceError(f"unknown request {verb!r}")
+        return await self._inquiry.look_for_holder(self._standby.working(str(args.get("group"))))
 
     def owns(self, entry: AddressEvent) -> bool:
         """Return whether this instance put an address where the kernel says that it is or was."""
@@ -136,11 +145,11 @@ class AddressAnnouncer:
         self._upkeep.take_off(places)
 
     @asynccontextmanager
-    async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
+    async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
         """Fence the address, and record that this instance is to own it, so that a takeover has less to do.
 
         An address that another program on this machine has is left alone. A prepared address is let go when another
-        program gets it.
+        program gets it. The cell says whether its device could carry it now.
 
         :raises AnnounceError: when there is no device for it, somebody else has it, or nothing can be recorded.
         """
@@ -161,7 +170,8 @@ class AddressAnnouncer:
                 self._kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = place
                 try:
-                    yield
+                    with self._standby.watching(vip, device) as outlook:
+                        yield outlook
                 finally:
                     for known in (self._prepared, self._left_out, self._refused):
                         known.pop(vip.address, None)

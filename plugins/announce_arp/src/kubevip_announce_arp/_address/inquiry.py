@@ -18,11 +18,11 @@ from __future__ import annotations
 
 import logging
 from collections import Counter
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, sleep, to_thread
+from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, move_on_after, sleep, to_thread
 
 from kubevip import in_turns
 from kubevip_announce_arp._address.questions import Question, ask
@@ -32,7 +32,7 @@ from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._upkeep import records
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 
     from anyio.abc import TaskGroup
 
@@ -57,6 +57,8 @@ _STANDBY_SAMPLE = 50
 _RECORD_PAUSE_SECONDS = 0.001
 #: Where a member has most likely announced the address: a machine that has it answers within a millisecond.
 _QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
+#: How long `look_for_holder` waits for the answers.
+_LOOK_SECONDS = 0.2
 
 
 class Inquiry:
@@ -80,11 +82,14 @@ class Inquiry:
         self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
         self._wondering: dict[IPAddress, tuple[str, Device]] = {}
         self._asked: dict[IPAddress, Question] = {}
+        self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
+        self._listeners: list[Callable[[Claim], None]] = []
         self._changed, self._wonders, self._limiter = Event(), Event(), CapacityLimiter(1)
         self._is_recorded, self._sending = True, Lock(fast_acquire=True)
 
     def record_announcement(self, address: IPAddress) -> None:
         """Take note that a member of the group has announced an address."""
+        self._announced_by.pop(address, None)
         if address not in self._certain:
             self._record_address(address, is_certain=True)
 
@@ -111,6 +116,7 @@ class Inquiry:
                     del self._standing_by[vip.group]
             if not +groups:
                 self._followed.pop(vip.address, None)
+                self._announced_by.pop(vip.address, None)
 
     def unheard(self) -> tuple[str, ...]:
         """Return the addresses that nobody holds, though a member holds others of their group.
@@ -157,6 +163,46 @@ class Inquiry:
             level = logging.INFO if len(free) == 1 else logging.DEBUG  # many come in parts, which the core sums up
             _logger.log(level, "free %s: no machine answered", _named(free))
         return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
+
+    async def look_for_holder(self, wanted: Sequence[tuple[VirtualIP, Device]]) -> dict[str, bool]:
+        """Ask the network once for each address; return, by name, whether a member answered for it.
+
+        A member is the machine whose marked announcement was heard last. Without the announcer `arp` there are no
+        marks, so any answer counts. An address that cannot be asked for is left out.
+        """
+        asked: dict[IPAddress, VirtualIP] = {}
+        answered: set[IPAddress] = set()
+        has_all = Event()
+
+        def hear(claim: Claim) -> None:
+            if claim.is_probe or (vip := asked.get(claim.address)) is None:
+                return
+            if "arp" not in vip.announcers or self._announced_by.get(claim.address) == claim.hardware_address:
+                answered.add(claim.address)
+                if len(answered) == len(wanted):
+                    has_all.set()
+
+        with ExitStack() as stack:
+            self._listeners.append(hear)
+            stack.callback(self._listeners.remove, hear)
+            for number, (vip, device) in enumerate(wanted, start=1):
+                if device.unfit_for_arp:
+                    continue
+                with suppress(OSError):
+                    segment = self._segments.opened(device)
+                    if len(wanted) <= _STANDBY_AT_ONCE or "arp" not in vip.announcers:
+                        segment.watch(vip.address)  # a kernel answers at once; a new announcement may take a second
+                        stack.callback(segment.unwatch, vip.address)
+                    mark = self._marks.own(vip.group)[-1]
+                    segment.send(vip.address, question(vip.address, device.hardware_address, mark=mark))
+                    asked[vip.address] = vip
+                if number % _STANDBY_AT_ONCE == 0:
+                    await sleep(_STANDBY_PAUSE_SECONDS)
+            with move_on_after(_LOOK_SECONDS if asked else 0):
+                await has_all.wait()
+            for segment in tuple(self._segments.values()):
+                await segment.catch_up()
+        return {vip.name: address in answered for address, vip in asked.items()}
 
     async def run(self) -> None:
         """Record what is known, and ask for what this node stands by for, until cancelled; leaves all recorded."""
@@ -205,6 +251,10 @@ class Inquiry:
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()
         senders = {group: self._marks.sender(group, claim.marks) for group in groups}
+        if any(sender is not Sender.STRANGER for sender in senders.values()):
+            self._announced_by[claim.address] = claim.hardware_address
+        for hear in self._listeners:
+            hear(claim)
         asked = self._asked.get(claim.address)
         # This node leads the group, so no other member has the address: a member's claim must have been delayed.
         if asked is not None and Sender.MEMBER not in senders.values():

@@ -47,6 +47,9 @@ def problems_of(status: Row) -> tuple[Problem, ...]:
         for it in rows(status, "groups")
         if (problem := text(it, "problem")) and problem not in said  # often the reason of one of its addresses
     ]
+    if alone := [text(it, "name") for it in rows(status, "groups") if it.get("has_spare") is False]:
+        what = f"No other node can take over {_listed(alone, 'groups')} from {node}"
+        found.append(Problem(what=what, remedy="`kubevip status` on the other nodes says why."))
     return tuple(dict.fromkeys(found))
 
 

@@ -1,0 +1,97 @@
+"""Keeps a copy of the last configuration file that worked, so that a typo and a restart do not end a node.
+
+A node that starts with the copy still follows the file: its source refuses the file again, which shows in the log and
+in the status, and takes it when it is mended.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import logging
+import os
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from attrs import evolve
+
+from kubevip._config.judgement import judge
+from kubevip._config.loading import base_of, load_now, node_name
+from kubevip._config.survey import ChangeJudge
+from kubevip._contract.machine import read_machine
+from kubevip.errors import ConfigError
+
+if TYPE_CHECKING:
+    from kubevip._config.loading import Loaded
+    from kubevip._config.options import Options
+    from kubevip._plugins.registry import PluginRegistry
+
+logger = logging.getLogger("kubevip.config")
+
+
+class LastGood:
+    """The copy in the state directory. All methods block.
+
+    Its name is derived from the file's path, so a wrong `--config` never starts another file's configuration.
+    """
+
+    def __init__(self, options: Options, registry: PluginRegistry) -> None:
+        self._options, self._registry = options, registry
+        digest = hashlib.sha256(os.fsencode(os.path.abspath(options.config or ""))).hexdigest()[:8]
+        self.path = options.state_dir / f"last-good-{digest}.yaml"
+
+    def choose(self) -> Loaded:
+        """Return the configuration to start with: the file, or the copy if a running node would refuse the file.
+
+        :raises ConfigError: when the file cannot be read, and there is no good copy.
+        """
+        try:
+            loaded = load_now(self._options, self._registry)
+        except ConfigError:
+            if (kept := self.load()) is None:
+                raise
+        else:
+            kept = self.load(unless=loaded.file.text) if loaded.base == base_of(self._options.config) else None
+            if kept is None or not self._is_refused(loaded, kept):
+                return loaded
+        logger.error("%s is refused: starting with its last good version, %s", self._options.config, self.path)
+        return kept
+
+    def load(self, unless: bytes | None = None) -> Loaded | None:
+        """Return the copy; None if there is none, it is refused as well, or its text is `unless`."""
+        try:
+            if self.path.read_bytes() == unless:
+                return None
+            kept = load_now(self._options._replace(config=self.path, is_config_named=True), self._registry)
+        except (OSError, ConfigError):
+            return None
+        kept = evolve(kept, base=base_of(self._options.config))
+        return None if judge((kept.base,), kept.file, self._registry).errors else kept
+
+    def save(self, text: bytes) -> None:
+        """Replace the copy in one step, readable for this user alone: a file may contain secrets.
+
+        :raises OSError: when the disk refuses; the old copy stays.
+        """
+        with suppress(OSError):
+            if self.path.read_bytes() == text:
+                return
+        new = self.path.with_suffix(".new")
+        with open(new, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            file.write(text)
+            file.flush()
+            os.fsync(file.fileno())
+        new.replace(self.path)
+        folder = os.open(self.path.parent, os.O_RDONLY)
+        try:
+            os.fsync(folder)
+        finally:
+            os.close(folder)
+
+    def _is_refused(self, loaded: Loaded, kept: Loaded) -> bool:
+        machine = read_machine()
+        for file in (loaded.file, kept.file):  # a typo may be in this node's own entry
+            with suppress(ConfigError):
+                node = node_name(self._options, node_name=file.node_name, members=file.members, machine=machine)
+                judge_change = ChangeJudge(options=self._options, registry=self._registry, node=node)
+                return bool(judge_change((loaded.base,), loaded.file, kept.file))
+        return bool(judge((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet

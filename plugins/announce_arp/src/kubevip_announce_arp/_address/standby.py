@@ -1,0 +1,100 @@
+"""Tells the core whether each prepared address could be raised now: its device may lose its link, or go."""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from contextlib import contextmanager
+from typing import TYPE_CHECKING
+
+from anyio import Event, sleep
+
+from kubevip import Health, Latest, Level, in_turns
+from kubevip.errors import AnnounceError
+from kubevip_announce_arp._netlink.route import AddressEvent
+
+if TYPE_CHECKING:
+    from collections.abc import Generator
+
+    from kubevip import VirtualIP
+    from kubevip_announce_arp._netlink.devices import Device, Devices
+    from kubevip_announce_arp._netlink.route import LinkEvent
+
+_logger = logging.getLogger("kubevip.address")
+
+#: The pause between the kernel's news and the look at it. A link that is back by then was never reported.
+SETTLE_SECONDS = 0.5
+
+_LOOKED_AT_PER_TURN = 50
+
+
+class StandbyWatch:
+    """Watches the devices of the prepared addresses. In the event-loop thread only."""
+
+    def __init__(self, devices: Devices) -> None:
+        self._devices = devices
+        self._watched: dict[Latest[Health], tuple[VirtualIP, Device]] = {}  # each with the device that it last had
+        self._indexes: set[int] = set()
+        self._has_trouble = False  # then any device may be the one that comes back
+        self._changed = Event()
+
+    @contextmanager
+    def watching(self, vip: VirtualIP, device: Device) -> Generator[Latest[Health]]:
+        """Yield a cell that says, while the body runs, whether `vip` could be raised."""
+        outlook = Latest(Health())
+        self._watched[outlook] = vip, device
+        self._indexes.add(device.index)
+        if (now := self._devices.device(device.index)) is None or now.trouble:
+            self._changed.set()
+        try:
+            yield outlook
+        finally:
+            del self._watched[outlook]
+
+    def working(self, group: str) -> list[tuple[VirtualIP, Device]]:
+        """Return the addresses of a group whose devices work, each with its device."""
+        return [it for outlook, it in self._watched.items() if it[0].group == group and not outlook.value.reason]
+
+    def see(self, event: AddressEvent | LinkEvent | None) -> None:
+        """Look again soon if the kernel's news may matter: on a node of Kubernetes devices come and go all the time."""
+        if isinstance(event, AddressEvent) and event.prefix_length == event.address.max_prefixlen:
+            return
+        if event is None or self._has_trouble or event.ifindex in self._indexes:
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Keep the cells up to date, until cancelled."""
+        while True:
+            await self._changed.wait()
+            await sleep(SETTLE_SECONDS)
+            self._changed, self._has_trouble = Event(), True
+            troubles, news = 0, Counter[bool]()
+            example = ""
+            async for outlook in in_turns(tuple(self._watched), _LOOKED_AT_PER_TURN):
+                trouble = await self._find_trouble(outlook)
+                troubles += bool(trouble)
+                if trouble != outlook.value.reason:
+                    news[bool(trouble)] += 1
+                    example = example or trouble
+                    outlook.set(Health(level=Level.FAILED, reason=trouble) if trouble else Health())
+            self._has_trouble = troubles > 0
+            if news[True]:
+                _logger.warning("this node cannot hold %d of its addresses: %s", troubles, example)
+            elif news[False]:
+                _logger.info("this node can hold %d of its addresses again", news[False])
+
+    async def _find_trouble(self, outlook: Latest[Health]) -> str:
+        if outlook not in self._watched:
+            return ""
+        vip, before = self._watched[outlook]
+        try:
+            device = await self._devices.find(vip)
+        except AnnounceError as error:
+            return str(error)
+        is_other = device.index != before.index and device.name != before.name and vip.interface == "auto"
+        if is_other and not self._devices.machine().has_subnet_for(vip.address, device.name):  # the default route's
+            return f"{before.name} is gone, or has lost the subnet of {vip.address}"
+        if outlook in self._watched:
+            self._watched[outlook] = vip, device
+            self._indexes.add(device.index)
+        return device.trouble
