@@ -88,12 +88,54 @@ class Rig:
 
     def voters(self, node: str) -> list[str]:
         """Return those that vote and answer, as a node knows them."""
-        rows = self.status(node)["elections"][0]["members"]
+        rows = self.status(node)["elections"][0].get("members", ())
         return sorted(row["name"] for row in rows if row["state"] not in ("unreachable", "guest"))
+
+    def warns(self, node: str, text: str) -> bool:
+        return any(text in it for it in self.status(node)["elections"][0].get("warnings", ()))
 
     def holders(self) -> list[str]:
         """Return who has the address."""
         return [node for node in self.subject.daemons if VIP in looking.addresses(self.hosts[node])]
+
+
+def test_group_survives_a_new_ca_but_not_a_new_cluster(tmp_path: Path) -> None:
+    """No node is the first while the CA is replaced, so the group has to carry its state over."""
+    rig, nodes = Rig(tmp_path), ["n1", "n2", "n3"]
+
+    def restart(node: str, *options: str) -> None:
+        rig.switch_off(node)
+        rig.join(node, *options)
+
+    def previous_keys() -> list[Path]:
+        return list(tmp_path.glob("disks/*/var/lib/kubevip/raft-keys/previous"))
+
+    def body() -> dict[str, Any]:
+        seen: dict[str, Any] = {}
+        with open_lab(lab_plan(nodes=4, backends=1), rig.make):
+            for node in nodes:
+                rig.join(node, *(["--first"] if node == "n1" else []))
+            eventually(lambda: all(rig.voters(node) == nodes for node in nodes), "three that vote")
+            make_authority(tmp_path)
+            for node, lacking in (("n3", "n1, n2"), ("n2", "n1")):
+                restart(node)
+                eventually(partial(rig.warns, node, f"until {lacking} has it"), f"the warning of {node}")
+                eventually(lambda: rig.voters("n1") == nodes and rig.holders(), "three that vote with the old keys")
+            restart("n1")
+            eventually(lambda: rig.voters("n1") == nodes and not previous_keys(), "three that vote with the new keys")
+            rig.join("n4")
+            eventually(lambda: "n4" in str(rig.status("n1")["elections"][0]["members"]), "a node with the new key only")
+            seen["one holder"] = len(eventually(rig.holders, "a holder"))
+
+            for node in ("n2", "n3", "n4"):
+                rig.switch_off(node)
+            make_authority(tmp_path)  # kubeadm reset, kubeadm init
+            restart("n1", "--first")
+            eventually(lambda: len(rig.status("n1")["elections"][0]["members"]) == 1, "a new group")
+            seen["a new cluster"] = eventually(rig.holders, "a holder")
+        return seen
+
+    assert sandbox.call(body) == {"one holder": 1, "a new cluster": ["n1"]}
 
 
 def test_control_plane_grows_from_its_first_node(tmp_path: Path) -> None:

@@ -127,7 +127,7 @@ def grammar() -> list[Syntax]:
 
 def test_overview_of_commands_is_that_of_help() -> None:
     whole = grammar()[0]
-    overview = dict(re.findall(r"^kubevip (\w+) +(.*?)(?: \(extra `.*`\))?$", COMMANDS, re.MULTILINE))
+    overview = dict(re.findall(r"^kubevip ([\w-]+) +(.*?)(?: \(extra `.*`\))?$", COMMANDS, re.MULTILINE))
     assert overview == {name: text[0].lower() + text[1:] for name, text in whole.commands.items()}
 
 

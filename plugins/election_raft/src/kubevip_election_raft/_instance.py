@@ -26,6 +26,7 @@ from kubevip_election_raft._machine.pace import keep_pace
 from kubevip_election_raft._membership.beginning import begin, endpoint_of, own_member
 from kubevip_election_raft._membership.departure import Departure, is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.gossip import Gossip
+from kubevip_election_raft._membership.key_rotation import find_rotation
 from kubevip_election_raft._membership.locator import Locator
 from kubevip_election_raft._membership.meeting import await_meeting
 from kubevip_election_raft._membership.own_keys import find_keys
@@ -56,6 +57,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     own_member(config, host.node_name)
     meeting = await await_meeting(config)
     keys = await to_thread.run_sync(find_keys, config, host, meeting)
+    if (rotation := await find_rotation(config, host, keys)) is not None:
+        keys = rotation.previous
     storage = Storage(host.state_dir / "raft", cluster=keys.cluster, member=host.node_name)
     clock, rng, before = Clock(), Random(host.rng.getrandbits(64)), Before.read(host.handed_over)
     async with AsyncExitStack() as stack:
@@ -98,6 +101,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 clock.now(),
                 pace=pace,
                 gossip=gossip,
+                warnings=rotation.warnings if rotation is not None else (),
                 digest=host.config_digest(),
                 finds_itself=finds_itself,
                 is_unfenced=lambda: election.unfenced_seconds > node.holding_timing.promise_seconds,
@@ -225,6 +229,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             tg.start_soon(departure.leave)
             if keys.shared is not None:
                 tg.start_soon(keys.shared.watch)
+            if rotation is not None:
+                tg.start_soon(rotation.watch, identity.own, lambda: (*node.records, *node.guests.values()))
             listen()
             tg.start_soon(follow_configuration)
             tg.start_soon(election.run, driver)

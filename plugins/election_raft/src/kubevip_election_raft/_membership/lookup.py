@@ -30,10 +30,13 @@ class FoundGroup:
 
 @frozen
 class NoGroup:
-    """No member of the group answered; `why` in a few words. `has_other_keys`: a member of another group did."""
+    """No member of the group answered; `why` in a few words."""
 
     why: str
     has_other_keys: bool = False
+    """A member of another group answered, and one side refused the other's keys."""
+    is_other_cluster: bool = False
+    """A member accepted the keys, but its group has another name."""
 
 
 async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:
@@ -64,7 +67,7 @@ def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity, 
     """Return what a first frame tells of the group."""
     answer = frame.message
     if frame.cluster != identity.cluster or not isinstance(answer, Welcome):
-        return NoGroup("wrong cluster")
+        return NoGroup("wrong cluster", is_other_cluster=True)
     if frame.sender.name not in (proven or ()):
         return NoGroup(f"its certificate is not for {frame.sender.name}")
     if answer.refusal:

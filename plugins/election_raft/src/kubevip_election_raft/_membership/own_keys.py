@@ -51,6 +51,8 @@ class OwnKeys:
     keyring: Keyring
     cluster: str
     shared: SharedKey | None = None
+    folder: Path | None = None
+    """Their folder, in a group that finds its members itself."""
 
 
 @frozen(kw_only=True)
@@ -94,7 +96,7 @@ def find_keys(config: RaftConfig, host: Host, meeting: Meeting | None) -> OwnKey
         folder = config.pki_folder
         if meeting.ca_key is not None:
             return _make_keys(config, meeting.ca_key, host)
-        return OwnKeys(keyring=_load(config, folder, host.node_name), cluster=_name_cluster(config, _made_by(folder)))
+        return OwnKeys(keyring=_load(config, folder, host.node_name), cluster=cluster_of(config, folder), folder=folder)
     if len(config.members) == 1:
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)
     if config.insecure or host.allow_insecure:
@@ -153,7 +155,7 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
     if not wanted.items() <= made_by.items():
         raise ElectionError(f"{shared} was replaced just now")
     keyring = _load(config, folder, host.node_name)
-    return OwnKeys(keyring=keyring, cluster=_name_cluster(config, made_by), shared=found)
+    return OwnKeys(keyring=keyring, cluster=cluster_of(config, folder), shared=found, folder=folder)
 
 
 def _made_by(folder: Path) -> Mapping[str, object]:
@@ -165,8 +167,9 @@ def _made_by(folder: Path) -> Mapping[str, object]:
     return cast("Mapping[str, object]", made) if isinstance(made, dict) else {}
 
 
-def _name_cluster(config: RaftConfig, made_by: Mapping[str, object]) -> str:
-    """Return the name of the cluster, with that of the authority where it was derived from a shared key."""
+def cluster_of(config: RaftConfig, folder: Path) -> str:
+    """Return the name of the cluster, with that of the authority if a shared key made the keys in `folder`."""
+    made_by = _made_by(folder)
     return f"{config.cluster} {made_by['authority']}" if "authority" in made_by else config.cluster
 
 

@@ -32,6 +32,7 @@ def describe_members(
     *,
     finds_itself: bool = False,
     gossip: Gossip | None = None,
+    warnings: Sequence[str] = (),
     is_unfenced: Callable[[], bool] = lambda: True,
 ) -> Mapping[str, object]:
     """Return leader, term, quorum ("2/3": how many answer, of how many) and a row for each member, JSON-compatible.
@@ -63,7 +64,7 @@ def describe_members(
             }
         rows.append(row)
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
-    own_warnings = [*pace.warnings] if pace is not None else []
+    own_warnings = [*(pace.warnings if pace is not None else ()), *warnings]
     if node.promise_seconds > node.holding_timing.promise_seconds and is_unfenced():  # else an upgrade asks for that
         own_warnings.append(
             f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "

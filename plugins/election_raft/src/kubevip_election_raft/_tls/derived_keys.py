@@ -22,7 +22,7 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from kubevip_election_raft._tls.authority import Issued, authority_with, issue
 from kubevip_election_raft._tls.key_store import write_private
-from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, KEY_FILE, MADE_BY, KeysError
+from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, FILES, KEY_FILE, MADE_BY, PREVIOUS, KeysError
 
 #: Part of what is derived. Members that differ in it, or in `_secret_of`, do not believe each other: never change it.
 PURPOSE = b"kubevip raft authority 1"
@@ -50,6 +50,8 @@ def derive_authority(shared: bytes) -> tuple[str, Issued]:
 def write_keys(shared: Path, name: str, folder: Path) -> None:
     """Write the keys of the member `name` into `folder`, and at last what they were made by.
 
+    Keys that another shared key made there are kept as the previous ones: the group may still speak with those.
+
     :raises KeysError: as `derive_authority`.
     :raises OSError: when a file cannot be read or written.
     """
@@ -57,11 +59,27 @@ def write_keys(shared: Path, name: str, folder: Path) -> None:
     authority_name, authority = derive_authority(secret)
     issued = issue(authority, name)
     folder.mkdir(mode=0o700, exist_ok=True)
+    _keep_previous(folder, authority_name)
     write_private(folder / CA_FILE, authority.certificate)
     write_private(folder / KEY_FILE, issued.key)
     write_private(folder / CERTIFICATE_FILE, issued.certificate)
     made_by = {"shared": sha256(secret).hexdigest(), "name": name, "authority": authority_name}
     write_private(folder / MADE_BY, json.dumps(made_by).encode())
+
+
+def _keep_previous(folder: Path, authority_name: str) -> None:
+    """Copy the keys of another authority into PREVIOUS, unless that has older ones, which are still in use."""
+    try:
+        is_other = json.loads((folder / MADE_BY).read_text())["authority"] != authority_name
+        files = {file: (folder / file).read_bytes() for file in (*FILES, MADE_BY)}
+    except (FileNotFoundError, ValueError, KeyError, TypeError):
+        return
+    if is_other and not (folder / PREVIOUS).exists():
+        fresh = folder / f".{PREVIOUS}.new"
+        fresh.mkdir(mode=0o700, exist_ok=True)
+        for file, data in files.items():
+            write_private(fresh / file, data)
+        fresh.rename(folder / PREVIOUS)
 
 
 def _secret_of(pem: bytes) -> bytes:

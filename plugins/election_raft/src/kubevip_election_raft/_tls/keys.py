@@ -32,6 +32,9 @@ CA_KEY_FILE = "ca.key"
 #: Beside keys that a member made itself: by which shared key, and the name of their authority.
 MADE_BY = "made-by.json"
 
+#: Beside them, while the group changes to a new shared key: a folder with the keys that the old one made.
+PREVIOUS = "previous"
+
 #: Hundreds of certificates.
 LARGEST_FILE_BYTES = 256 * 1024
 
@@ -84,9 +87,10 @@ class Keys:
         return tuple(warnings)
 
 
-def load_keys(folder: Path, name: str | None) -> Keys:
+def load_keys(folder: Path, name: str | None, *, also_trusted: str = "") -> Keys:
     """Return the keys of the member called `name`, or of whomever they are. Reads files, so it may block.
 
+    :param also_trusted: further CAs, PEM.
     :raises NoKeysError: when there are none.
     :raises KeysError: when they cannot be used, or others than root and this user can read or replace them.
     """
@@ -110,6 +114,9 @@ def load_keys(folder: Path, name: str | None) -> Keys:
     except OSError as error:
         raise KeysError(f"{error.filename or folder}: {error.strerror}") from None
     own = _introduce(folder, server, client)
+    if also_trusted:
+        server.load_verify_locations(cadata=also_trusted)
+        client.load_verify_locations(cadata=also_trusted)
     if name is not None and name not in (own.peer_names or ()):
         names = ", ".join(own.peer_names or ()) or "nobody"
         raise KeysError(
