@@ -155,7 +155,7 @@ async def test_source_balances_a_limited_number_of_ports():
     async with following(cluster, balance=Balance.KUBEVIP) as running:
         await sleep(2)
         assert (running.addresses, len(running.balancers)) == ([A], MOST_PORTS)
-        assert notes(cluster, "Refused") == ["spec.ports: kubevip balances the first 256 ports only; split the Service"]
+        assert notes(cluster, "Refused") == ["spec.ports: kubevip balances the first 100 ports only; split the Service"]
 
 
 async def test_kube_proxy_gets_sctp_and_any_number_of_ports():

@@ -49,8 +49,8 @@ MOST_WARNINGS = 16
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 #: More addresses than a dual-stack Service can use are a mistake.
 MOST_ADDRESSES = 16
-#: Where kubevip balances, each port is a load balancer with backends of its own, and may be a socket.
-MOST_PORTS = 256
+#: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
+MOST_PORTS = 100
 _PROTOCOLS = ("TCP", "UDP")
 
 _NO_ADDRESS = (
