@@ -171,3 +171,15 @@ def test_backup_is_chosen_while_no_other_is_up() -> None:
         target.illness = "ill"
     backends.replace(targets)
     assert backends.choose(RETRY_SECONDS) is targets[-1]
+
+
+def test_drained_backend_keeps_its_counts() -> None:
+    """Its operator waits for its last connection to end."""
+    backends = Backends(_targets("a"))
+    target = backends.choose(0.0)
+    backends.answered(target)
+    target.connections = 3
+    for weight in (0, 0, 1):
+        backends.replace([Target("a", *target.address, weight=weight)])
+        assert backends.traffic() == {"a": (3, 1, 0)}
+    assert backends.choose(0.0) is target

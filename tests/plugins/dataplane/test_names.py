@@ -6,13 +6,15 @@ import socket
 import subprocess
 import sys
 from collections.abc import Generator
+from contextlib import asynccontextmanager
 from threading import Event as ThreadEvent  # noqa: TID251  a resolver that takes as long as the test says
 from typing import Any
 
 import pytest
-from anyio import create_task_group, current_time, fail_after, sleep
+from anyio import create_task_group, fail_after, sleep
 
-from kubevip_dataplane._control.names import Names
+from kubevip import Backend
+from kubevip_dataplane._control.names import MOST_QUESTIONS, Names
 
 pytestmark = pytest.mark.anyio
 
@@ -36,17 +38,7 @@ print("over", flush=True)
 """
 
 
-class User:
-    """Needs one name."""
-
-    def __init__(self) -> None:
-        self.changes = 0
-
-    def names(self) -> tuple[str, ...]:
-        return ("shop.example",)
-
-    def names_changed(self) -> None:
-        self.changes += 1
+SHOP = Backend(address="shop.example", port=80, weight=2)
 
 
 class Resolver:
@@ -56,13 +48,14 @@ class Resolver:
         self.asked = 0
         self.may_answer = ThreadEvent()
         self.error: Exception | None = None
+        self.addresses = ["127.0.0.7"]
 
     def getaddrinfo(self, host: str, port: object, **options: Any) -> list[tuple[Any, ...]]:
         self.asked += 1
         assert self.may_answer.wait(20)
         if self.error is not None:
             raise self.error
-        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", ("192.0.2.7", 0))]
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (address, 0)) for address in self.addresses]
 
 
 @pytest.fixture
@@ -73,9 +66,20 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Generator[Resolver]:
     resolver.may_answer.set()
 
 
-async def until_changed(names: Names, user: User, count: int) -> None:
-    with fail_after(10):
-        while user.changes < count:
+@asynccontextmanager
+async def following(*backends):
+    """Yield a list that gets what `backends` resolve to, at each change."""
+    names, seen = Names(), []
+    names.follow("test", backends, lambda: seen.append(names.resolve(backends)))
+    async with create_task_group() as tg:
+        tg.start_soon(names.run)
+        yield seen
+        tg.cancel_scope.cancel()
+
+
+async def until(is_done) -> None:
+    with fail_after(20):
+        while not is_done():
             await sleep(0.001)
 
 
@@ -86,24 +90,41 @@ def test_process_ends_while_resolver_is_dead(anyio_backend_name: str) -> None:
     assert (ended.stdout, ended.stderr, ended.returncode) == ("over\n", "", 0)
 
 
-async def test_names_asks_nothing_twice_while_a_question_is_open(
-    resolver: Resolver, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr("kubevip_dataplane._control.names.QUESTION_SECONDS", 0.01)
-    monkeypatch.setattr("kubevip_dataplane._control.names.RETRY_SECONDS", 0.01)
-    names, user = Names(current_time), User()
-    names.add(user)
-    async with create_task_group() as tg:
-        tg.start_soon(names.run)
-        await until_changed(names, user, 1)
-        assert names.problem("shop.example") == "its name is not answered for"
-        await sleep(0.1)  # some tries
-        assert resolver.asked == 1
-        resolver.may_answer.set()  # and the next try is a new question
-        await until_changed(names, user, 2)
-        assert names.address("shop.example") == "192.0.2.7"
-        assert resolver.asked == 2
-        tg.cancel_scope.cancel()
+async def test_each_address_is_a_backend_and_is_followed(resolver: Resolver, monkeypatch) -> None:
+    """Neither another order of the addresses nor a failed lookup is a change."""
+    for name in ("REFRESH", "RETRY", "BATCH"):
+        monkeypatch.setattr(f"kubevip_dataplane._control.names.{name}_SECONDS", 0.005)
+
+    async def two_more_lookups() -> None:
+        asked = resolver.asked
+        await until(lambda: resolver.asked > asked + 2)
+
+    resolver.addresses = ["127.0.0.8", "127.0.0.7"]
+    resolver.may_answer.set()
+    async with following(Backend(address="127.0.0.8", port=80), SHOP) as seen:
+        await until(lambda: seen)
+        resolver.addresses = ["127.0.0.7", "127.0.0.8"]
+        await two_more_lookups()
+        resolver.error = socket.gaierror(socket.EAI_AGAIN, "Temporary failure")
+        await two_more_lookups()
+        resolver.addresses, resolver.error = ["127.0.0.9"], None
+        await until(lambda: len(seen) > 1)
+    assert [[(it.address, it.host, it.weight) for it in one.backends] for one in seen] == [
+        [("127.0.0.8", "shop.example", 2), ("127.0.0.7", "shop.example", 2)],
+        [("127.0.0.8", None, 1), ("127.0.0.9", "shop.example", 2)],
+    ]
+    assert seen[1].aliases == {"127.0.0.9:80": ["shop.example:80"]}
+
+
+async def test_thousand_names_take_few_threads_and_changes(resolver: Resolver) -> None:
+    async with following(*(Backend(address=f"n{port}.example", port=port) for port in range(1, 1001))) as seen:
+        await until(lambda: resolver.asked >= MOST_QUESTIONS)
+        await sleep(0.05)
+        assert resolver.asked == MOST_QUESTIONS
+        resolver.may_answer.set()
+        await until(lambda: seen and not seen[-1].unknown)
+    assert len(seen[-1].backends) == 1000
+    assert len(seen) < 200
 
 
 @pytest.mark.parametrize(
@@ -116,11 +137,6 @@ async def test_names_asks_nothing_twice_while_a_question_is_open(
 async def test_names_tells_what_the_resolver_said(resolver: Resolver, error: Exception, problem: str) -> None:
     resolver.error = error
     resolver.may_answer.set()
-    names, user = Names(current_time), User()
-    names.add(user)
-    async with create_task_group() as tg:
-        tg.start_soon(names.run)
-        await until_changed(names, user, 1)
-        tg.cancel_scope.cancel()
-    assert names.address("shop.example") is None
-    assert names.problem("shop.example") == f"its name is not known: {problem}"
+    async with following(SHOP) as seen:
+        await until(lambda: seen)
+    assert seen == [((SHOP,), {"shop.example:80": f"its name is not known: {problem}"}, {})]

@@ -90,6 +90,8 @@ class Chaos:
             backend.sock.close()
             return
         head, found, body = backend.received.partition(b"\r\n\r\n")
+        if head.startswith(b"OPTIONS * "):  # the proxy's own probe
+            return
         if not found or len(body) < int(head.lower().split(b"content-length: ")[1].split(b"\r\n")[0]):
             return
         backend.received = b""

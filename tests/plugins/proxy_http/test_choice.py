@@ -49,6 +49,7 @@ def asked(bench: HttpBench, servers: list[Server], client: socket.socket, reques
         (b"a.example.org", b"/", "a"),
         (b"A.example.org:8080", b"/shop/x", "a-shop"),
         (b"a.example.org", b"/shopping", "a"),
+        (b"%61.example.org.", b"/%73hop", "a-shop"),
         (b"b.example.org", b"/shop?q=1", "any-shop"),
         (b"x.b.example.org", b"/", "below"),
         (b"[2001:db8::1]:80", b"/", None),
@@ -63,10 +64,8 @@ def test_routes_find_the_most_special(host: bytes, target: bytes, found: str | N
             Rule("a.example.org", "/shop/", ["a-shop"]),
         ]
     )
-    route = routes.find(host, target)
-    assert (None if route is None else next(iter(route.backends))) == found
-    assert routes.serves(None, "other")
-    assert not routes.serves(None, "a")
+    route, passed = routes.find(host, target)
+    assert (next(iter(route.backends), None), passed) == (found, target)
 
 
 def test_requests_go_where_their_route_says(make_bench: Make) -> None:

@@ -14,9 +14,13 @@ import pytest
 
 from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
 from kubevip_proxy_http._message.bodies import Chunks
+from kubevip_proxy_http._message.edits import FieldEdits
 from kubevip_proxy_http._message.forwarding import Forwarding
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
+from kubevip_proxy_http._message.log_line import Entry, combined_line
+from kubevip_proxy_http._message.routing import Route, Routes
+from kubevip_proxy_http._relay.cookie import AffinityCookie
 
 SIZE = 128 << 10
 #: The dearest linear input takes about 20 loops; at this size a quadratic one takes thousands.
@@ -31,7 +35,12 @@ RESPONSES = [b"HTTP/1.1 200 @\r\n\r\n", *(b"HTTP/1.1 200 OK\r\n%b: @\r\n\r\n" % 
 
 def read_request(data):
     if (request := RequestReader(1 << 20).read(data)) is not None:
-        Forwarding("192.0.2.1", "http", trusts=lambda _: True, has_ids=True).pass_on(request, b"", b"id")
+        forwarding = Forwarding("192.0.2.1", b"http", lambda _: True, True, FieldEdits({"A": "b"}, ["C"]))
+        forwarding.set_fields(request.fields, request.fields.host)
+        forwarding.set_id(b"id")
+        Routes([Route("*.a", "/a", prefix="/")]).direct(request, forwarding)
+        AffinityCookie(b"a").field_for(request, "backend")
+        combined_line(Entry(request, forwarding.source, "", 200, 0, 0.0, b""), "")
 
 
 def cost(work):

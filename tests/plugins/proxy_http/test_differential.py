@@ -1,4 +1,4 @@
-"""Whatever the parser accepts, llhttp and h11 accept as well, and all three see the same message.
+"""llhttp and h11 accept every message that the proxy passes on, and see the message that the proxy saw.
 
 Messages are changed at random, from a seed: `KUBEVIP_FUZZ=1000000` for more than the test suite has time for.
 """
@@ -14,6 +14,7 @@ import pytest
 from attrs import frozen
 
 from kubevip_proxy_http._message.bodies import Chunks
+from kubevip_proxy_http._message.forwarding import Forwarding, head_of
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
 
@@ -54,36 +55,34 @@ class Seen:
     size: int
 
 
-def body_of(data: bytes, start: int, length: int | None, is_chunked: bool) -> tuple[bytes, int] | None:
-    """Return a body and where it ends; None when that is not there."""
-    if not is_chunked:
-        end = start + (length or 0)
-        return (data[start:end], end) if len(data) >= end else None
-    chunks, payload = Chunks(), list[bytes]()
-    end = start + chunks.scan(data[start:], payload)
-    return (b"".join(payload), end) if chunks.is_complete else None
-
-
-def seen_by_kubevip(data: bytes, *, is_request: bool) -> Seen | None:
-    """Return the first message; None when it is refused or incomplete."""
+def pass_on(data: bytes, *, is_request: bool) -> tuple[Seen, bytes] | None:
+    """Return the first message as it was read and as it is passed on; None when it is refused or incomplete."""
     try:
         if is_request:
-            request = RequestReader().read(data)
-            if request is None:
+            if (request := RequestReader().read(data)) is None:
                 return None
-            line: tuple[bytes, ...] = (request.method, request.target)
-            fields, size = request.fields, request.size
+            forwarding, fields, start = Forwarding("192.0.2.1", b"http"), request.fields, request.size
+            forwarding.set_fields(fields, fields.host or b"x")
+            line: tuple[bytes, ...] = (b"POST", request.target)  # llhttp has a list of methods; HTTP has none
+            head = forwarding.pass_on(*line, b"")
         else:
             response = ResponseReader().read(data)
             if response is None or response.status < 200 or response.status in (204, 304):
                 return None  # no body, whatever the fields say; a test of its own
-            line, fields, size = (str(response.status).encode(),), response.fields, response.size
+            line, fields, start = (str(response.status).encode(),), response.fields, response.size
             if fields.length is None and not fields.is_chunked:
                 return None  # until the end of the connection
-        found = body_of(data, size, fields.length, fields.is_chunked)
+            head = head_of(response, None, is_last=False)
+        if fields.is_chunked:
+            chunks = Chunks()
+            passed, body = chunks.cut(data[start:])[0], Chunks().cut(data[start:], is_payload=True)[0]
+            is_complete = chunks.is_complete
+        else:
+            passed = body = data[start : start + (fields.length or 0)]
+            is_complete = len(body) == (fields.length or 0)
     except Refused:
         return None
-    return None if found is None else Seen(line=line, body=found[0], size=found[1])
+    return (Seen(line=line, body=body, size=len(head + passed)), head + passed) if is_complete else None
 
 
 def seen_by_llhttp(data: bytes, *, is_request: bool, size: int) -> Seen:
@@ -146,37 +145,29 @@ def changed(rng: Random, message: bytes) -> bytes:
     return message
 
 
-def same(seen: Seen, other: Seen) -> bool:
-    """Whether two parsers agree; a URL as the target is passed on as a path."""
-    target = seen.line[-1]
-    return (seen.line[0], seen.body, seen.size) == (other.line[0], other.body, other.size) and (
-        other.line[-1].endswith(target) or target == b"/" or b"?" in target
-    )
-
-
 @pytest.mark.parametrize("is_request", [True, False], ids=["requests", "responses"])
 def test_parsers_agree_on_what_is_accepted(is_request: bool) -> None:
     """Scenario 98."""
     rng, accepted = Random(20), 0
     for _ in range(ROUNDS):
         data = changed(rng, rng.choice(REQUESTS if is_request else RESPONSES))
-        if (seen := seen_by_kubevip(data, is_request=is_request)) is None:
+        if (found := pass_on(data, is_request=is_request)) is None:
             continue
+        seen, passed = found
         accepted += 1
         for parse in (seen_by_llhttp, seen_by_h11):
             try:
-                other = parse(data, is_request=is_request, size=seen.size)
+                other = parse(passed, is_request=is_request, size=seen.size)
             except Exception as error:
-                raise AssertionError(f"{parse.__name__} refuses {data!r}: {error!r}") from error
-            assert same(seen, other), f"{data!r}: {seen}, {parse.__name__}: {other}"
+                raise AssertionError(f"{parse.__name__} refuses {passed!r}, from {data!r}: {error!r}") from error
+            assert seen == other, f"{data!r}: {parse.__name__}"
     assert accepted > ROUNDS / 20
 
 
 @pytest.mark.parametrize("data", [*REQUESTS, *RESPONSES], ids=range(len(REQUESTS) + len(RESPONSES)))
 def test_parsers_accept_what_is_right(data: bytes) -> None:
     is_request = data in REQUESTS
-    seen = seen_by_kubevip(data + b"rest", is_request=is_request)
-    assert seen is not None
-    assert seen.size == len(data)
-    assert same(seen, seen_by_llhttp(data, is_request=is_request, size=seen.size))
-    assert same(seen, seen_by_h11(data, is_request=is_request, size=seen.size))
+    seen, passed = pass_on(data + b"rest", is_request=is_request)
+    assert not passed.endswith(b"rest")
+    assert seen == seen_by_llhttp(passed, is_request=is_request, size=seen.size)
+    assert seen == seen_by_h11(passed, is_request=is_request, size=seen.size)

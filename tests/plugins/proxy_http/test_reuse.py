@@ -96,6 +96,11 @@ def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) ->
         taken.send(said)
         taken.close()
         assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+    probe = bench.taken(bad)
+    assert bench.receive(probe, b"\r\n\r\n").startswith(b"OPTIONS * HTTP/1.1\r\n")
+    probe.send(said)
+    probe.close()
+    bench.until(lambda: bench.listener.health()["down"])
     assert bench.listener.health()["down"] == {bad.target().key: "it accepts connections but sends no response"}
     bench.listener.set_backends([bad.target(), good.target()], 0.0)
     for _ in range(3):
@@ -104,6 +109,22 @@ def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) ->
     for _ in range(2):
         bench.client().send(GET)
     bench.until(lambda: is_readable(bad.listening) and not bench.listener.health()["down"])
+
+
+def test_requests_that_a_backend_drops_do_not_take_it_out(make_bench: Make) -> None:
+    """As with nginx's `return 444`: any response to the proxy's own request shows that the backend works."""
+    server = Server()
+    bench = make_bench([server], tries=1)
+    for _ in range(2):
+        for _ in range(3):
+            client, taken = begin(bench, server)
+            taken.close()
+            assert bench.receive(client, b"\n").startswith(b"HTTP/1.1 502 ")
+        assert not bench.listener.health()["down"]
+        bench.receive(probe := bench.taken(server), b"\r\n\r\n")
+        probe.send(b"HTTP/1.1 405 Not Allowed\r\n\r\n")
+        assert bench.end_of(probe) == "RST"
+        assert not bench.listener.health()["down"]
 
 
 def test_backend_has_the_bytes_of_all_its_requests(make_bench: Make) -> None:

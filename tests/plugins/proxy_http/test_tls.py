@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.plugins.dataplane.bench import Server
+from tests.plugins.dataplane.bench import Server, reset
 
 from kubevip_dataplane.worker import Target
 from kubevip_proxy_http._config import BackendTls, Certificate, FrontTls
@@ -188,3 +188,18 @@ def test_certificate_is_not_looked_at_without_verify(make_bench: Make, authority
     backend.receive(b"\r\n\r\n")
     backend.send(OK)
     assert bench.receive(client, b"ok") == OK
+
+
+def test_broken_response_gets_no_clean_end_of_tls(make_bench: Make, authority: Authority) -> None:
+    """Where nothing else says how long a body is, close_notify says that it is whole (RFC 9112 9.8)."""
+    server, file = Server(), authority.issue("a.example.org")
+    bench = make_bench([server], tls=FrontTls(certificates=(Certificate(cert_file=file),)))
+    for end, is_clean in ((socket.socket.close, True), (reset, False)):
+        client = TlsPeer(bench, sock := bench.client(), authority.client(), "a.example.org")
+        client.shake()
+        client.send(GET)
+        bench.receive(taken := bench.taken(server), b"\r\n\r\n")
+        taken.send(b"HTTP/1.1 200 OK\r\n\r\nhalf")
+        client.receive(b"half")
+        end(taken)
+        assert client.do(client.tls.read) == b"" if is_clean else bench.end_of(sock) == "RST"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import socket
 import subprocess
@@ -13,6 +14,7 @@ from typing import Any
 
 import anyio
 import pytest
+from attrs import evolve
 from tests.plugins.proxy_nft.kernels import (
     PORT,
     VIPS,
@@ -28,13 +30,14 @@ from tests.plugins.proxy_nft.kernels import (
     who,
 )
 
-from kubevip import BackendCheck, ListenerHealth
+from kubevip import Backend, BackendCheck, ListenerHealth
 from kubevip.abc import Proxy
 from kubevip.errors import ProxyError
 from kubevip.testing import make_host
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
+from kubevip_proxy_nft._kernel.firewall import find_dropping_chains
 from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
@@ -243,7 +246,7 @@ def test_node_that_forwards_nothing_says_so() -> None:
 
 
 def test_taken_port_is_refused() -> None:
-    """Scenario 106."""
+    """Scenario 106: on every address it would take all clients of that server."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[str]:
         told: list[str] = []
@@ -253,13 +256,13 @@ def test_taken_port_is_refused() -> None:
                 if protocol == "tcp":
                     other.listen()
                 try:
-                    async with proxy.serve(listener(protocol, 4), ignore):
+                    async with proxy.serve(listener(protocol, None), ignore):
                         told.append("served")
                 except ProxyError as error:
                     told.append(str(error).partition(": ")[0])
         return told
 
-    start = f"load balancer 'dns' cannot {{}} {VIPS[4]}:{PORT}/"
+    start = f"load balancer 'dns' cannot {{}} *:{PORT}/"
     assert play(act) == [start.format("listen on") + "tcp", start.format("have") + "udp"]
 
 
@@ -299,7 +302,7 @@ def test_thousand_listeners_are_few_transactions() -> None:
             for wanted in ({number: 10 for number in range(1000)}, {7: 9}, dict.fromkeys(range(1000), 0)):
                 before = generation()
                 for number, count in wanted.items():
-                    table.put((6, number, 80), "test", elements(number, count))
+                    table.put((6, number, 80), "test", elements(number, count) if count else {})
                 await table.settle()
                 assert not table.problem.value
                 commits.append(generation() - before)
@@ -309,7 +312,7 @@ def test_thousand_listeners_are_few_transactions() -> None:
         with NftablesSocket() as netlink:
             return netlink.generation()
 
-    assert sandbox.call(lambda: anyio.run(main)) == [8, 1, 8]
+    assert sandbox.call(lambda: anyio.run(main)) == [9, 1, 9]
 
 
 def test_kernel_without_a_flowtable_balances_on(caplog: pytest.LogCaptureFixture) -> None:
@@ -335,5 +338,98 @@ def test_flush_by_others_changes_nothing() -> None:
         async with proxy.serve(listener("tcp", 4, scene.backend("a")), ignore):
             run("nft", "flush", "ruleset")
             return ask(scene, "tcp", 4)[0]
+
+    assert play(act) == "a"
+
+
+@pytest.mark.parametrize("version", [4, 6])
+@pytest.mark.parametrize("protocol", ["tcp", "udp"])
+def test_server_of_the_node_keeps_its_port(protocol: str, version: int) -> None:
+    """It may be a backend itself. Clients of the virtual IP that get no backend do not reach it."""
+
+    async def act(scene: Scene, proxy: Proxy) -> list[str]:
+        scene.backends["n1"] = scene.node
+        scene.start("n1", PORT)
+        run("ip", "address", "change", f"{VIPS[6]}/128", "dev", "e0", "nodad", "preferred_lft", "0")  # never a source
+        own = evolve(scene.backend("n1", version), port=PORT)
+        barred = NftOptions(source_ranges=(ip_network("192.0.2.0/24"),))
+        heard: list[str] = []
+        for backends, options in (([own], None), ([scene.backend("a", version)], None), ([own], barred), ([], None)):
+            async with proxy.serve(listener(protocol, version, *backends, options=options), ignore):
+                heard.append(ask(scene, protocol, version).split()[0])
+        return heard
+
+    assert play(act) == ["n1", "a", "refused", "refused"]
+
+
+@pytest.mark.parametrize("version", [4, 6])
+def test_backend_reaches_itself_without_masquerade(version: int) -> None:
+    async def act(scene: Scene, proxy: Proxy) -> str:
+        options = NftOptions(masquerade=False)
+        async with proxy.serve(listener("tcp", version, scene.backend("a", version), options=options), ignore):
+            return ask(scene, "tcp", version, scene.backends["a"])[0]
+
+    assert play(act) == "a"
+
+
+@pytest.mark.parametrize(
+    ("drop", "accept", "chain"),
+    [
+        (
+            (
+                "nft",
+                "add table inet wall; add chain inet wall on { type filter hook forward priority 0; policy drop; }",
+            ),
+            ("nft", "insert rule inet wall on ct status dnat accept"),
+            ("inet", "wall", "on"),
+        ),
+        pytest.param(
+            ("iptables-nft", "-P", "FORWARD", "DROP"),
+            ("iptables-nft", "-I", "FORWARD", "-m", "conntrack", "--ctstate", "DNAT", "-j", "ACCEPT"),
+            ("ip", "filter", "FORWARD"),
+            marks=pytest.mark.skipif(shutil.which("iptables-nft") is None, reason="there is no iptables"),
+        ),
+    ],
+    ids=["nft", "iptables"],
+)
+def test_firewall_that_drops_is_named_until_it_accepts(drop, accept, chain, monkeypatch) -> None:
+    monkeypatch.setattr("kubevip_proxy_nft._proxy.COUNT_SECONDS", 0.05)
+    monkeypatch.setattr("kubevip_proxy_nft._proxy.COUNT_PAUSE", 1)
+
+    async def act(scene: Scene, proxy: Proxy) -> list[Any]:
+        said: list[ListenerHealth] = []
+        async with proxy.serve(listener("udp", 4, scene.backend("a")), said.append):
+            run(*drop)
+            with scene.connect("udp", 4) as client:
+                client.send(b"?")
+            await until(lambda: "a firewall drops forwarded packets" in said[-1].problem, True)
+            seen = [list(find_dropping_chains([4]))]
+            run(*accept)
+            seen += [ask(scene, "udp", 4)[0], list(find_dropping_chains([4]))]
+            await until(lambda: said[-1].problem, "")
+        return seen
+
+    assert play(act) == [[[*chain]], "a", []]
+
+
+def test_connections_end_with_their_backend_if_asked() -> None:
+    """The backend still serves: only the port of its check is closed. It is given by name."""
+
+    async def act(scene: Scene, proxy: Proxy) -> str:
+        check = BackendCheck(type="tcp", port=9001, interval=0.2, timeout=0.2, close_connections=True)
+        answer = [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (scene.backend("a").address, 0))]
+        with scene.backends["a"].entered():
+            checked = socket.create_server(("", 9001), backlog=1000)
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(socket, "getaddrinfo", lambda *_, **__: answer)
+            async with proxy.serve(
+                listener("tcp", 4, Backend(address="a.test", port=9000), health_check=check), ignore
+            ):
+                await until(lambda: ask(scene, "tcp", 4)[0], "a")
+                client = scene.connect("tcp", 4)
+                before = say(client)
+                checked.close()
+                await until(lambda: say(client), "reset")
+        return before[0]
 
     assert play(act) == "a"

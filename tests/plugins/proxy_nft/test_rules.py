@@ -68,7 +68,7 @@ def test_change_costs_what_it_changes() -> None:
         elements_of(balanced(0, *range(1, 10)), order_at_random),
     )
     changes = then.changes()
-    assert (len(chains), first.size) == (1, 32_000)
+    assert (len(chains), first.size) == (1, 34_000)
     assert sum(len(change.attributes) for change in changes) < 1000
     assert not Draft("t", then.chains).changes()
 

@@ -401,7 +401,9 @@ async def test_connections_stay_when_their_backend_rests(proxy: Proxy, server: S
         assert [await _next_of(listener, server, other) for _ in range(3)] == [other] * 3
         client.send(b"x")
         assert taken.recv(1) == b"x"
-        await reports.until(lambda health: [one.backend for one in health.backends] == [_backend(other)])
+        await reports.until(
+            lambda health: [(it.backend.weight, it.connections) for it in health.backends][:1] == [(0, 1)]
+        )
         serving.set_backends([_backend(other)])
         with client, pytest.raises(ConnectionResetError):
             client.recv(1)
@@ -444,12 +446,10 @@ async def test_listener_finds_backends_by_name(proxy: Proxy, server: Server) -> 
         )
         await reports.until(
             lambda health: (
-                [one.is_up for one in health.backends] == [True, False]
-                and health.backends[1].reason.startswith("its name is not")
+                (server.host, "localhost") in [(one.backend.address, one.backend.host) for one in health.backends]
+                and health.backends[-1].reason.startswith("its name is not")
             )
         )
-        if (found := socket.getaddrinfo("localhost", None)[0][4][0]) != server.host:
-            pytest.skip(f"localhost is {found} here")
         _is_served(listener, server)
 
 

@@ -28,7 +28,7 @@ from kubevip_dataplane._worker.pipes import PIPE_BYTES, Pipe
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 from kubevip_dataplane._worker.relayed import Settings
 from kubevip_dataplane._worker.session import Notices, Relay, RelayListener, Session
-from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream
+from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream, own_place
 from kubevip_dataplane._worker.workshop import BUFFER_BYTES, Workshop
 
 if TYPE_CHECKING:
@@ -67,6 +67,7 @@ __all__ = [
     "Target",
     "Workshop",
     "encode_header",
+    "own_place",
     "run",
     "settle",
 ]

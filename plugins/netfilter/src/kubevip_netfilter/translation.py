@@ -20,6 +20,8 @@ _VERDICT = 0  # NFT_REG_VERDICT
 _DNAT, _IN_TURN, _RANDOM, _NOT_EQUAL, _INVERTED = 1, 0, 1, 1, 1
 _FULLY_RANDOM = 0x10  # NF_NAT_RANGE_PROTO_RANDOM_FULLY
 _CT_STATUS, _ORIGINAL, _REPLY, _STATUS_DNAT = 2, b"\0", b"\1", 0x20  # IPS_DST_NAT
+_CT_STATE, _STATE_NEW, _EQUAL = 0, 0x8, 0
+_TCP_RESET, _ICMP_OF_EITHER_VERSION, _PORT_UNREACHABLE = 1, 2, b"\1"  # NFT_REJECT_...
 _LENGTH = struct.Struct("=H")
 _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes, then packets
 #: Of the packet that began a connection (ct original): where it went to, by the version of IP, and its port.
@@ -94,11 +96,20 @@ def is_for_others() -> bytes:
     )
 
 
-def is_translated() -> bytes:
-    """End the rule unless the connection was given another destination (`ct status dnat`)."""
-    mask, zero = struct.pack("=I", _STATUS_DNAT), struct.pack("=I", 0)
+def is_translated(*, is_so: bool = True) -> bytes:
+    """End the rule unless the connection was given another destination (`ct status dnat`); or the opposite."""
+    return _has_bit(_CT_STATUS, _STATUS_DNAT, is_so=is_so)
+
+
+def is_new() -> bytes:
+    """End the rule unless the packet begins a connection (`ct state new`)."""
+    return _has_bit(_CT_STATE, _STATE_NEW, is_so=True)
+
+
+def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
+    mask, zero = struct.pack("=I", bit), struct.pack("=I", 0)
     return (
-        expression("ct", number(1, _WORD_0), number(2, _CT_STATUS))
+        expression("ct", number(1, _WORD_0), number(2, key))
         + expression(
             "bitwise",
             number(1, _WORD_0),
@@ -107,8 +118,17 @@ def is_translated() -> bytes:
             nested(4, attribute(1, mask)),
             nested(5, attribute(1, zero)),
         )
-        + expression("cmp", number(1, _WORD_0), number(2, _NOT_EQUAL), nested(3, attribute(1, zero)))
+        + expression(
+            "cmp", number(1, _WORD_0), number(2, _NOT_EQUAL if is_so else _EQUAL), nested(3, attribute(1, zero))
+        )
     )
+
+
+def reject(*, is_tcp: bool) -> bytes:
+    """Answer as a closed port does: with a reset, or with "port unreachable". For tables of the family inet."""
+    if is_tcp:
+        return expression("reject", number(1, _TCP_RESET))
+    return expression("reject", number(1, _ICMP_OF_EITHER_VERSION), attribute(2, _PORT_UNREACHABLE))
 
 
 def lead_to(protocol: int, word: int, port_word: int) -> bytes:

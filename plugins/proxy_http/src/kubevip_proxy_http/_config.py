@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Literal
@@ -11,8 +12,12 @@ from attrs import field, frozen
 
 from kubevip import Duration
 from kubevip_dataplane.options import BackendLimit, BackendTls, Certificate, FrontTls
+from kubevip_proxy_http._message.grammar import TOKEN
 
-__all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "HttpConfig", "HttpOptions", "Route"]
+__all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "HttpConfig", "HttpOptions", "Route"]
+
+#: The proxy writes these fields itself: they say where a message ends, or are about one connection.
+_FRAMING = ("connection", "content-length", "keep-alive", "te", "transfer-encoding", "upgrade")
 
 
 @frozen(kw_only=True)
@@ -29,20 +34,56 @@ class HttpConfig:
 
 @frozen(kw_only=True)
 class Route:
-    """Requests that go to some of the backends only."""
+    """Requests that go to some of the backends only, or are treated in a way of their own."""
 
     host: str = ""
     """The host that they are for, or `*.example.org` for all below it; left out: any."""
     path: str = "/"
     """The path that they ask for, with what is below it."""
-    backends: tuple[str, ...]
-    """The backends of this load balancer that serve these requests, as `ADDRESS:PORT`."""
+    backends: tuple[str, ...] = ()
+    """The backends of this load balancer that serve these requests, as `HOST:PORT`; left out: those that no route
+    names."""
+    replace_prefix: str | None = None
+    """The path that backends get in place of `path`; `/` strips it."""
+    source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Networks whose clients may send these requests; others get a 403. The load balancer's own list applies, too."""
+    redirect_to_https: bool | None = None
+    """Whether these requests are redirected to HTTPS; left out: as the load balancer says."""
 
     def __attrs_post_init__(self) -> None:
         if not self.path.startswith("/"):
             raise ValueError(f"expected a path like /shop, got {self.path!r}")
-        if not self.backends:
-            raise ValueError("backends lists nothing: nobody would serve this")
+        if self.replace_prefix is not None and not re.fullmatch(r"/[^?#]*", self.replace_prefix):
+            raise ValueError(f"replacePrefix: expected a path like / or /v2, got {self.replace_prefix[:80]!r}")
+        if not (self.backends or self.source_ranges or self.replace_prefix or self.redirect_to_https is not None):
+            raise ValueError("backends lists nothing, and no other key says what these requests get")
+
+
+@frozen(kw_only=True)
+class Headers:
+    """Changes to the header fields of each request, or of each response."""
+
+    set: Mapping[str, str | int] = field(factory=dict[str, str | int])
+    """Fields by name; each takes the place of all fields of that name."""
+    remove: tuple[str, ...] = ()
+    """Names of fields that are left out."""
+
+    def __attrs_post_init__(self) -> None:
+        problems: list[str] = []
+        for name in (*self.set, *self.remove):
+            if not re.fullmatch(TOKEN.decode(), name):
+                problems.append(f"expected the name of a field, like X-Frame-Options, got {name[:80]!r}")
+            elif name.lower().replace("_", "-") in _FRAMING:
+                problems.append(f"{name} cannot be changed: the proxy writes it for each connection")
+        if any(name.lower() == "host" for name in self.remove):
+            problems.append("Host cannot be removed; set it instead")
+        if len({name.lower() for name in self.set}) < len(self.set):
+            problems.append("set names a field twice; upper and lower case are the same there")
+        for name, value in self.set.items():
+            if not str(value).replace("\t", " ").isprintable():
+                problems.append(f"the value of {name[:80]!r} has a line break or another control character")
+        if problems:
+            raise ValueError("; ".join(problems))
 
 
 @frozen(kw_only=True)
@@ -101,6 +142,17 @@ class HttpOptions:
     routes: tuple[Route, ...] = ()
     """Which backends serve a host, or a path and what is below it: the most special route that fits. Other requests go
     to the backends that no route names."""
+    source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Networks whose clients are served; others get a 403. Default: everybody. Behind a proxy of `trustedProxies` or
+    `proxyProtocolFrom` the client is the one that this proxy names."""
+    redirect_to_https: bool = False
+    """Whether requests that did not come by HTTPS are redirected to it: GET and HEAD by a 301, others by a 308."""
+    https_port: int = 443
+    """The port that they are redirected to."""
+    request_headers: Headers = field(factory=Headers)
+    """Fields that are set and removed in each request, after the proxy has added its own."""
+    response_headers: Headers = field(factory=Headers)
+    """Fields that are set and removed in each response, the proxy's own included."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
@@ -134,6 +186,7 @@ class HttpOptions:
         for name, value, least, most in (
             ("tries", self.tries, 1, 16),
             ("maxConnections", self.max_connections, 1, 1_000_000),
+            ("httpsPort", self.https_port, 1, 65535),
             ("maxHeaderBytes", self.max_header_bytes, 1024, 1 << 20),
         ):
             if not least <= value <= most:

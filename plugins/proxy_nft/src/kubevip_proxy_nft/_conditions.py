@@ -18,6 +18,8 @@ FORWARDING = {4: "net.ipv4.ip_forward", 6: "net.ipv6.conf.all.forwarding"}
 #: The share of the table of connections from which on it counts as nearly full, and below which as empty enough again.
 NEARLY_FULL, EMPTIER = 0.9, 0.8
 
+_ACCEPT_TRANSLATED = "-I FORWARD -m conntrack --ctstate DNAT -j ACCEPT"
+
 
 @frozen(kw_only=True)
 class Conditions:
@@ -56,6 +58,27 @@ def full_table(conditions: Conditions) -> Finding:
         fact=f"the kernel tracks nearly as many connections as it can ({most:,})",
         consequence="it drops new ones when the table is full",
         remedy=f"sysctl -w net.netfilter.nf_conntrack_max={2 * most}",
+    )
+
+
+def dropping_chain(family: str, table: str, chain: str) -> Finding:
+    """Return what follows from a forward chain whose policy is to drop."""
+    remedy = f"nft insert rule {family} {table} {chain} ct status dnat accept"
+    if (table, chain) == ("filter", "FORWARD") and family != "inet":  # iptables cannot read rules that nft made
+        remedy = f"{family}tables {_ACCEPT_TRANSLATED}"
+    return Finding(
+        fact=f"chain {chain} of table {family} {table} drops forwarded packets by default",
+        consequence="clients do not reach backends on other machines, unless one of its rules accepts them",
+        remedy=remedy,
+    )
+
+
+def blocked(version: int) -> Finding:
+    """Return what follows when new connections got a backend, and none of them left this machine."""
+    return Finding(
+        fact="a firewall drops forwarded packets (as those of Docker and ufw do), or there is no route",
+        consequence="new connections do not get from this node to their backends",
+        remedy=f"ip{'6' if version == 6 else ''}tables {_ACCEPT_TRANSLATED}",
     )
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
@@ -11,6 +12,7 @@ from kubevip import Finding
 from kubevip_dataplane.examination import examine as examine_ports
 from kubevip_netfilter.reverse_path import strict_filter
 from kubevip_proxy_nft import _conditions
+from kubevip_proxy_nft._kernel.firewall import find_dropping_chains
 from kubevip_proxy_nft._kernel.settings import read_conditions
 
 if TYPE_CHECKING:
@@ -20,19 +22,24 @@ if TYPE_CHECKING:
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
-    """Return what is found about forwarding, `rp_filter`, the table of connections, and the ports of TCP."""
-    findings = [*_conditions.examine(read_conditions(), set(_versions(outlook))), *_strict_filters(outlook)]
-    over_tcp = tuple(balancer for balancer in outlook.load_balancers if balancer.protocol != "udp")
-    return [*findings, *await examine_ports(evolve(outlook, load_balancers=over_tcp))]
+    """Return what is found about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
+    versions = set(_versions(outlook))
+    findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
+    if versions:
+        with suppress(OSError):  # without CAP_NET_ADMIN, which doctor names by itself
+            findings += [_conditions.dropping_chain(*chain) for chain in find_dropping_chains(versions)]
+    everywhere = tuple(it for it in outlook.load_balancers if it.protocol != "udp" and not it.bind_to)
+    return [*findings, *await examine_ports(evolve(outlook, load_balancers=everywhere))]
 
 
 def _versions(outlook: Outlook) -> Iterator[int]:
-    """Yield the versions of IP of backends on other machines; names are looked up by the daemon."""
+    """Yield the versions of IP of backends on other machines; a name counts as IPv4."""
     for balancer in outlook.load_balancers:
         for backend in balancer.backends:
             try:
                 address = ip_address(backend.address)
             except ValueError:
+                yield 4
                 continue
             if not outlook.machine.device_of(address):
                 yield address.version

@@ -14,7 +14,7 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import close_sockets, reserve_port, show_place
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._kernel.counters import read_counts
-from kubevip_proxy_nft._kernel.datagrams import reserve_datagrams
+from kubevip_proxy_nft._kernel.ports import refuse_own_server, reserve_datagrams
 from kubevip_proxy_nft._kernel.settings import Settings
 from kubevip_proxy_nft._serving import KernelListener
 
@@ -88,7 +88,10 @@ class NftProxy:
                 f"{listener.tenure.group!r}"
             )
         async with AsyncExitStack() as stack:
-            if listener.protocol == "udp":
+            if listener.address is not None:  # the kernel needs no socket, so servers of this node keep their ports
+                if listener.protocol == "tcp":
+                    refuse_own_server(listener, place)
+            elif listener.protocol == "udp":
                 reserve_datagrams(listener, place)
             else:  # nobody listens: the kernel refuses clients while there is no backend
                 stack.callback(close_sockets, await reserve_port(listener))

@@ -9,13 +9,19 @@ from typing import TYPE_CHECKING
 from kubevip_proxy_nft._rules.balanced import Target
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from kubevip import Backend
 
 
 #: Reads an address that is asked for again and again: of 10,000 backends that is most of the work.
 read_address = lru_cache(maxsize=20_000)(ip_address)
+
+
+def without_other_versions(backends: Sequence[Backend], versions: Collection[int]) -> Sequence[Backend]:
+    """Leave out the addresses of a name that are not of `versions` of IP, if it has others that are."""
+    usable = {it.host for it in backends if it.host and read_address(it.address).version in versions}
+    return [it for it in backends if it.host not in usable or read_address(it.address).version in versions]
 
 
 def select(

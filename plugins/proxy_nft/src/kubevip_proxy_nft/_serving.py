@@ -13,10 +13,11 @@ from attrs import evolve
 from kubevip import BackendCheck, Duration
 from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
+from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._kernel.settings import is_local
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of, end_of, key_of
-from kubevip_proxy_nft._selection import read_address, select
+from kubevip_proxy_nft._selection import read_address, select, without_other_versions
 from kubevip_proxy_nft._tally import Tally
 from kubevip_proxy_nft._turns import ORDERS
 
@@ -57,12 +58,11 @@ class KernelListener:
         report: Callable[[ListenerHealth], None],
     ) -> None:
         self._table, self._endings, self._listener, self._settings = table, endings, listener, settings
-        self._backends = tuple(listener.backends)
         self._health = HealthTeller(listener.name, report)
         check = listener.health_check
         if check is None and listener.protocol == "tcp":
             check = DEFAULT_CHECK
-        self._watch = BackendWatch(pool, self._backends, check, self._update)
+        self._watch = BackendWatch(pool, listener.backends, check, self._update)
         address = None if listener.address is None else ip_address(str(listener.address).partition("%")[0])
         self._balanced = Balanced(
             transport=TRANSPORTS[listener.protocol],
@@ -82,14 +82,15 @@ class KernelListener:
         self._had: set[End] = set()  # backends that were given connections
         self._ends_at: dict[End, float] = {}  # when connections to some of them end
         self._may_have_refused = False  # clients of UDP, while there was no backend for them
+        self._backends: Sequence[Backend] = ()
         self._down: dict[str, str] = {}
+        self._closes_when_down = listener.protocol == "udp" or (check is not None and check.close_connections)
         self._has_changed = Event()
 
     # Calls from the core
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
-        self._backends = tuple(backends)
         self._watch.set_backends(backends)
         self._update()
 
@@ -112,7 +113,7 @@ class KernelListener:
         await self._table.settle()
         if self._table.problem.value:
             raise ProxyError(f"load balancer {self._listener.name!r}: {self._table.problem.value}")
-        log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._backends))
+        log.info("balancing listener=%r on=%s backends=%d", self._listener.name, self._on, len(self._listener.backends))
 
     async def run(self) -> None:
         """End the connections to backends that are gone when it is time."""
@@ -176,6 +177,7 @@ class KernelListener:
         if self._is_leaving:
             return
         watch, versions = self._watch, self._balanced.versions
+        self._backends = without_other_versions(watch.backends, versions)
         targets, self._down = select(self._backends, watch.down(), watch.address, versions)
         self._note_ends({(target.address, target.port) for target in targets})
         if self._listener.protocol == "udp" and _versions(targets) - _versions(self._balanced.targets):
@@ -187,8 +189,11 @@ class KernelListener:
         self.report_health()
 
     def _note_ends(self, used: set[End]) -> None:
-        """Note when the connections to those end that were removed, or that do not answer datagrams any more."""
-        now, is_udp = current_time(), self._listener.protocol == "udp"
+        """Note when the connections to those end that were removed, or that are down.
+
+        In UDP they always end with their backend: a client with one port for all it sends would keep it for ever.
+        """
+        now = current_time()
         known: dict[End, Backend] = {}
         for backend in self._backends:
             if (host := self._watch.address(backend)) is not None:
@@ -196,9 +201,11 @@ class KernelListener:
         for end in self._had - used:
             if end not in known:
                 self._ends_at.setdefault(end, now + self._listener.drain_seconds)
-            elif is_udp and str(known[end]) in self._down:
-                self._ends_at[end] = now  # a client with one port for all it sends would keep it for ever
-        for end in used | {end for end in known if not is_udp}:
+            elif self._closes_when_down and str(known[end]) in self._down:
+                self._ends_at[end] = now
+            else:
+                self._ends_at.pop(end, None)
+        for end in used:
             self._ends_at.pop(end, None)
         self._had |= used
 
@@ -212,6 +219,7 @@ class KernelListener:
         if self._is_leaving:
             return
         problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem
+        problem = problem or self._find_blockage()
         tally, traffic = self._tally, dict[str, Traffic]()
         for backend in self._backends:
             if (host := self._watch.address(backend)) is not None:
@@ -226,6 +234,13 @@ class KernelListener:
             problem=problem,
             traffic=traffic,
         )
+
+    def _find_blockage(self) -> str:
+        """Say so if new connections do not leave this machine; those to its own servers need not."""
+        for target in self._balanced.targets if self._tally.stuck else ():
+            if end_of(target.address, target.port) in self._tally.stuck and not is_local(target.address):
+                return _conditions.show(_conditions.blocked(target.address.version))
+        return ""
 
     @property
     def _on(self) -> str:

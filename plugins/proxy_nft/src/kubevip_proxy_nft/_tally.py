@@ -8,6 +8,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.pool import Traffic
+from kubevip_proxy_nft._kernel.counters import FORWARDED
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -25,6 +26,9 @@ class Tally:
         self._open: dict[bytes, int] = {}
         self.accepted = 0
         """Connections of all backends, those included that are gone."""
+        self._forwarded = self._not_forwarded = 0
+        self.stuck: frozenset[bytes] = frozenset()
+        """The backends that got the latest new connections, if none of these left this machine."""
 
     @property
     def connections(self) -> int:
@@ -41,14 +45,29 @@ class Tally:
         self._counts = counts
         read, totals = self._read, self._totals
         self._read, self._totals, self._open = {}, {}, {}
+        chosen: set[bytes] = set()
         for key, counted in counts.items():
+            if key == FORWARDED:
+                continue
             before, total = read.get(key, (0, 0)), totals.get(key, (0, 0))
             now = counted.accepted, counted.transferred_bytes
             more = [new - old if new >= old else new for old, new in zip(before, now, strict=True)]
             self._read[key], self._totals[key] = now, (total[0] + more[0], total[1] + more[1])
             self._open[key] = counted.connections
             self.accepted += more[0]
+            if more[0]:
+                chosen.add(key)
+        self._compare(counts[FORWARDED].accepted if FORWARDED in counts else 0, chosen)
         return True
+
+    def _compare(self, forwarded: int, chosen: set[bytes]) -> None:
+        """Update `stuck`. A connection that begins between the readings of the two counters is forwarded too early."""
+        not_forwarded = self.accepted - forwarded
+        if forwarded != self._forwarded:
+            self.stuck = frozenset()
+        elif not_forwarded > self._not_forwarded:
+            self.stuck = frozenset(chosen)
+        self._forwarded, self._not_forwarded = forwarded, max(0, not_forwarded)
 
     def of(self, backend: bytes, *, has_bytes: bool) -> Traffic:
         """Return what one backend has and had.

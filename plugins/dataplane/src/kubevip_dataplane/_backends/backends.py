@@ -33,6 +33,7 @@ class Target:
     __slots__ = (
         "accepted",
         "address",
+        "aliases",
         "connections",
         "down_until",
         "family",
@@ -58,6 +59,8 @@ class Target:
         self.name = name or host
         """The name that its certificate has to bear: the host as it was configured."""
         self.is_encrypted = is_encrypted
+        self.aliases: Sequence[str] = ()
+        """The configured backends, as "NAME:PORT", whose address this is."""
         self.path = b""
         """The path of its URL without the last slash: it goes before the path of each request."""
         self.connections = 0
@@ -92,11 +95,12 @@ class Target:
         )
         target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
         target.path = str(wire.get("path", "")).encode()
+        target.aliases = wire.get("aliases", ())
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:
         """Return whether `names` has it as "HOST:PORT", by its address or by the name that it was configured with."""
-        return self.key in names or f"{self.name}:{self.address[1]}" in names
+        return self.key in names or not names.isdisjoint(self.aliases)
 
 
 #: `Backends.choose` returns this when every backend that could serve the client is at its limit.
@@ -131,6 +135,7 @@ class Backends:
         self.keys: frozenset[str] = frozenset()
         """The keys of all, those that rest among them."""
         self._targets: tuple[Target, ...] = ()
+        self._resting: list[Target] = []
         self._turns, self._own = RoundRobin(()), Rendezvous((), ())
         self._circle: Iterator[Target] | None = None  # whose turn it is while all are up and none counts for more
         self._all: Sequence[int] = ()
@@ -146,24 +151,29 @@ class Backends:
     def replace(self, targets: Iterable[Target]) -> None:
         """Use `targets` from now on; targets that stay (same key and address) keep their state.
 
-        Those of weight 0 rest: no new connection may use them, and nothing is known of them.
+        Those of weight 0 rest: no new connection may use them, but their traffic is still counted.
         """
-        known = {(target.key, target.address, target.is_encrypted): target for target in self._targets}
+        known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._resting)}
+        self._resting = []
         grew = {self._targets[index]: since for index, since in self._growing.items()}
         self._growing, self._grow_at = {}, 0.0
         kept: list[Target] = []
         keys: set[str] = set()
         for target in targets:
             keys.add(target.key)
+            old = known.get((target.key, target.address, target.is_encrypted))
             if not target.weight:
+                if old is not None:
+                    old.weight, old.reason, old.is_silent, old.is_asked = 0, "", False, False
+                    self._resting.append(old)
                 continue
-            if (old := known.get((target.key, target.address, target.is_encrypted))) is not None:
+            if old is not None:
                 if old in grew:
                     self._growing[len(kept)] = grew[old]
-                if old.illness and not target.illness:
+                if not old.weight or (old.illness and not target.illness):
                     self._grow_from_now(len(kept))
                 old.weight, old.illness, old.is_backup = target.weight, target.illness, target.is_backup
-                old.name, old.path = target.name, target.path
+                old.name, old.aliases, old.path = target.name, target.aliases, target.path
                 target = old
             elif known:
                 self._grow_from_now(len(kept))
@@ -312,4 +322,5 @@ class Backends:
 
     def traffic(self) -> dict[str, tuple[int, int, int]]:
         """Return the clients, accepted connections and bytes of each backend that was used, by key."""
-        return {it.key: (it.connections, it.accepted, it.transferred_bytes) for it in self._targets if it.accepted}
+        used = (target for target in (*self._targets, *self._resting) if target.accepted)
+        return {it.key: (it.connections, it.accepted, it.transferred_bytes) for it in used}

@@ -76,7 +76,9 @@ class HealthTeller:
         requests: Mapping[str, RequestCounts] | None = None,
         is_broken: bool = False,
     ) -> ListenerHealth | None:
-        """Report on `backends`, except those of weight 0; return the report, or None if nothing changed.
+        """Report on `backends`; return the report, or None if nothing changed.
+
+        Those of weight 0 are not checked, so they are never down; they show how many connections they still have.
 
         :param down: why backends are down, by `str(backend)`.
         :param traffic: each backend's share of the connections, likewise, if that is counted.
@@ -85,12 +87,15 @@ class HealthTeller:
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
         """
         now = time()
+        used = {str(backend) for backend in backends if backend.weight}
+        down = {key: reason for key, reason in down.items() if key in used}
         self._down_since = {key: self._down_since.get(key, now) for key in down}
-        known = tuple(self._backend(backend, down, traffic, requests) for backend in backends if backend.weight)
-        if not known and self._needs_backends:
-            problem = problem or "it has no backends: clients are turned away"
-        elif known and not any(backend.is_up for backend in known):
-            problem = problem or f"none of its {len(known)} backends answers"
+        known = tuple(self._backend(backend, down, traffic, requests) for backend in backends)
+        if used and len(down) == len(used):
+            problem = problem or f"none of its {len(used)} backends answers"
+        elif not used and self._needs_backends:
+            lack = f"all of its {len(known)} backends are drained" if known else "it has no backends"
+            problem = problem or f"{lack}: clients are turned away"
         health = ListenerHealth(
             connections=connections,
             waiting=waiting,
@@ -134,5 +139,5 @@ class HealthTeller:
             was_up = one.backend not in before or before[one.backend].is_up
             if was_up and not one.is_up:
                 logger.warning("backend down listener=%r backend=%s reason=%r", self._name, one.backend, one.reason)
-            elif one.is_up and not was_up:
+            elif one.is_up and not was_up and one.backend.weight:
                 logger.info("backend up listener=%r backend=%s", self._name, one.backend)

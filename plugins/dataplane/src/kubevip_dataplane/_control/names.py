@@ -1,22 +1,30 @@
-"""Backends that are given by host name: their addresses, asked for away from the workers."""
+"""Backends that are given by host name: each address of the name becomes a backend of its own."""
 
 from __future__ import annotations
 
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, NamedTuple
 
-from anyio import Event, create_task_group, move_on_after
+from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep
+from attrs import evolve
 
 from kubevip_dataplane._control.question import Question
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Callable, Iterable, Mapping, Sequence
 
-#: How often names are asked for again, and how long one question may take.
-REFRESH_SECONDS = 30.0
+    from kubevip import Backend
+
+#: How long an answer is used before the name is looked up again, and how soon a failed lookup is repeated.
+REFRESH_SECONDS = 10.0
 RETRY_SECONDS = 2.0
-QUESTION_SECONDS = 5.0
+
+#: Lookups at a time. Each takes a thread until the resolver answers or gives up.
+MOST_QUESTIONS = 32
+
+#: The answers of so long a time are reported together: a listener with 1,000 names must not change 1,000 times.
+BATCH_SECONDS = 0.1
 
 
 @lru_cache(maxsize=20_000)  # asked again and again of each backend, of which there may be thousands
@@ -29,91 +37,101 @@ def is_literal(host: str) -> bool:
     return True
 
 
-class NamesUser(Protocol):
-    """Something that needs the addresses of names."""
+class Resolved(NamedTuple):
+    """The backends of a listener by address; the mappings are by `str(backend)`."""
 
-    def names(self) -> Iterable[str]:
-        """Return the names that it needs."""
-        raise NotImplementedError
-
-    def names_changed(self) -> None:
-        """Take note that `Names.address` of one of them returns something else now."""
+    backends: tuple[Backend, ...]
+    """One for each address, with its name as `host`. A name whose addresses are unknown stays as it was written."""
+    unknown: Mapping[str, str]
+    """Why the addresses of these names are unknown."""
+    aliases: Mapping[str, Sequence[str]]
+    """The configured backends, as "NAME:PORT", that led to an address; routes name them so."""
 
 
 class Names:
-    """The addresses of names, kept fresh while anybody needs them."""
+    """The addresses of names, kept fresh while anybody follows them. When a lookup fails, the last answer stays."""
 
-    def __init__(self, current_time: Callable[[], float]) -> None:
-        self._current_time = current_time
-        self._users: set[NamesUser] = set()
-        self._addresses: dict[str, str] = {}
+    def __init__(self) -> None:
+        self._followers: dict[object, tuple[frozenset[str], Callable[[], None]]] = {}
+        self._addresses: dict[str, Sequence[str]] = {}
         self._problems: dict[str, str] = {}
         self._due: dict[str, float] = {}
-        self._unanswered: dict[str, Question] = {}  # given up here, not by the resolver
+        self._asked: set[str] = set()
+        self._changed: set[str] = set()
         self._wake = Event()
 
-    def add(self, user: NamesUser) -> None:
-        """Keep the names of `user` fresh; also to say that it needs others now."""
-        self._users.add(user)
-        self._wake.set()
+    def follow(self, owner: object, backends: Iterable[Backend], changed: Callable[[], None]) -> None:
+        """Look up the names of `backends`, instead of those that `owner` had, and call `changed` for new results."""
+        if names := frozenset(backend.address for backend in backends if not is_literal(backend.address)):
+            self._followers[owner] = names, changed
+            self._wake.set()
+        else:
+            self.forget(owner)
 
-    def discard(self, user: NamesUser) -> None:
-        """Forget `user`."""
-        self._users.discard(user)
+    def forget(self, owner: object) -> None:
+        """Look up nothing more for `owner`."""
+        self._followers.pop(owner, None)
 
-    def address(self, name: str) -> str | None:
-        """Return the address of `name`, as far as it is known; the last one known when asking fails."""
-        return self._addresses.get(name)
-
-    def problem(self, name: str) -> str:
-        """Return why the address of `name` is not known."""
-        return self._problems.get(name, "its address is being looked up")
+    def resolve(self, backends: Sequence[Backend]) -> Resolved:
+        """Return `backends` with what is known of their names. Where several have one address, the heaviest counts."""
+        if all(is_literal(backend.address) for backend in backends):
+            return Resolved(tuple(backends), {}, {})
+        found: dict[str, Backend] = {}
+        unknown: dict[str, str] = {}
+        aliases: dict[str, list[str]] = {}
+        for written in backends:
+            each = [
+                evolve(written, address=it, host=written.address) for it in self._addresses.get(written.address, ())
+            ]
+            for backend in each:
+                aliases.setdefault(str(backend), []).append(str(written))
+            if not each and not is_literal(written.address):
+                unknown[str(written)] = self._problems.get(written.address, "its address is being looked up")
+            for backend in each or (written,):
+                if (key := str(backend)) not in found or backend.weight > found[key].weight:
+                    found[key] = backend
+        return Resolved(tuple(found.values()), unknown, aliases)
 
     async def run(self) -> None:
-        """Ask until cancelled."""
-        while True:
-            self._wake = Event()
-            wanted = {name for user in self._users for name in user.names()}
-            for known in (self._addresses, self._problems, self._due, self._unanswered):
-                for name in known.keys() - wanted:
-                    del known[name]
-            now = self._current_time()
-            due = sorted(name for name in wanted if self._due.get(name, 0.0) <= now)
-            if due:
-                async with create_task_group() as tg:
-                    for name in due:
-                        tg.start_soon(self._ask, name)
-                continue
-            patience = min((self._due[name] - now for name in wanted), default=None)
-            with move_on_after(patience):
-                await self._wake.wait()
+        """Look names up until cancelled."""
+        limiter = CapacityLimiter(MOST_QUESTIONS)
+        async with create_task_group() as tg:
+            while True:
+                self._wake = Event()
+                has_reported = self._report_changes()
+                wanted = {name for names, _ in self._followers.values() for name in names}
+                for known in (self._addresses, self._problems, self._due):
+                    for name in known.keys() - wanted:
+                        del known[name]
+                now = current_time()
+                for name in wanted - self._asked:
+                    if self._due.get(name, now) <= now:
+                        self._asked.add(name)
+                        tg.start_soon(self._ask, name, limiter)
+                if has_reported or len(wanted) > MOST_QUESTIONS:
+                    await sleep(BATCH_SECONDS)
+                due = (self._due[name] - current_time() for name in wanted - self._asked)
+                with move_on_after(min(due, default=None)):
+                    await self._wake.wait()
 
-    def _is_being_asked(self, name: str) -> bool:
-        """Whether an earlier question still occupies a thread: a dead resolver shall not occupy one a try."""
-        question = self._unanswered.get(name)
-        return question is not None and question.is_open
+    def _report_changes(self) -> bool:
+        changed, self._changed = self._changed, set()
+        if changed:
+            for names, callback in tuple(self._followers.values()):
+                if not names.isdisjoint(changed):
+                    callback()
+        return bool(changed)
 
-    async def _ask(self, name: str) -> None:
-        problem = "its name is not answered for"
-        answers: list[str] = []
-        if not self._is_being_asked(name):
-            with move_on_after(QUESTION_SECONDS) as patience:
-                try:
-                    question = self._unanswered[name] = Question(name)
-                    answers = await question.answer()
-                except OSError as error:
-                    problem = f"its name is not known: {error.strerror or error}"
-            if not patience.cancelled_caught:
-                self._unanswered.pop(name, None)
-        before = (self._addresses.get(name), self._problems.get(name))
-        if answers:
-            if self._addresses.get(name) not in answers:  # the same one, as long as it is among them
-                self._addresses[name] = answers[0]
-            self._problems.pop(name, None)
-        else:
-            self._problems[name] = problem
-        self._due[name] = self._current_time() + (REFRESH_SECONDS if answers else RETRY_SECONDS)
-        if before != (self._addresses.get(name), self._problems.get(name)):
-            for user in tuple(self._users):
-                if name in user.names():
-                    user.names_changed()
+    async def _ask(self, name: str, limiter: CapacityLimiter) -> None:
+        before = self._addresses.get(name) or self._problems.get(name)
+        try:
+            async with limiter:
+                self._addresses[name] = await Question(name).answer()
+            self._due[name] = current_time() + REFRESH_SECONDS
+        except OSError as error:
+            self._problems[name] = f"its name is not known: {error.strerror or error}"
+            self._due[name] = current_time() + RETRY_SECONDS
+        self._asked.discard(name)
+        if before != (self._addresses.get(name) or self._problems.get(name)):
+            self._changed.add(name)
+        self._wake.set()

@@ -13,9 +13,11 @@ from threading import Thread  # noqa: TID251  anyio has no daemon threads, and t
 
 from anyio import wait_readable
 
+_DISCARD_PORT = 9
+
 
 class Question:
-    """The addresses of one name, in the resolver's order."""
+    """The addresses of one name, sorted: resolvers rotate them, which must not count as a change."""
 
     def __init__(self, name: str) -> None:
         """Ask.
@@ -26,18 +28,12 @@ class Question:
         self._answer: list[str] = []
         self._error: Exception | None = None
         self._done, self._theirs = socket.socketpair()  # the thread closes its end: the one sign that needs no loop
-        self._thread = Thread(target=self._ask, name=f"resolve {name}", daemon=True)
         try:
-            self._thread.start()
+            Thread(target=self._ask, name=f"resolve {name}", daemon=True).start()
         except RuntimeError as error:
             self._done.close()
             self._theirs.close()
             raise OSError(errno.EAGAIN, "no thread to ask in; raise the limit of tasks") from error
-
-    @property
-    def is_open(self) -> bool:
-        """Whether the resolver is still at it, whoever waits for it."""
-        return self._thread.is_alive()
 
     async def answer(self) -> list[str]:
         """Return the addresses. Called once; when it is cancelled, the thread is left to itself.
@@ -59,4 +55,15 @@ class Question:
             except Exception as error:  # for the waiting task
                 self._error = error
             else:
-                self._answer = [str(answer[4][0]) for answer in found]
+                addresses = sorted({str(answer[4][0]) for answer in found})
+                self._answer = [address for address in addresses if _has_route(address)] or addresses
+
+
+def _has_route(address: str) -> bool:
+    """Whether this machine could reach `address`; one without IPv6 would list those as down for ever. Sends nothing."""
+    try:
+        with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
+            probe.connect((address, _DISCARD_PORT))
+    except OSError:
+        return False
+    return True

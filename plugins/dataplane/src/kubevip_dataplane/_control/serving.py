@@ -13,12 +13,12 @@ from attrs import field, frozen
 from kubevip import RequestCounts, Serving
 from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
-from kubevip_dataplane._control.names import is_literal
+from kubevip_dataplane._control.names import Resolved
 from kubevip_dataplane.options import path_of
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import AsyncGenerator, Callable, Iterator
+    from collections.abc import AsyncGenerator, Callable
 
     from kubevip import Backend, BackendCheck, Listener, ListenerHealth
     from kubevip_dataplane._control.workers.pool import WorkerPool
@@ -63,7 +63,8 @@ class ServedListener:
         self.name = pool.new_name()
         self._pool, self._listener, self._options, self._sockets = pool, listener, options, tuple(sockets)
         self._health = HealthTeller(listener.name, report, needs_backends=options.get("needsBackends", True))
-        self._backends = tuple(listener.backends)
+        self._written: Sequence[Backend] = listener.backends
+        self._resolved = Resolved((), {}, {})
         self._drain_seconds = 0.0 if listener.is_bound else listener.drain_seconds
         self._reports: dict[int, _Report] = {}
         self._open_in: set[int] = set()
@@ -78,10 +79,9 @@ class ServedListener:
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
-        self._backends = tuple(backends)
-        self._pool.names.add(self)
-        self._send_backends()
-        self._report()
+        self._written = tuple(backends)
+        self._pool.names.follow(self, backends, self._resolve)
+        self._resolve()
 
     def set_drain(self, seconds: float) -> None:
         """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
@@ -96,7 +96,7 @@ class ServedListener:
         if self._is_leaving:
             return None
         self._open_in.add(index)
-        backends = list(self._wire())
+        backends = wire_backends(self._resolved, self._ill)
         message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._options}
         if (check := self._listener.health_check) is not None:
             message["options"] = {**self._options, "closeConnections": check.close_connections}
@@ -155,27 +155,19 @@ class ServedListener:
             "workers": sorted(self._open_in),
         }
 
-    # Names
+    # Backends
 
-    def names(self) -> Iterator[str]:
-        """Return the names whose addresses are needed."""
-        return (backend.address for backend in self._backends if not is_literal(backend.address))
-
-    def names_changed(self) -> None:
+    def _resolve(self) -> None:
         """Use the addresses that are known now."""
+        self._resolved = self._pool.names.resolve(self._written)
         self._send_backends()
         self._report()
 
-    def _wire(self) -> Iterator[Message]:
-        for backend in self._backends:
-            host = backend.address if is_literal(backend.address) else self._pool.names.address(backend.address)
-            if host is not None:
-                yield wire_backend(backend, host, self._ill.get(str(backend), ""))
-
     def _send_backends(self) -> None:
-        message = {"do": "backends", "id": self.name, "drain": self._listener.drain_seconds}
+        backends = wire_backends(self._resolved, self._ill)
+        message = {"do": "backends", "id": self.name, "drain": self._listener.drain_seconds, "backends": backends}
         for index in self._open_in:
-            self._pool.workers[index].send({**message, "backends": list(self._wire())})
+            self._pool.workers[index].send(message)
 
     # Health
 
@@ -184,13 +176,10 @@ class ServedListener:
         if self._is_leaving:
             return
         down = {key: reason for report in self._reports.values() for key, reason in report.down.items()}
-        down |= self._ill
-        for backend in self._backends:
-            if not is_literal(backend.address) and self._pool.names.address(backend.address) is None:
-                down[str(backend)] = self._pool.names.problem(backend.address)
+        down |= {**self._ill, **self._resolved.unknown}
         problems = (report.problem for report in self._reports.values() if report.problem)
         told = self._health.tell(
-            self._backends,
+            self._resolved.backends,
             down,
             connections=sum(report.connections for report in self._reports.values()),
             waiting=sum(report.waiting for report in self._reports.values()),
@@ -199,7 +188,7 @@ class ServedListener:
             requests=self._requests() if "latencyBounds" in self._options else None,
             accepted=sum(report.accepted for report in self._reports.values()),
             connect_errors=sum(report.connect_errors for report in self._reports.values()),
-            traffic=add_traffic(self._backends, [report.traffic for report in self._reports.values()]),
+            traffic=add_traffic(self._resolved.backends, [report.traffic for report in self._reports.values()]),
         )
         if told is not None and not any(report.has_ended for report in self._reports.values()):
             self._pool.troubles.follow(self._title, told.problem)
@@ -218,9 +207,10 @@ class ServedListener:
         """Have the workers serve it."""
         if self._listener.is_bound and self._pool.has_many_tenants:
             self._log_level = logging.DEBUG
+        self._resolved = self._pool.names.resolve(self._written)
         self._pool.admit(self)
         self._pool.on_failure[self] = self._report
-        self._pool.names.add(self)
+        self._pool.names.follow(self, self._written, self._resolve)
         self._report()
         logger.log(
             self._log_level,
@@ -250,7 +240,7 @@ class ServedListener:
                     await self._all_closed.wait()
                 await self._pool.predecessors.wait_until_closed(self._listener, OBEY_SECONDS)
         finally:
-            self._pool.names.discard(self)
+            self._pool.names.forget(self)
             self._pool.on_failure.pop(self, None)
             self._pool.troubles.forget(self._title)
             self._pool.forget(self)
@@ -279,19 +269,24 @@ class ServedListener:
             self._all_closed.set()
 
 
-def wire_backend(backend: Backend, host: str, illness: str) -> Message:
-    """Return what a worker is told of `backend`, whose address is `host`; `illness`: why it fails its checks."""
-    return {
-        "key": str(backend),
-        "host": host,
-        "port": backend.port,
-        "weight": backend.weight,
-        "name": backend.host or backend.address,
-        "path": path_of(backend),
-        "isBackup": backend.is_backup,
-        "illness": illness,
-        "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
-    }
+def wire_backends(resolved: Resolved, ill: Mapping[str, str]) -> list[Message]:
+    """Return what a worker is told of the backends whose addresses are known; `ill`: why some fail their checks."""
+    return [
+        {
+            "key": key,
+            "host": backend.address,
+            "port": backend.port,
+            "weight": backend.weight,
+            "name": backend.host or backend.address,
+            "aliases": resolved.aliases.get(key, ()),
+            "path": path_of(backend),
+            "isBackup": backend.is_backup,
+            "illness": ill.get(key, ""),
+            "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
+        }
+        for backend in resolved.backends
+        if (key := str(backend)) not in resolved.unknown
+    ]
 
 
 def wire_check(check: BackendCheck) -> Message:

@@ -47,6 +47,7 @@ class StandbyListener:
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections."""
         self._listener = evolve(self._listener, backends=tuple(backends))
+        self._pool.names.follow(self, backends, _keep)
         if self._served is not None:
             self._served.set_backends(backends)
 
@@ -98,6 +99,10 @@ class StandbyListener:
             self._report(ListenerHealth(problem=self._pool.failure, is_broken=bool(self._pool.failure)))
 
 
+def _keep() -> None:
+    """Do nothing: a standby follows its names only so that a takeover need not wait for the resolver."""
+
+
 @asynccontextmanager
 async def stand_by(
     pool: WorkerPool, listener: Listener, options: Message, report: Callable[[ListenerHealth], None]
@@ -111,11 +116,13 @@ async def stand_by(
     sockets = pool.predecessors.take_sockets(listener, count) or await reserve_port(listener, count)
     standby = StandbyListener(pool, listener, options, sockets, report)
     pool.on_failure[standby] = standby.report_failure
+    pool.names.follow(standby, listener.backends, _keep)
     try:
         if pool.failure:
             standby.report_failure()
         yield standby
     finally:
         del pool.on_failure[standby]
+        pool.names.forget(standby)
         close_sockets(sockets)
         await standby.close()

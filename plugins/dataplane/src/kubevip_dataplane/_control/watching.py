@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._control.names import is_literal
-from kubevip_dataplane._control.serving import wire_backend, wire_check
+from kubevip_dataplane._control.serving import wire_backends, wire_check
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from kubevip import Backend, BackendCheck
     from kubevip_dataplane._control.workers.pool import WorkerPool
@@ -19,7 +18,7 @@ class BackendWatch:
     """Looks up the names of `backends`, and has a worker ask them what `check` says, between `enter` and `leave`.
 
     :param check: None: nobody is asked, and only those whose names are unknown are down.
-    :param changed: called when `down` or `address` return something else.
+    :param changed: called when `down` or `backends` return something else.
     """
 
     def __init__(
@@ -30,7 +29,8 @@ class BackendWatch:
         changed: Callable[[], None],
     ) -> None:
         self.name = pool.new_name()
-        self._pool, self._backends, self._check, self._changed = pool, tuple(backends), check, changed
+        self._pool, self._written, self._check, self._changed = pool, tuple(backends), check, changed
+        self._resolved = pool.names.resolve(backends)
         self._ill: Mapping[str, str] = {}
         self.problem = ""
         """Why nobody is asked."""
@@ -39,36 +39,36 @@ class BackendWatch:
 
     def enter(self) -> None:
         """Begin."""
-        self._pool.names.add(self)
+        self._pool.names.follow(self, self._written, self._on_names_changed)
         if self._check is not None:
             self._pool.admit(self)
 
     def leave(self) -> None:
         """End; nothing is said any more."""
         self._changed = _ignore
-        self._pool.names.discard(self)
+        self._pool.names.forget(self)
         self._pool.forget(self)
         if self._check is not None:
             self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Watch `backends` from now on; backends that stay keep their state."""
-        self._backends = tuple(backends)
-        self._pool.names.add(self)
-        self._send_backends()
+        self._written = tuple(backends)
+        self._pool.names.follow(self, backends, self._on_names_changed)
+        self._resolve()
+
+    @property
+    def backends(self) -> Sequence[Backend]:
+        """The backends, one for each address; a name whose addresses are unknown stands for itself."""
+        return self._resolved.backends
 
     def address(self, backend: Backend) -> str | None:
-        """Return the address of `backend`, if it is known."""
-        return backend.address if is_literal(backend.address) else self._pool.names.address(backend.address)
+        """Return the address of one of `backends`, if it is known."""
+        return None if str(backend) in self._resolved.unknown else backend.address
 
     def down(self) -> dict[str, str]:
         """Return why backends are down, by `str(backend)`."""
-        unknown = {
-            str(backend): self._pool.names.problem(backend.address)
-            for backend in self._backends
-            if self.address(backend) is None
-        }
-        return {**self._ill, **unknown}
+        return {**self._ill, **self._resolved.unknown}
 
     # Calls from the pool
 
@@ -76,7 +76,7 @@ class BackendWatch:
         """Return what has worker 0 ask."""
         if index or self._check is None:
             return None
-        backends, check = list(self._wire()), wire_check(self._check)
+        backends, check = wire_backends(self._resolved, self._ill), wire_check(self._check)
         return ({"do": "watch", "id": self.name, "backends": backends, "check": check},)
 
     def handle_message(self, index: int, message: Message) -> None:
@@ -93,24 +93,15 @@ class BackendWatch:
         """Return nothing: the next version checks the backends anew."""
         return None
 
-    def names(self) -> Iterator[str]:
-        """Return the names whose addresses are needed."""
-        return (backend.address for backend in self._backends if not is_literal(backend.address))
-
-    def names_changed(self) -> None:
-        """Use the addresses that are known now."""
-        self._send_backends()
+    def _on_names_changed(self) -> None:
+        self._resolve()
         self._changed()
 
-    def _wire(self) -> Iterator[Message]:
-        for backend in self._backends:
-            if (host := self.address(backend)) is not None:
-                yield wire_backend(backend, host, self._ill.get(str(backend), ""))
-
-    def _send_backends(self) -> None:
+    def _resolve(self) -> None:
+        self._resolved = self._pool.names.resolve(self._written)
         if self._check is not None:
-            message = {"do": "backends", "id": self.name, "drain": 0.0, "backends": list(self._wire())}
-            self._pool.workers[0].send(message)
+            backends = wire_backends(self._resolved, self._ill)
+            self._pool.workers[0].send({"do": "backends", "id": self.name, "drain": 0.0, "backends": backends})
 
 
 def _ignore() -> None:

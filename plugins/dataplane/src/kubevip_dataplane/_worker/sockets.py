@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Socket", "Stream", "acceptor", "count_waiting", "new_socket", "set_keepalive"]
+__all__ = ["Socket", "Stream", "acceptor", "count_waiting", "new_socket", "own_place", "set_keepalive"]
 
 #: Unanswered keepalive probes after which a peer is given up.
 KEEPALIVE_PROBES = 3
@@ -85,6 +85,17 @@ def acceptor(listening: socket.socket) -> Callable[[], tuple[Socket, str]]:
         return client, address[0]
 
     return accept
+
+
+def own_place(fd: int) -> str:
+    """Return this machine's end of the connection `fd` as a URL has it: "192.0.2.1:80", "[2001:db8::1]:80"."""
+    sock = Socket(fileno=fd)
+    try:
+        address, port = sock.getsockname()[:2]
+    finally:
+        sock.detach()
+    host = address.removeprefix("::ffff:").partition("%")[0]
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def count_waiting(listening: socket.socket) -> int:

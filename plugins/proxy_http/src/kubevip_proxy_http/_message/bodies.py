@@ -10,9 +10,13 @@ from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 MOST_CHUNK_LINE_BYTES = 1 << 10
 MOST_TRAILER_BYTES = 8 << 10
 
-_chunk_line = re.compile(
-    rb"([0-9A-Fa-f]{1,15})(?:;" + TOKEN + rb"(?:=(?:" + TOKEN + rb'|"[\t !#-\[\]-~]*"))?)*\r\n'
+_QUOTED = rb'"(?:[\t !#-\[\]-~\x80-\xff]|\\[\t -~\x80-\xff])*"'  # RFC 9110 5.6.4
+
+#: The first line of a chunk (RFC 9112 7.1.1), and the spelling of it that all parsers read alike.
+_legal_line = re.compile(
+    rb"([0-9A-Fa-f]+)(?:[ \t]*;[ \t]*%b(?:[ \t]*=[ \t]*(?:%b|%b))?)*\r\n" % (TOKEN, TOKEN, _QUOTED)
 ).match
+_usual_line = re.compile(rb'([0-9A-Fa-f]{1,15})(?:;%b(?:=(?:%b|"[\t !#-\[\]-~]*"))?)*\r\n' % (TOKEN, TOKEN)).match
 _trailers = re.compile(FIELDS + rb"\r\n\r\n").fullmatch
 _is_forbidden = re.compile(
     rb"(?i)\r\n(?:content-length|transfer-encoding|host|connection|trailer|te|authorization|content-encoding"
@@ -23,7 +27,8 @@ _is_forbidden = re.compile(
 class Chunks:
     """Follows a chunked body from chunk to chunk; it is passed on as it comes.
 
-    Only checked bytes are passed on: the beginning of a line waits until its end is there.
+    Only checked bytes are passed on: the beginning of a line waits until its end is there. A line in an
+    unusual spelling is passed on as its size alone.
     """
 
     __slots__ = ("_is_behind_data", "_left", "is_complete")
@@ -34,28 +39,21 @@ class Chunks:
         self.is_complete = False
 
     def cut(self, data: bytes, *, is_payload: bool = False) -> tuple[bytes, bytes]:
-        """Return what is passed on of `data`, and the rest; as `scan`.
+        """Return what is passed on of `data`, and the rest, which is to be given again with what comes behind it.
 
-        :param is_payload: only the data of the chunks is passed on.
-        """
-        payload: list[bytes] | None = [] if is_payload else None
-        size = self.scan(data, payload)
-        return (data[:size] if payload is None else b"".join(payload)), data[size:]
+        When `is_complete`, the rest belongs to the next message instead.
 
-    def scan(self, data: bytes, payload: list[bytes] | None = None) -> int:
-        """Return how much of `data` may be passed on. The rest is to be given again, with what comes behind it.
-
-        When `is_complete`, it belongs to the next message instead.
-
-        :param payload: gets the data of the chunks alone, for a client that knows no chunks.
+        :param is_payload: only the data of the chunks is passed on, for a client that knows no chunks.
         :raises Refused: when a chunk is not well formed.
         """
+        pieces: list[bytes] = []
+        unchanged_from = 0
         at, size = 0, len(data)
         while at < size:
             if self._left:
                 step = min(self._left, size - at)
-                if payload is not None:
-                    payload.append(data[at : at + step])
+                if is_payload:
+                    pieces.append(data[at : at + step])
                 self._left -= step
                 at += step
                 self._is_behind_data = not self._left
@@ -68,19 +66,28 @@ class Chunks:
                 self._is_behind_data = False
                 at += 2
                 continue
-            line = _chunk_line(data, at, data.find(b"\n", at, at + MOST_CHUNK_LINE_BYTES) + 1)
-            if line is None:
+            line_end = data.find(b"\n", at, at + MOST_CHUNK_LINE_BYTES) + 1
+            usual = _usual_line(data, at, line_end)
+            if (line := usual or _legal_line(data, at, line_end)) is None:
                 _check_line(data, at)
                 break
-            if length := int(line[1], 16):
-                self._left, at = length, line.end()
-                continue
-            end = _end_of_trailers(data, line.end())
-            if end is not None:
+            self._left = int(line[1], 16)
+            end = line_end if self._left else _end_of_trailers(data, line_end)
+            if end is None:
+                break
+            if usual is None:
+                if self._left >> 60:  # it may overflow a recipient's 64 bits
+                    raise Refused(400, "a chunk that is too long")
+                if not is_payload:
+                    pieces += (data[unchanged_from:at], b"%x\r\n" % self._left)
+                    unchanged_from = line_end
+            at = end
+            if not self._left:
                 self.is_complete = True
-                at = end
-            break
-        return at
+                break
+        if not is_payload:
+            pieces.append(data[unchanged_from:at])
+        return b"".join(pieces), data[at:]
 
 
 def _check_line(data: bytes, at: int) -> None:

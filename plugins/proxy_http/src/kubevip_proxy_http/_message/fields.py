@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING
 from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Collection, Iterator
 
-#: Field lines of one head; more are refused.
+#: Field lines of one request; more are refused. A response is limited by its size alone.
 MOST_FIELDS = 128
 
 _is_well_formed = re.compile(FIELDS).fullmatch
@@ -25,11 +25,20 @@ _notable = re.compile(
 
 _is_token = re.compile(TOKEN).fullmatch
 _is_length = re.compile(rb"[0-9]{1,18}").fullmatch
-_is_host = re.compile(rb"(?:[0-9A-Za-z._~%-]*|\[[0-9A-Fa-f:.]+\])(?::[0-9]{0,5})?").fullmatch
+_is_host = re.compile(rb"(?:[0-9A-Za-z._~%!$&'()*+,;=-]*|\[[0-9A-Fa-f:.]+\])(?::[0-9]{0,5})?").fullmatch
 
 #: Never to be removed because `Connection` names them: the message would mean something else without them.
 _ESSENTIAL = frozenset((b"content-length", b"host", b"transfer-encoding", b"content-type", b"authorization", b"cookie"))
 _CONNECTION_OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
+
+#: The fields that tell of earlier hops, and the attribute of `Fields` for each.
+_HOPS = {
+    b"forwarded": "forwarded",
+    b"x-forwarded-for": "forwarded_for",
+    b"x-forwarded-host": "forwarded_host",
+    b"x-forwarded-port": "forwarded_port",
+    b"x-forwarded-proto": "forwarded_proto",
+}
 
 
 class Fields:
@@ -43,6 +52,7 @@ class Fields:
         "forwarded",
         "forwarded_for",
         "forwarded_host",
+        "forwarded_port",
         "forwarded_proto",
         "host",
         "is_chunked",
@@ -69,63 +79,55 @@ class Fields:
         self.expects_continue = self.takes_trailers = False
         self.signs_in = False
         """Whether it has credentials that count for the whole connection: NTLM or Negotiate (RFC 4559 6)."""
-        self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_proto = b""
+        self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_port = self.forwarded_proto = b""
         """The request's hops so far, as an earlier proxy or the client states it. None of it is in `text`."""
 
 
-def read_fields(lines: bytes) -> Fields:
+def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
     """Read field lines, each with the CRLF before it.
 
     :raises Refused: when anything about them is wrong or could be read in two ways.
     """
     if _is_well_formed(lines) is None:
         raise Refused(400, _fault(lines))
-    if lines.count(b"\r\n") > MOST_FIELDS:
-        raise Refused(431, f"more than {MOST_FIELDS} header fields")
+    if lines.count(b"\r\n") > most_fields:
+        raise Refused(431, f"more than {most_fields} header fields")
     fields = Fields()
     cuts: list[tuple[int, int]] = []
     options: list[bytes] = []
     upgrade = te = b""
-    # White space behind a length, a host or "chunked" is no part of it, but not every server knows that: it is refused.
     for found in _notable(lines):
         name, value = found[1].lower(), found[2]
-        if name == b"content-length":
-            if fields.length is not None or _is_length(value) is None:
-                raise Refused(400, "Content-Length is no number, or given twice")
-            fields.length = int(value)
-            continue
+        if (trimmed := value.rstrip(b" \t")) != value:
+            value = trimmed
+            if name in _ESSENTIAL:  # the blanks are no part of it (RFC 9110 5.5), but not every recipient knows that
+                cuts.append((found.start(2) + len(value), found.end()))
         if name == b"host":
             if fields.host is not None or _is_host(value) is None:
                 raise Refused(400, "Host is no host, or given twice")
             fields.host = value
-            continue
-        if name == b"expect":
+        elif name == b"content-length":
+            if fields.length is not None or _is_length(value) is None:
+                raise Refused(400, "Content-Length is no number, or given twice")
+            fields.length = int(value)
+        elif name == b"expect":
             fields.expects_continue = value.lower() == b"100-continue"
-            continue
-        if name == b"transfer-encoding":
+        elif name == b"transfer-encoding":
             if fields.is_chunked or value.lower() != b"chunked":
                 raise Refused(501, "a Transfer-Encoding other than chunked")
             fields.is_chunked = True
-            continue
-        if name.endswith(b"authorization"):
+        elif name in (b"authorization", b"proxy-authorization"):
             fields.signs_in = True
-            continue
-        value = value.rstrip(b" \t")
-        cuts.append(found.span())
-        if name == b"connection":
-            options += _tokens(value)
-        elif name == b"upgrade":
-            upgrade = upgrade + b", " + value if upgrade else value
-        elif name == b"te":
-            te = value.lower()
-        elif name == b"forwarded":
-            fields.forwarded = fields.forwarded + b", " + value if fields.forwarded else value
-        elif name == b"x-forwarded-for":
-            fields.forwarded_for = fields.forwarded_for + b", " + value if fields.forwarded_for else value
-        elif name == b"x-forwarded-host":
-            fields.forwarded_host = value
-        elif name == b"x-forwarded-proto":
-            fields.forwarded_proto = value
+        else:
+            cuts.append(found.span())
+            if name == b"connection":
+                options += _tokens(value)
+            elif name == b"upgrade":
+                upgrade = _listed(upgrade, value)
+            elif name == b"te":
+                te = value.lower()
+            elif (attribute := _HOPS.get(name)) is not None:
+                setattr(fields, attribute, _listed(getattr(fields, attribute), value))
     if fields.is_chunked and fields.length is not None:
         raise Refused(400, "both Content-Length and Transfer-Encoding")
     fields.text = _without(lines, cuts)
@@ -136,6 +138,11 @@ def read_fields(lines: bytes) -> Fields:
         fields.ends_1_0, fields.ends_1_1 = b"keep-alive" not in fields.connection, b"close" in fields.connection
         fields.text = _without_named(fields.text, fields.connection)
     return fields
+
+
+def _listed(before: bytes, value: bytes) -> bytes:
+    """Return the value of a field that has come once more (RFC 9110 5.3)."""
+    return before + b", " + value if before else value
 
 
 def _tokens(value: bytes) -> Iterator[bytes]:
@@ -158,6 +165,11 @@ def _without(lines: bytes, cuts: list[tuple[int, int]]) -> bytes:
     return b"".join(kept)
 
 
+def without_fields(lines: bytes, names: Collection[bytes]) -> bytes:
+    """Return field lines without the fields of `names`, which are in lower case."""
+    return b"\r\n".join(line for line in lines.split(b"\r\n") if line.partition(b":")[0].lower() not in names)
+
+
 def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
     """Leave out the fields that `Connection` names: they are for this connection only."""
     names -= _CONNECTION_OPTIONS
@@ -165,7 +177,7 @@ def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
         return lines
     if needed := names & _ESSENTIAL:
         raise Refused(400, f"Connection names {min(needed).decode()}, which the message needs")
-    return b"\r\n".join(line for line in lines.split(b"\r\n") if line.partition(b":")[0].lower() not in names)
+    return without_fields(lines, names)
 
 
 def _fault(lines: bytes) -> str:

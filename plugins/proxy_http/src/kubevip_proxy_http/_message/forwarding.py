@@ -8,11 +8,18 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from kubevip_proxy_http._message.edits import FieldEdits
     from kubevip_proxy_http._message.fields import Fields
-    from kubevip_proxy_http._message.heads import Request, Response
+    from kubevip_proxy_http._message.heads import Response
 
 _request_id = re.compile(rb"(?i)\r\nX-Request-Id:[ \t]*([!-~]{0,200})[^\r\n]*")
+_with_port = re.compile(rb"\[(.*)\](?::[0-9]+)?|([0-9.]+):[0-9]+").fullmatch
 _transfer_encoding = re.compile(rb"(?i)\r\nTransfer-Encoding:[^\r\n]*")
+
+_HOP = (
+    b"\r\nX-Forwarded-For: %b\r\nX-Forwarded-Host: %b\r\nX-Forwarded-Proto: %b"
+    b'\r\nForwarded: %bfor=%b;host="%b";proto=%b'
+)
 
 
 class Forwarding:
@@ -24,99 +31,121 @@ class Forwarding:
     :param host: the client's address.
     :param trusts: says of an address whether what comes from there is believed; None: nobody is.
     :param has_ids: requests get an `X-Request-Id`, so those that they bring are left out here.
+    :param edits: applied last, so they can also replace the fields that are added here.
     """
 
     __slots__ = (
         "_address",
-        "_fields",
+        "_edits",
         "_has_ids",
         "_is_trusted",
-        "_node",
         "_passed",
         "_scheme",
         "_trusts",
+        "fields",
+        "host",
         "request_id",
         "source",
     )
 
     def __init__(
-        self, host: str, scheme: str, *, trusts: Callable[[str], bool] | None = None, has_ids: bool = False
+        self,
+        host: str,
+        scheme: bytes,
+        trusts: Callable[[str], bool] | None = None,
+        has_ids: bool = False,
+        edits: FieldEdits | None = None,
     ) -> None:
-        self._address, self._scheme, self._has_ids = host.encode(), scheme.encode(), has_ids
+        self._address, self._scheme, self._has_ids, self._edits = host, scheme, has_ids, edits
         self._trusts = trusts
         self._is_trusted = trusts is not None and trusts(host)
-        self._node = b'"[%b]"' % self._address if ":" in host else self._address  # RFC 7239 6
-        self._fields: Fields | None = None
-        self._passed = b""  # the forwarded form of `_fields`: most clients send the same ones again and again
+        self.fields: Fields | None = None
+        """The fields of the last request: most clients send the same ones again and again."""
+        self._passed = b""  # their forwarded form
+        self.host = b""
+        """The host that the last request is for."""
         self.source = host
-        """Where the last request came from, which is not `host` if that is a proxy that is trusted."""
+        """Where the last request came from, which is not the client's address if that is a trusted proxy."""
         self.request_id = b""
         """The id of the last request; empty: it has none."""
 
-    def pass_on(self, request: Request, body: bytes, new_id: bytes = b"") -> bytes:
-        """Return `request` as a backend gets it, with what there is of its body.
-
-        :param new_id: the id that it gets if it brings none that is believed.
-        """
-        fields = request.fields
-        if fields is not self._fields:
-            self._fields, self._passed = fields, b" HTTP/1.1" + self._fields_of(fields)
-            self.source = self._client_of(fields)
-        if self._has_ids:
-            self.request_id = self._id_of(fields) or new_id
-            body = b"\r\nX-Request-Id: " + self.request_id + b"\r\n\r\n" + body
-        return b"".join((request.method, b" ", request.target, self._passed, body))
-
-    def _fields_of(self, fields: Fields) -> bytes:
-        """Return the field lines of a request, each with the CRLF before it; their end, too, if no id follows."""
-        name = fields.host or b""
-        came_for, host, scheme, forwarded = self._address, name, self._scheme, b""
+    def set_fields(self, fields: Fields, host: bytes) -> None:
+        """Prepare to pass on requests that have `fields` and are for `host`."""
+        self.fields, self.host = fields, host
+        lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
+        if fields.host is None:  # HTTP/1.0 needs none, but it goes on as HTTP/1.1
+            lines = b"\r\nHost: " + host + lines
+        address = self._address.encode()
+        node = b'"[%b]"' % address if b":" in address else address  # RFC 7239 6
         if self._is_trusted:
-            if fields.forwarded_for:
-                came_for = fields.forwarded_for + b", " + self._address
-            host, scheme = fields.forwarded_host or host, fields.forwarded_proto or scheme
-            forwarded = fields.forwarded + b", " if fields.forwarded else b""
-        return b"".join(
-            (
-                _request_id.sub(b"", fields.text) if self._has_ids else fields.text,
-                b"\r\nX-Forwarded-For: ",
-                came_for,
-                b"\r\nX-Forwarded-Host: ",
-                host,
-                b"\r\nX-Forwarded-Proto: ",
-                scheme,
-                b"\r\nForwarded: ",
-                forwarded,
-                b"for=",
-                self._node,
-                b';host="',
-                name,
-                b'";proto=',
-                self._scheme,
-                _connection_fields(fields),
-                b"" if self._has_ids else b"\r\n\r\n",
-            )
+            self.source = self._client_of(fields)
+            lines += _HOP % (*self._continue_hops(fields, address), node, host, self._scheme)
+            if fields.forwarded_port:
+                lines += b"\r\nX-Forwarded-Port: " + fields.forwarded_port
+        else:
+            lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
+        if self._edits is not None:
+            lines = self._edits.apply(lines)
+        if fields.connection:
+            lines += _connection_fields(fields)
+        self._passed = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
+
+    def _continue_hops(self, fields: Fields, address: bytes) -> tuple[bytes, bytes, bytes, bytes]:
+        """Return the first four values of `_HOP` for the request of a trusted proxy."""
+        return (
+            fields.forwarded_for + b", " + address if fields.forwarded_for else address,
+            fields.forwarded_host or self.host,
+            fields.forwarded_proto or self._scheme,
+            fields.forwarded + b", " if fields.forwarded else b"",
         )
 
+    def forget_request(self) -> None:
+        """Forget the source and the id of the last request: the next one could not be read."""
+        self.fields, self.source, self.request_id = None, self._address, b""
+
+    def set_id(self, new_id: bytes) -> None:
+        """Give the request the id that it brings, if that is believed, else `new_id`."""
+        assert self.fields is not None
+        self.request_id = self._id_of(self.fields) or new_id
+
+    def pass_on(self, method: bytes, target: bytes, body: bytes) -> bytes:
+        """Return the request as a backend gets it, with what there is of its body."""
+        if self._has_ids:
+            body = b"\r\nX-Request-Id: " + self.request_id + b"\r\n\r\n" + body
+        return b"".join((method, b" ", target, self._passed, body))
+
+    @property
+    def is_encrypted(self) -> bool:
+        """Whether the client sent the request by HTTPS, to this proxy or to a trusted one before it."""
+        fields = self.fields
+        if self._scheme == b"https" or not self._is_trusted or fields is None:
+            return self._scheme == b"https"
+        return fields.forwarded_proto.lower().startswith(b"https") or b"proto=https" in fields.forwarded.lower()
+
     def _client_of(self, fields: Fields) -> str:
-        """Return the address that a request comes from: the last one on its way that is no trusted proxy."""
-        address = self._address.decode()
-        if self._is_trusted and self._trusts is not None:
-            for before in reversed(fields.forwarded_for.split(b",")):
-                if not before.strip():
-                    break
-                address = before.strip().decode("ascii", "replace")
-                try:
-                    if not self._trusts(address):
-                        break
-                except OSError:
-                    break  # "unknown", or an address with a port
+        """Return where a trusted proxy's request comes from: the last hop on its way that is no trusted proxy."""
+        assert self._trusts is not None
+        address = self._address
+        for hop in reversed(fields.forwarded_for.split(b",")):
+            if not (hop := hop.strip()):
+                continue
+            if (found := _with_port(hop)) is not None:
+                hop = found[1] or found[2] or hop
+            address = hop.decode("latin-1")
+            if not self._trusts(address):
+                break
         return address
 
     def _id_of(self, fields: Fields) -> bytes:
         """Return the id that a request brings; empty when it has none, or is not believed."""
         found = _request_id.search(fields.text) if self._is_trusted else None
         return found[1] if found is not None else b""
+
+
+def with_path(message: bytes, path: bytes) -> bytes:
+    """Return a request whose target has `path` before it; "*" stays as it is."""
+    method, _, rest = message.partition(b" ")
+    return b"".join((method, b" ", path, rest)) if rest.startswith(b"/") else message
 
 
 def upgrade_of(fields: Fields) -> bytes:
@@ -128,14 +157,14 @@ def upgrade_of(fields: Fields) -> bytes:
 
 
 def _connection_fields(fields: Fields) -> bytes:
-    if not fields.connection:
-        return b""
     if upgrade := upgrade_of(fields):
         return b"\r\nConnection: Upgrade\r\nUpgrade: " + upgrade
     return b"\r\nConnection: TE\r\nTE: trailers" if fields.takes_trailers else b""
 
 
-def head_of(response: Response, *, is_last: bool, is_for_1_0: bool = False, extra: bytes = b"") -> bytes:
+def head_of(
+    response: Response, edits: FieldEdits | None, *, is_last: bool, is_for_1_0: bool = False, extra: bytes = b""
+) -> bytes:
     """Return the head of a response as the client gets it.
 
     :param is_last: the connection ends with the response.
@@ -143,6 +172,8 @@ def head_of(response: Response, *, is_last: bool, is_for_1_0: bool = False, extr
     :param extra: further field lines, each with the CRLF before it.
     """
     line, text = response.line, response.fields.text
+    if edits is not None:
+        text = edits.apply(text)
     if response.is_1_0:
         line = b"HTTP/1.1" + line[8:]
     if is_for_1_0 and response.fields.is_chunked:

@@ -1,8 +1,8 @@
 """The bytes that messages are made of, and what is wrong with a message that is refused.
 
-The grammar is RFC 9112's without everything that two servers may read in different ways: a message that means one thing
-here and another behind the proxy is how requests are smuggled. A message passes only if both llhttp (Node.js) and h11
-accept it; `tests/plugins/proxy_http/test_differential.py` holds that against both.
+RFC 9110 and 9112 decide what is legal. Requests are smuggled in messages that mean one thing here and another behind
+the proxy. So ambiguous framing is refused, and legal but unusual framing is passed on in its usual spelling.
+`tests/plugins/proxy_http/test_differential.py` checks that llhttp (Node.js) and h11 read the result the same way.
 """
 
 from __future__ import annotations
@@ -14,27 +14,16 @@ VALUE = rb"[^\x00-\x08\x0a-\x1f\x7f]*"
 #: Field lines, each with the CRLF before it. A line that begins with white space (obs-fold) is none.
 FIELDS = rb"(?:\r\n" + TOKEN + rb":" + VALUE + rb")*"
 
-#: Methods that are known (IANA's registry, as far as llhttp has it), and whether a request may be repeated when nothing
-#: came back (RFC 9110 9.2.2).
-METHODS = {
-    b"GET": True,
-    b"HEAD": True,
-    b"POST": False,
-    b"PUT": True,
-    b"DELETE": True,
-    b"OPTIONS": True,
-    b"PATCH": False,
-    b"TRACE": True,
-    **dict.fromkeys((b"COPY", b"MKCOL", b"MOVE", b"PROPFIND", b"PROPPATCH", b"SEARCH", b"LOCK", b"UNLOCK"), False),
-    **dict.fromkeys((b"ACL", b"BIND", b"REBIND", b"UNBIND", b"REPORT", b"MKCALENDAR", b"MKACTIVITY"), False),
-    **dict.fromkeys((b"CHECKOUT", b"MERGE", b"LINK", b"UNLINK", b"PURGE", b"SUBSCRIBE", b"UNSUBSCRIBE"), False),
-    **dict.fromkeys((b"NOTIFY", b"M-SEARCH"), False),
-}
+#: A request with one of these methods may be repeated when nothing came back (RFC 9110 9.2.2).
+IDEMPOTENT = frozenset((b"GET", b"HEAD", b"PUT", b"DELETE", b"OPTIONS", b"TRACE"))
 
 
 class Refused(Exception):
-    """A message that is not passed on: the status for the client, and the reason for people."""
+    """A message that is not passed on: the status for the client, and the reason for people.
 
-    def __init__(self, status: int, reason: str) -> None:
+    :param location: where the client has to ask instead, if the status is a redirection.
+    """
+
+    def __init__(self, status: int, reason: str, location: bytes = b"") -> None:
         super().__init__(reason)
-        self.status, self.reason = status, reason
+        self.status, self.reason, self.location = status, reason, location

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import re
 
-from kubevip_proxy_http._message.fields import Fields, read_fields
-from kubevip_proxy_http._message.grammar import METHODS, TOKEN, VALUE, Refused
+from kubevip_proxy_http._message.fields import Fields, read_fields, without_fields
+from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused
 
 #: Bytes of a request line, and of a whole head without its end, where nobody says otherwise.
 MOST_LINE_BYTES = 8 << 10
 MOST_HEAD_BYTES = 32 << 10
 
-_request_line = re.compile(rb"([A-Z-]+) ([!-~]+) HTTP/1\.([01])(?=\r\n)").match
+_request_line = re.compile(rb"(?!CONNECT )(" + TOKEN + rb") ([!-~]+) HTTP/1\.([0-9])(?=\r\n)").match
 _status_line = re.compile(rb"HTTP/1\.([01]) ([1-9][0-9][0-9])(?: " + VALUE + rb")?(?=\r\n)").match
 
 _is_other_version = re.compile(TOKEN + rb" [!-~]+ HTTP/[0-9]\.[0-9]\r\n").match
-_is_unknown_method = re.compile(TOKEN + rb" [!-~]+ HTTP/1\.[01]\r\n").match
+_is_beginning = re.compile(rb"\Z|\r|(?=" + TOKEN[:-1] + rb")").match
 _absolute = re.compile(rb"(?i)https?://([^/?#@]+)(/[^#]*|\?[^#]*|)").fullmatch
 _bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
 
@@ -58,12 +58,14 @@ class RequestReader:
         self._fields = Fields()
 
     def read(self, data: bytes) -> Request | None:
-        """Return the head that `data` begins with; None when more of it is to come.
+        """Return the head that `data` begins with; None when more of it is to come, or it begins with an empty line.
 
         :raises Refused: with the status for the client.
         """
         end = data.find(_END, self._checked)
         if end < 0 or end > self._most_bytes:
+            if data.startswith(b"\r\n"):
+                return None
             _check_size(data, end, self._most_bytes)
             _check_beginning(data, self._checked)
             self._checked = max(0, len(data) - 3)
@@ -71,10 +73,10 @@ class RequestReader:
         self._checked = 0
         line = _request_line(data)
         if line is None:
+            if data.startswith(b"\r\n"):
+                return None
             raise _wrong_line(data)
         method, target, minor = line.groups()
-        if method not in METHODS:
-            raise Refused(501, "an unknown method")
         start = line.end()
         if start > MOST_LINE_BYTES:
             raise Refused(414, f"a request line of more than {MOST_LINE_BYTES} bytes")
@@ -90,7 +92,7 @@ class RequestReader:
         elif fields.host is None:
             raise Refused(400, "no Host")  # RFC 9112 3.2
         if target[0] != 0x2F or b"#" in target:
-            target = _origin_form(method, target, fields)
+            target, fields = _origin_form(method, target, fields, lines)
         return Request(method, target, fields, end + 4, is_1_0)
 
 
@@ -131,13 +133,26 @@ def _read_response(data: bytes, end: int) -> Response:
     if line is None:
         raise Refused(502, "the backend's answer is not HTTP/1.1")
     try:
-        fields = read_fields(data[line.end() : end])
+        fields = read_fields(data[line.end() : end], MOST_HEAD_BYTES)
     except Refused as error:
         raise Refused(502, f"the backend's answer has {error.reason}") from None
     minor, status = line.groups()
     if minor == b"0" and fields.is_chunked:
         raise Refused(502, "the backend's answer has Transfer-Encoding in HTTP/1.0")
-    return Response(int(status), line[0], fields, end + 4, minor == b"0")
+    response = Response(int(status), line[0], fields, end + 4, minor == b"0")
+    if (fields.is_chunked or fields.length) and (response.status < 200 or response.status in (204, 304)):
+        _remove_framing(response)
+    return response
+
+
+def _remove_framing(response: Response) -> None:
+    """Correct a response that announces a body though its status has none (RFC 9112 6.3): clients would wait for it."""
+    fields = response.fields
+    if response.status == 304 and not fields.is_chunked:
+        return  # the length of what the client has (RFC 9110 8.6)
+    fields.text = without_fields(fields.text, (b"content-length", b"transfer-encoding"))
+    fields.length, fields.is_chunked = None, False
+    response.is_last = True  # if the backend does send that body, it must not pass for the next response
 
 
 def _check_size(data: bytes, end: int, most_bytes: int) -> None:
@@ -152,29 +167,29 @@ def _check_beginning(data: bytes, start: int) -> None:
     """Refuse what can become no request: else its sender would wait for an answer until the time is up."""
     if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
-    if data and not 0x41 <= data[0] <= 0x5A:
+    if not _is_beginning(data):
         raise Refused(400, "no HTTP request")
 
 
 def _wrong_line(data: bytes) -> Refused:
-    if _is_unknown_method(data):
-        return Refused(501, "an unknown method")
+    if data.startswith(b"CONNECT "):
+        return Refused(501, "CONNECT is for forward proxies")
     if _is_other_version(data):
         return Refused(505, "a version other than HTTP/1.0 and HTTP/1.1")
     return Refused(400, "a request line that is not well formed")
 
 
-def _origin_form(method: bytes, target: bytes, fields: Fields) -> bytes:
-    """Return a target that does not begin with "/" as backends expect it (RFC 9112 3.2).
+def _origin_form(method: bytes, target: bytes, fields: Fields, lines: bytes) -> tuple[bytes, Fields]:
+    """Return a target that does not begin with "/" as backends expect it, and the fields that go with it.
 
-    :raises Refused: also when it names another host than `Host`.
+    The host of a URL takes the place of `Host` (RFC 9112 3.2.2).
     """
     if target == b"*" and method == b"OPTIONS":
-        return target
+        return target, fields
     absolute = _absolute(target)
     if absolute is None:
         raise Refused(400, "a target that is neither a path nor a URL")
     host, path = absolute.groups()
-    if fields.host is None or host.lower() != fields.host.lower():
-        raise Refused(400, "a target that names another host than Host")
-    return path if path[:1] == b"/" else b"/" + path
+    if host != fields.host:
+        fields = read_fields(b"\r\nHost: " + host + without_fields(lines, (b"host",)))
+    return path if path[:1] == b"/" else b"/" + path, fields

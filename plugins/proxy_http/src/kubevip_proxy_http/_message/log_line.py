@@ -4,12 +4,24 @@ from __future__ import annotations
 
 import json
 import re
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from kubevip_proxy_http._message.heads import Request
+from kubevip_proxy_http._message.fields import Fields
+from kubevip_proxy_http._message.heads import Request
 
 _noted = re.compile(rb"(?i)\r\n(referer|user-agent):[ \t]*([^\r\n]*)").finditer
+
+#: Bytes that cannot stand between quotes as they are; outside of quotes a blank cannot either.
+_unsafe = re.compile(rb"[^ !#-\[\]-~]").sub
+
+#: As much of the first line of a request that could not be read is logged.
+_UNREAD_BYTES = 512
+
+
+def unread_request(data: bytes) -> Request:
+    """Return what can be logged of a request that was refused before its head was read."""
+    method, _, rest = data[:_UNREAD_BYTES].partition(b"\n")[0].removesuffix(b"\r").partition(b" ")
+    target, _, version = rest.partition(b" HTTP/")
+    return Request(method, target, Fields(), 0, version == b"1.0")
 
 
 class Entry:
@@ -29,7 +41,8 @@ def combined_line(entry: Entry, date: str) -> str:
     noted = _notes(entry.request)
     line = f"{_text(entry.request.method)} {_text(entry.request.target)} HTTP/1.{0 if entry.request.is_1_0 else 1}"
     referer, agent = noted.get("referer", "-"), noted.get("user-agent", "-")
-    return f'{entry.client} - - [{date}] "{line}" {entry.status} {entry.size} "{referer}" "{agent}"\n'
+    client = _text(entry.client.encode("latin-1")).replace(" ", "\\x20")  # a trusted proxy may have written it
+    return f'{client} - - [{date}] "{line}" {entry.status} {entry.size} "{referer}" "{agent}"\n'
 
 
 def json_line(entry: Entry, date: str) -> str:
@@ -59,4 +72,4 @@ def _notes(request: Request) -> dict[str, str]:
 
 def _text(data: bytes) -> str:
     """Return `data` as it can stand between quotes: others write it, and a log is read by programs, too."""
-    return "".join(chr(byte) if 0x20 <= byte < 0x7F and byte not in b'"\\' else f"\\x{byte:02x}" for byte in data)
+    return _unsafe(lambda found: b"\\x%02x" % found[0][0], data).decode()

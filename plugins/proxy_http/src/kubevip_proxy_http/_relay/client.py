@@ -3,24 +3,23 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
-import time
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.worker import BUSY, WATCH
+from kubevip_dataplane.worker import BUSY, WATCH, own_place
 from kubevip_proxy_http._message.answers import answer
 from kubevip_proxy_http._message.forwarding import Forwarding, head_of, upgrade_of
-from kubevip_proxy_http._message.grammar import METHODS, Refused
+from kubevip_proxy_http._message.grammar import IDEMPOTENT, Refused
 from kubevip_proxy_http._message.heads import RequestReader
-from kubevip_proxy_http._message.log_line import Entry
+from kubevip_proxy_http._message.log_line import Entry, unread_request
 from kubevip_proxy_http._relay.patience import end_if_overdue
 from kubevip_proxy_http._relay.tunnel import Tunnel
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable
-
     from kubevip_dataplane.worker import Socket, Target
+    from kubevip_proxy_http._message.fields import Fields
     from kubevip_proxy_http._message.heads import Request, Response
     from kubevip_proxy_http._relay.listener import HttpListener
     from kubevip_proxy_http._relay.server import Server
@@ -28,14 +27,15 @@ if TYPE_CHECKING:
 #: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
 
+_empty_lines = re.compile(rb"\A(?:\r\n)+").sub
+_NO_ROUTE = frozenset[str]()
+
 
 class Client(Wire):
     """The connection of a client that comes from the address `host`. A `Relayed` of its listener."""
 
     __slots__ = (
-        "_began_at",
         "_forwarding",
-        "_host",
         "_is_last",
         "_is_over",
         "_listener",
@@ -44,8 +44,10 @@ class Client(Wire):
         "_tried",
         "_tunnel",
         "_why",
+        "began_at",
         "is_leaving",
         "is_repeatable",
+        "line",
         "own_servers",
         "request",
         "server",
@@ -56,15 +58,13 @@ class Client(Wire):
 
     def __init__(self, listener: HttpListener, sock: Socket, host: str) -> None:
         super().__init__(listener.shop, sock)
-        self._listener, self._host = listener, host.removeprefix("::ffff:")
-        self._reader = RequestReader(listener.options.most_header_bytes)
-        self._forwarding = Forwarding(
-            self._host,
-            "http" if listener.certificates is None else "https",
-            trusts=listener.options.trusts,
-            has_ids=listener.options.has_ids,
-        )
-        self._began_at = 0.0
+        self._listener, options = listener, listener.options
+        self._reader = RequestReader(options.most_header_bytes)
+        scheme = b"http" if listener.certificates is None else b"https"
+        host = host.removeprefix("::ffff:")
+        self._forwarding = Forwarding(host, scheme, options.trusts, options.has_ids, options.request_edits)
+        self.line = _NO_ROUTE
+        """The backends that the request's route names. Requests that may use the same backends wait together."""
         self.request: Request | None = None
         self._message = b""  # the head and the bytes received with it, as they are forwarded
         self.is_repeatable = False
@@ -80,6 +80,8 @@ class Client(Wire):
         self._is_last = False  # the connection ends with this response
         self.is_leaving = False  # it was told so, and what it sends is thrown away
         self._is_over = False
+        self.began_at = 0.0
+        """When the head of its request had come."""
         self.since = listener.now  # when the header that is incomplete began to come, or the client was told to go
 
     # Requests
@@ -95,15 +97,20 @@ class Client(Wire):
         """Read the head of a request, and find a backend for it."""
         if self.is_leaving:
             return
-        request = self._reader.read(data)
+        try:
+            request = self._reader.read(data)
+        except Refused:
+            self.rest = data  # for the access log
+            raise
         if request is None:
-            if not self.rest:
-                self.since = self._listener.now
-            self.rest = data
+            self._wait_for_head(data)
             return
         self.request, fields, listener = request, request.fields, self._listener
-        if fields.signs_in and self.own_servers is None:
-            self.own_servers = {}
+        self.began_at, forwarding, options = self._shop.loop.now, self._forwarding, listener.options
+        if fields is not forwarding.fields:
+            self._set_fields(fields)
+        if options.has_ids:
+            forwarding.set_id(os.urandom(16).hex().encode())
         self.rest, body = b"", data[request.size :]
         if fields.is_chunked:
             self.expect_chunks()
@@ -113,14 +120,35 @@ class Client(Wire):
             body = bytes(self.cut_body(body))
         elif body:
             self.rest, body = body, b""
-        self.is_repeatable = self.left == 0 and METHODS[request.method]
+        self.is_repeatable = self.left == 0 and request.method in IDEMPOTENT
         self._is_last = request.is_last or listener.is_closing
-        if listener.log is not None:
-            self._began_at = time.monotonic()
-        new_id = os.urandom(16).hex().encode() if listener.options.has_ids else b""
-        self._message = self._forwarding.pass_on(request, body, new_id)
+        target = request.target
+        if options.routes is not None:
+            try:
+                self.line, target = options.routes.direct(request, forwarding)
+            except Refused as refusal:
+                self.refuse(refusal)
+                return
+        self._message = forwarding.pass_on(request.method, target, body)
         self._tried, self._why = (), ""
         listener.find_backend(self)
+
+    def _wait_for_head(self, data: bytes) -> None:
+        if data.startswith(b"\r\n"):  # empty lines before a request are ignored (RFC 9112 2.2)
+            self.rest = b""
+            self.on_head(_empty_lines(b"", data))
+            return
+        if not self.rest:
+            self.since = self._listener.now
+        self.rest = data
+
+    def _set_fields(self, fields: Fields) -> None:
+        if fields.signs_in and self.own_servers is None:
+            self.own_servers = {}
+        host = fields.host
+        if host is None:  # it is for the address that the client connected to (RFC 9112 3.3)
+            host = own_place(self.fd).encode()
+        self._forwarding.set_fields(fields, host)
 
     def try_next(self, why: str = "") -> None:
         """Have a backend carry the request that has not tried it yet, as soon as one has room.
@@ -130,18 +158,11 @@ class Client(Wire):
         self._why = why
         self._listener.find_backend(self)
 
-    @property
-    def line(self) -> Hashable:
-        """Requests that may use the same backends wait together."""
-        assert self.request is not None
-        return self._listener.route_of(self.request)
-
     def seek(self) -> bool:
         """Have the next backend carry the request, and say so when there is none; False: all of them are busy."""
-        listener, request = self._listener, self.request
-        assert request is not None
+        listener = self._listener
         while len(self._tried) < listener.options.tries:
-            target = listener.choose(request, self._tried, self._forwarding.source, self.own_servers)
+            target = listener.choose(self, self._tried, self._forwarding.source)
             if target is BUSY:
                 return False
             if target is None:
@@ -154,14 +175,14 @@ class Client(Wire):
                 return True
         self.server = None
         if not self._tried:
-            self.refuse(503, "no backend is up" if len(listener.backends) else "there are no backends")
+            self.refuse(Refused(503, "no backend is up" if len(listener.backends) else "there are no backends"))
         else:
-            self.refuse(502, self._why or "no backend accepts connections")
+            self.refuse(Refused(502, self._why or "no backend accepts connections"))
         return True
 
     def turn_away(self, reason: str) -> None:
         """Tell the client that no backend has room for its request."""
-        self.refuse(503, reason)
+        self.refuse(Refused(503, reason))
 
     def may_repeat(self, server: Server) -> bool:
         """Whether the request can go to another backend, after `server` ended without an answer.
@@ -209,18 +230,21 @@ class Client(Wire):
         fields = response.fields
         if fields.length is None and (request.is_1_0 or not fields.is_chunked):
             self._is_last |= not self.is_without_body(response.status)  # nothing else tells it where the body ends
-        extra = self._listener.fields_for(request, server.target) if self._listener.options.cookie else b""
+        options = self._listener.options
+        extra = b"" if options.cookie is None else options.cookie.field_for(request, server.target.key)
         if self._forwarding.request_id:
             extra += b"\r\nX-Request-Id: " + self._forwarding.request_id
         if extra or self._is_last or request.is_1_0:
-            return head_of(response, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra)
-        response.passed_on = response.passed_on or head_of(response, is_last=False)
+            return head_of(
+                response, options.response_edits, is_last=self._is_last, is_for_1_0=request.is_1_0, extra=extra
+            )
+        response.passed_on = response.passed_on or head_of(response, options.response_edits, is_last=False)
         return response.passed_on
 
     def on_interim(self, response: Response) -> None:
         """Pass on a response that is not the last one (RFC 9110 15.2)."""
         if not self.is_1_0:
-            self.send(head_of(response, is_last=False))
+            self.send(head_of(response, None, is_last=False))
 
     def on_answered(self, status: int, size: int, target: Target | None) -> None:
         """Take note that a response of that status and size, by `target`, was passed on as a whole."""
@@ -247,22 +271,24 @@ class Client(Wire):
                     self.on_refused(error)
             self.resume()
 
-    def refuse(self, status: int, reason: str) -> None:
+    def refuse(self, refusal: Refused) -> None:
         """Answer the request here."""
-        request, self.server = self.request, None
-        is_head = request is not None and request.method == b"HEAD"
-        is_last = request is None or self._is_last or self.is_in_body
-        said = answer(status, reason, is_last=is_last, is_head=is_head)
-        self.send(said)
-        self._is_last = is_last
+        request, listener, self.server = self.request, self._listener, None
+        assert request is not None
+        self._is_last = self._is_last or self.is_in_body or request.is_1_0
+        head, body = answer(refusal, listener.options.response_edits, is_last=self._is_last)
+        if request.method == b"HEAD":
+            body = b""
+        listener.own_tally.count(refusal.status, listener.now - self.began_at)
+        self.send(head + body)
         if not self.is_closed:
-            self.on_answered(status, 0 if is_head else len(said) - said.index(b"\r\n\r\n") - 4, None)
+            self.on_answered(refusal.status, len(body), None)
 
     def _write_down(self, status: int, size: int, target: Target | None) -> None:
         """Have the access log tell of the request."""
         log, request = self._listener.log, self.request
         if log is not None and request is not None:
-            seconds = time.monotonic() - self._began_at
+            seconds = self._listener.now - self.began_at
             backend = target.key if target is not None else ""
             source, request_id = self._forwarding.source, self._forwarding.request_id
             log.write(Entry(request, source, backend, status, size, seconds, request_id))
@@ -279,8 +305,10 @@ class Client(Wire):
             return
         self._write_down(response.status, 0, server.target)
         self.request = None
+        server.tally.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
-        self._tunnel = Tunnel(self._listener, self, server, head_of(response, is_last=False) + data, self.rest)
+        head = head_of(response, self._listener.options.response_edits, is_last=False)
+        self._tunnel = Tunnel(self._listener, self, server, head + data, self.rest)
 
     # The end
 
@@ -305,6 +333,9 @@ class Client(Wire):
     def on_refused(self, error: Refused) -> None:
         """Say what is wrong with the request, if no response has begun, and end the connection."""
         server = self.server
+        if self.request is None:
+            self.request, self.began_at = unread_request(self.rest), self._listener.now
+            self._forwarding.forget_request()
         self.left, self.chunks, self.rest, self._is_last = 0, None, b"", True
         if server is not None:
             has_begun = server.response is not None
@@ -313,7 +344,7 @@ class Client(Wire):
                 self.reset()
                 return
         self.has_more = True  # its further bytes are discarded
-        self.refuse(error.status, error.reason)
+        self.refuse(error)
 
     def on_end(self) -> None:
         """Take note that the client sends no more; the answer to a whole request still goes to it."""

@@ -2,24 +2,20 @@
 
 from __future__ import annotations
 
-import re
-from functools import partial
-from hashlib import blake2b
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.worker import WATCH_ALL, BalancedListener
+from kubevip_dataplane.worker import WATCH_ALL, BalancedListener, Probe, ProbeSettings
 from kubevip_proxy_http._relay.client import Client
 from kubevip_proxy_http._relay.server import Server
 from kubevip_proxy_http._relay.settings import HttpSettings
+from kubevip_proxy_http._relay.tally import Tally
 
 if TYPE_CHECKING:
     import socket
-    from collections.abc import Collection, Sequence
+    from collections.abc import Callable, Collection, Sequence
     from ssl import SSLContext
 
     from kubevip_dataplane.worker import Message, Notices, Origin, Socket, Target, Workshop
-    from kubevip_proxy_http._message.heads import Request
-    from kubevip_proxy_http._message.routing import Route
     from kubevip_proxy_http._relay.access_log import AccessLog
     from kubevip_proxy_http._relay.certificates import Certificates
 
@@ -30,6 +26,10 @@ IDLE_SECONDS = 60.0
 #: A backend may end an idle connection in the moment in which a request is sent on it. One that cannot be repeated goes
 #: on a connection that was used this recently, which no server in use ends so soon, or on a new one.
 FRESH_SECONDS = 1.0
+
+#: A backend that leaves so many requests in a row without a response is probed, by a request that every server answers.
+MOST_UNANSWERED = 3
+_PROBE = {"type": "http", "method": "OPTIONS", "path": "*", "timeoutSeconds": 2.0}
 
 
 class HttpListener(BalancedListener[HttpSettings]):
@@ -51,7 +51,11 @@ class HttpListener(BalancedListener[HttpSettings]):
 
             self.certificates = Certificates(settings.tls)
         self._context: SSLContext | None = None
-        self._tokens: dict[str, bytes] = {}
+        self._probes: dict[Target, Probe] = {}
+        self._probe_settings = ProbeSettings({**_PROBE, "backendTls": settings.backend_tls})
+        self.own_tally = Tally(settings.latency_bounds)
+        """Counts the proxy's own answers, and those of backends that are gone."""
+        self._tallies: dict[str, Tally] = {}
         self.log: AccessLog | None = None
         if settings.access_log is not None:
             from kubevip_proxy_http._relay.access_log import AccessLog
@@ -70,54 +74,48 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     # Choice of a backend
 
-    def choose(
-        self, request: Request, tried: Collection[Target], client: str, signed_in_at: Collection[str] | None
-    ) -> Target | None:
-        """Return the backend for a request that has tried `tried`; None when there is none to try.
+    def choose(self, client: Client, tried: Collection[Target], source: str) -> Target | None:
+        """Return the backend for the request of `client`, which comes from `source` and has tried `tried`.
 
-        :param signed_in_at: keys of the backends to which the client has connections of its own; they come first.
+        None when there is none to try; `BUSY` when all are at their limit.
         """
         options, backends = self.options, self.backends
-        if options.routes is None and not options.cookie and not signed_in_at:
-            return backends.choose(self._loop.now, tried, client if options.has_affinity else "")
-        among = rather = None
-        if options.routes is not None:
-            among = partial(options.routes.serves, self.route_of(request))
-        if signed_in_at:
-            rather = signed_in_at.__contains__
-        elif token := self.token_in(request):
-            rather = partial(self._has_token, token)
-        return backends.choose(self.now, tried, client if options.has_affinity else "", among=among, rather=rather)
+        if not options.has_affinity:
+            source = ""
+        if not options.routed and options.cookie is None and not client.own_servers:
+            return backends.choose(self._loop.now, tried, source)
+        rather: Callable[[str], bool] | None = None
+        if client.own_servers:
+            rather = client.own_servers.__contains__
+        elif options.cookie is not None and client.request is not None:
+            rather = options.cookie.read_wish(client.request)
+        among = backends.of_route(client.line) if options.routed else None
+        return backends.choose(self._loop.now, tried, source, among=among, rather=rather)
 
-    def route_of(self, request: Request) -> Route | None:
-        """Return the route of a request; None: it goes to the backends that no route names."""
-        routes = self.options.routes
-        return routes.find(request.fields.host or b"", request.target) if routes is not None else None
+    def tally_of(self, target: Target) -> Tally:
+        """Return what counts the responses of `target`."""
+        if target.key not in self._tallies:
+            self._tallies[target.key] = Tally(self.options.latency_bounds)
+        return self._tallies[target.key]
 
-    def token_in(self, request: Request) -> bytes:
-        """Return what the cookie says that keeps a client at its backend; empty: nothing."""
-        if not self.options.cookie:
-            return b""
-        pattern = rb"(?i:\r\ncookie:)[^\r\n]*?(?<=[ ;\t:])" + self.options.cookie + rb"=([0-9a-f]+)"
-        found = re.search(pattern, request.fields.text)
-        return found[1] if found is not None else b""
+    def note_unanswered(self, target: Target) -> None:
+        """Take note that `target` accepted a request and sent no response.
 
-    def token_of(self, key: str) -> bytes:
-        """Return what the cookie says of the backend of that key."""
-        token = self._tokens.get(key)
-        if token is None:
-            token = self._tokens[key] = blake2b(key.encode(), digest_size=8).hexdigest().encode()
-        return token
+        That may be the request's fault, so it takes no backend out: only a probe does, which no client has a part in.
+        """
+        target.unanswered += 1
+        if target.unanswered < MOST_UNANSWERED or target in self._probes:
+            return
 
-    def fields_for(self, request: Request, target: Target) -> bytes:
-        """Return the field that keeps a client at `target`, unless its request shows that it knows."""
-        token = self.token_of(target.key)
-        if token == self.token_in(request):
-            return b""
-        return b"\r\nSet-Cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax" % (self.options.cookie, token)
+        def judge(reason: str | None) -> None:
+            del self._probes[target]
+            if probe.answer.startswith(b"HTTP/1."):
+                target.unanswered = 0
+            elif reason and target.unanswered and not probe.is_timed_out:  # a slow one may only be busy
+                self.failed(target, "it accepts connections but sends no response", is_silent=False)
 
-    def _has_token(self, token: bytes, key: str) -> bool:
-        return self.token_of(key) == token
+        probe = self._probes[target] = Probe(self._loop, self._probe_settings, target, judge)
+        probe.begin()
 
     # Connections to backends
 
@@ -198,10 +196,13 @@ class HttpListener(BalancedListener[HttpSettings]):
                 server.close()
             if not idle:
                 del self._idle[target]
+        for key in self._tallies.keys() - self.backends.keys - self._leaving.keys():
+            self.own_tally.absorb(self._tallies.pop(key))
 
     def health(self) -> Message:
         """Return what the control process is told about this listener."""
         health = super().health()
+        health["requests"] = {key: tally.wire() for key, tally in (("", self.own_tally), *self._tallies.items())}
         for part in (self.certificates, self.log):
             if part is not None and not health["problem"]:
                 health["problem"] = part.problem
@@ -212,5 +213,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         if self.log is not None:
             self.log.flush()
             self.log.close()
+        for probe in tuple(self._probes.values()):
+            probe.end(None)
         for target in tuple(self._idle):
             self.close_idle(target)

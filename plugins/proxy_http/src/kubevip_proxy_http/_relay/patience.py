@@ -22,8 +22,11 @@ def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
     """End what `client` is at, if that has taken too long."""
     server = client.server
     silent_for = now - (client.active_at if server is None else max(client.active_at, server.active_at))
-    if client.is_leaving:
-        if silent_for >= options.idle_seconds or (not client.unsent and now - client.since >= LINGER_SECONDS):
+    if client.request is None and client.unsent:
+        if silent_for >= (options.idle_seconds if client.is_leaving else options.request_seconds):
+            client.reset()  # a part must not pass for the whole
+    elif client.is_leaving:
+        if now - client.since >= LINGER_SECONDS:
             client.close()
     elif client.request is None:
         if client.rest and now - client.since >= options.header_seconds:

@@ -8,6 +8,7 @@ import socket
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.worker import NOBODY
+from kubevip_proxy_http._message.forwarding import with_path
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import ResponseReader
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 #: As much is read at once of a response that is expected to be short, so that most come as a whole. Where the one
 #: before was longer, only the head is: the rest goes through a pipe, which is cheaper from here on.
 WHOLE_BYTES = 36 << 10
-
-#: A backend that leaves so many requests in a row without a response is left out, like one that refuses.
-MOST_UNANSWERED = 3
 
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
@@ -43,6 +41,7 @@ class Server(Wire):
         "is_up",
         "response",
         "started_at",
+        "tally",
         "target",
     )
 
@@ -50,6 +49,7 @@ class Server(Wire):
         super().__init__(listener.shop, sock)
         self._listener = listener
         self.target = self.counted_for = target
+        self.tally = listener.tally_of(target)
         self._reader = ResponseReader()
         self.client: Client | None = None
         self.response: Response | None = None
@@ -67,8 +67,11 @@ class Server(Wire):
     def assign(self, client: Client, message: bytes) -> None:
         """Carry the request of `client`, of which `message` is what there is so far."""
         self.client = self.other = client
-        client.other, client.counted_for = self, self.target
-        self.target.connections += 1
+        client.other = self
+        client.counted_for = target = self.target
+        target.connections += 1
+        if target.path:
+            message = with_path(message, target.path)
         if self.is_up:
             Wire.send(self, message)
         else:
@@ -160,6 +163,7 @@ class Server(Wire):
         self.response, fields = response, response.fields
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
+        self.tally.count(response.status, self._shop.loop.now - client.began_at)
         head = client.head_for(response)
         if client.is_without_body(response.status):
             self.rest = data
@@ -229,11 +233,9 @@ class Server(Wire):
         self._fail("the backend ended the connection before it answered")
 
     def _count_unanswered(self) -> None:
-        """Leave out a backend that accepts connections but serves nobody. It is free to end one that was idle."""
+        """Tell the listener of a new connection that brought no response. A backend is free to end an idle one."""
         if self.client is not None and self.response is None and not self.is_reused:
-            self.target.unanswered += 1
-            if self.target.unanswered >= MOST_UNANSWERED:
-                self._listener.failed(self.target, "it accepts connections but sends no response", is_silent=False)
+            self._listener.note_unanswered(self.target)
 
     def _fail(self, reason: str) -> None:
         client, response = self.client, self.response
@@ -241,7 +243,7 @@ class Server(Wire):
         if client is None:
             return
         if response is None:
-            client.refuse(502, reason)
+            client.refuse(Refused(502, reason))
         else:
             client.reset()  # a part must not pass for the whole
 

@@ -5,9 +5,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.worker import Settings, SourceRanges
+from kubevip_proxy_http._message.edits import FieldEdits
 from kubevip_proxy_http._message.routing import Route, Routes
+from kubevip_proxy_http._relay.cookie import AffinityCookie
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
     from kubevip_dataplane.worker import Message
 
 
@@ -20,8 +24,11 @@ class HttpSettings(Settings):
         "cookie",
         "has_ids",
         "header_seconds",
+        "latency_bounds",
         "most_header_bytes",
+        "request_edits",
         "request_seconds",
+        "response_edits",
         "response_seconds",
         "routes",
         "tls",
@@ -37,13 +44,40 @@ class HttpSettings(Settings):
         self.has_ids = bool(wire["requestId"])
         self.access_log: tuple[str, str] | None = wire["accessLog"]
         """File and format."""
-        self.cookie = str(wire["cookieAffinity"] or "").encode()
-        """The cookie that keeps a client at its backend; empty: there is none."""
-        routes = [Route(**route) for route in wire["routes"]]
-        self.routes = Routes(routes) if routes else None
-        self.trusts = SourceRanges(wire["trustedProxies"]).has if wire["trustedProxies"] else None
+        self.cookie = AffinityCookie(wire["cookieAffinity"].encode()) if wire["cookieAffinity"] else None
+        self.routes = _routes(wire)
+        """Decides where each request goes; None: to any backend."""
+        self.request_edits, self.response_edits = _edits(wire["requestHeaders"]), _edits(wire["responseHeaders"])
+        self.latency_bounds = tuple(map(float, wire["latencyBounds"]))
+        self.trusts = _members_of(wire["trustedProxies"])
         """Says of an address whether a proxy is there that is believed."""
         self.tls: Message | None = wire["tls"]
         """How clients are met; None: without TLS."""
         self.backend_tls: Message = wire["backendTls"]
         """How backends of `https://` are met."""
+
+
+def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:
+    return SourceRanges(networks).has if networks else None
+
+
+def _edits(wire: Message) -> FieldEdits | None:
+    return FieldEdits(wire["set"], wire["remove"]) if wire["set"] or wire["remove"] else None
+
+
+def _routes(wire: Message) -> Routes | None:
+    routes = [
+        Route(
+            route["host"],
+            route["path"],
+            route["backends"],
+            prefix=route["replacePrefix"],
+            admits=_members_of(route["sourceRanges"]),
+            redirects=route["redirectToHttps"],
+        )
+        for route in wire["routes"]
+    ]
+    admits, redirects = _members_of(wire["requestSourceRanges"]), wire["redirectToHttps"]
+    if not routes and admits is None and not redirects:
+        return None
+    return Routes(routes, admits=admits, redirects=redirects, https_port=wire["httpsPort"])

@@ -32,6 +32,9 @@ class Counted:
 #: By the key of a listener and that of a backend, as the table has them.
 Counts = Mapping[bytes, Mapping[bytes, Counted]]
 
+#: Stands for a backend in `Counts`: `accepted` is how many new connections of the listener left this machine.
+FORWARDED = b""
+
 #: How long the keys of listeners are: with an address of IPv4 or IPv6, or without one.
 _KEY_SIZES = {"4_at": 12, "6_at": 24, "4_any": 8, "6_any": 8}
 
@@ -48,6 +51,9 @@ def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float
             for elements in netlink.elements(INET, table, f"connections{place}"):
                 for key, packets, _ in to.counts_of(elements):
                     found[key[:size]][key[size:]].accepted = packets
+            for elements in netlink.elements(INET, table, f"forwarded{place}"):  # after `connections`, so never behind
+                for key, packets, _ in to.counts_of(elements):
+                    found[key][FORWARDED].accepted += packets
             for elements in netlink.elements(INET, table, f"bytes{place}"):
                 for key, _, total in to.counts_of(elements):
                     found[key[:size]][key[size:]].transferred_bytes = total

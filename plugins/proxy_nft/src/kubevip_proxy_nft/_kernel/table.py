@@ -64,7 +64,7 @@ class Table:
         self._change(place)
 
     def remove(self, place: Place, owner: object) -> None:
-        """Have nothing there, soon, if it is still the owner's."""
+        """Queue the removal of the listener at `place`, unless another owner has replaced it."""
         if place in self._wanted and self._wanted[place][0] is owner:
             del self._wanted[place]
             self._change(place)
@@ -118,6 +118,10 @@ class Table:
             netlink.close()
             raise
         self._netlink = netlink
+        try:
+            netlink.commit(rules.install_refusals(self.name))
+        except OSError:
+            log.warning("the kernel lacks nft_reject_inet: clients that get no backend may reach servers of this node")
         if self._devices:
             self._add_flowtable(netlink)
 

@@ -14,6 +14,7 @@ from attrs import frozen
 
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import translation as to
+from kubevip_proxy_nft._rules.balanced import TRANSPORTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -88,10 +89,17 @@ def rules_of_destinations() -> Iterator[bytes]:
 
 
 def rules_of_sources() -> Iterator[bytes]:
-    """Yield what has new connections come from this machine."""
+    """Yield the rules that count new connections as they leave, and make this machine their source if need be."""
     for version, family in FAMILIES.items():
         start = _is_of(version) + to.is_translated() + to.load_meta(0, nft.META_L4PROTO)
         original_port = to.CT_DESTINATION_PORT
+        for place in ("at", "any"):
+            key, word = _load_original_key(version, place)
+            yield _is_of(version) + to.is_translated() + key + to.is_in(f"forwarded{version}_{place}")
+            ends = to.load_payload(word, nft.NETWORK, family.offsets[_FROM], family.size)
+            ends += to.load_payload(word + family.words, nft.NETWORK, family.offsets[_TO], family.size)
+            hairpin = to.is_in(f"hairpins{version}_{place}") + to.masquerade()
+            yield _is_of(version) + to.is_translated() + key + ends + hairpin
         at = to.load_original(1, to.CT_DESTINATION[version]) + to.load_original(1 + family.words, original_port)
         yield start + at + to.is_in(f"masquerade{version}_at") + to.masquerade()
         backend = to.load_payload(2, nft.NETWORK, family.offsets[_TO], family.size)
@@ -104,14 +112,28 @@ def rules_that_count(then: bytes = b"") -> Iterator[bytes]:
     """Yield rules that count the bytes of this table's connections, whichever way they go, and do `then` for them."""
     for place in ("at", "any"):
         for version, family in FAMILIES.items():
-            loads, word = to.load_meta(0, nft.META_L4PROTO), 1
-            if place == "at":
-                loads += to.load_original(word, to.CT_DESTINATION[version])
-                word += family.words
-            loads += to.load_original(word, to.CT_DESTINATION_PORT)
-            loads += to.load_answering(word + 1, to.CT_SOURCE[version])
-            loads += to.load_answering(word + 1 + family.words, to.CT_SOURCE_PORT)
+            loads, word = _load_original_key(version, place)
+            loads += to.load_answering(word, to.CT_SOURCE[version])
+            loads += to.load_answering(word + family.words, to.CT_SOURCE_PORT)
             yield _is_of(version) + loads + to.is_in(f"bytes{version}_{place}") + then + nft.verdict(nft.ACCEPT)
+
+
+def rules_that_refuse() -> Iterator[bytes]:
+    """Yield the rules that keep clients without a backend away from this machine's own servers on a listener's port."""
+    for version in FAMILIES:
+        unserved = to.is_new() + to.is_translated(is_so=False) + _is_of(version)
+        unserved += _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
+        yield unserved + nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS["tcp"],))) + to.reject(is_tcp=True)
+        yield unserved + to.reject(is_tcp=False)
+
+
+def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
+    """As `_load_key`, from the first packet of a connection before it was translated."""
+    loads, word = to.load_meta(0, nft.META_L4PROTO), 1
+    if place == "at":
+        loads += to.load_original(word, to.CT_DESTINATION[version])
+        word += FAMILIES[version].words
+    return loads + to.load_original(word, to.CT_DESTINATION_PORT), word + 1
 
 
 def _load_key(version: int, place: str) -> tuple[bytes, int]:

@@ -6,11 +6,15 @@ The table is called `kubevip_balance_INSTANCE`, of the family inet. For each ver
     map backends4_at     the same, and a turn -> a backend and its port
     set sources4_at      the same, and ranges of clients: the only clients that are let in, if any
     set masquerade4_at   the same, where backends answer to this machine
+    set hairpins4_at     the same, and a backend's address twice: without masquerade, a backend that is its own client
+    set forwarded4_at    the same: counts new connections that leave this machine
+    set ports4_at        the same: clients that got no backend are refused, and reach no server of this machine
     set connections4_at  the same, a backend and its port: counts connections
     set bytes4_at        the same: counts bytes
 
 and the same without the address, called `..._any`, for listeners on every address of this machine; there the masquerade
-has the backends, too. A connection costs the same however many listeners there are, and a change costs what it changes.
+has the backends, too, and `ports` is not needed. A connection costs the same however many listeners there are, and a
+change costs what it changes.
 Packets of connections that began are translated by the kernel's connection tracking: they survive every change.
 
 Only traffic for this machine is balanced. So a node that loses an address stops balancing for it at once.
@@ -44,7 +48,7 @@ if TYPE_CHECKING:
 DESTINATION_PRIORITY = -110
 #: Before kube-proxy and `iptables -t nat` (100), for the same reason.
 SOURCE_PRIORITY = 90
-_PREROUTING, _OUTPUT, _POSTROUTING = 0, 3, 4
+_PREROUTING, _INPUT, _OUTPUT, _POSTROUTING = 0, 1, 3, 4
 _OWNER = 0x2  # NFT_TABLE_F_OWNER
 #: When everybody has translated: the answering end is known then.
 COUNTING_PRIORITY = -90
@@ -91,6 +95,11 @@ def install(table: str) -> list[Change]:
         rule = to.is_translated() + nft.verdict(nft.GOTO, "count")
         changes += _chain(table, chain, [rule], hook, COUNTING_PRIORITY, "filter")
     return changes
+
+
+def install_refusals(table: str) -> list[Change]:
+    """Add the chain that uses the sets `ports`. It needs a module of its own, nft_reject_inet."""
+    return _chain(table, "input", chains.rules_that_refuse(), _INPUT, 0, "filter")
 
 
 class Draft:
@@ -156,6 +165,9 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
     key = key_of(balanced)
     for version in balanced.versions:
         targets = [target for target in balanced.targets if target.address.version == version]
+        if balanced.address is not None:
+            found[f"ports{version}_at"] = {key: None}
+        found[f"forwarded{version}_{place}"] = {key: None}
         if not targets:
             continue
         ends = [end_of(target.address, target.port) for target in targets]
@@ -174,6 +186,8 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
         if balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
             found[f"masquerade{version}_{place}"] = dict.fromkeys(keys)
+        else:  # it would drop a packet that comes from its own address
+            found[f"hairpins{version}_{place}"] = dict.fromkeys(key + target.address.packed * 2 for target in targets)
     for target in {*balanced.targets, *balanced.former}:
         counted = {key + end_of(target.address, target.port): None}
         for title in ("connections", "bytes"):
@@ -219,6 +233,10 @@ def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
             yield f"backends{version}_{place}", [*key, (_MARK, 4)], (address, port), b""
             yield f"sources{version}_{place}", [*key, address], (), to.fields_of(size for _, size in [*key, address])
             yield f"masquerade{version}_{place}", key if place == "at" else ends, (), b""
+            yield f"hairpins{version}_{place}", [*key, address, address], (), b""
+            yield f"forwarded{version}_{place}", key, (), to.counts()
+            if place == "at":
+                yield f"ports{version}_at", key, (), b""
             for title in ("connections", "bytes"):
                 yield f"{title}{version}_{place}", ends, (), to.counts()
 

@@ -210,7 +210,7 @@ class WorkerPool:
     def __init__(self, command: Sequence[str], count: int, rng: Random, before: Handover | None = None) -> None:
         self.command, self.rng = tuple(command), rng
         self.predecessors = Predecessors(before)
-        self.names, self.troubles = Names(current_time), TroubleLog()
+        self.names, self.troubles = Names(), TroubleLog()
         self.workers = tuple(Worker(self, index) for index in range(count))
         self._tenants: dict[str, Tenant] = {}
         self._last_name = 0

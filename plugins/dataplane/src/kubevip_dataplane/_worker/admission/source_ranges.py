@@ -26,10 +26,13 @@ class SourceRanges:
         return bool(self._networks)
 
     def has(self, host: str) -> bool:
-        """Return whether a client of the address `host`, as accept(2) says it, is let in."""
+        """Return whether a client of the address `host`, as accept(2) says it, is let in; False for other text."""
         if not self._networks:
             return True
-        size, number = _number(host)
+        try:
+            size, number = _number(host)
+        except OSError:
+            return False
         return any(size == its and number >> rest == known for its, rest, known in self._networks)
 
 

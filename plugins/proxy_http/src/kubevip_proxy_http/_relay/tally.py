@@ -1,0 +1,37 @@
+"""Counts responses by class of status and by latency, for `kubevip.RequestCounts`."""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from operator import add
+
+
+class Tally:
+    """The responses of one backend, or those of the proxy itself.
+
+    :param bounds: of the buckets of latency, in seconds, rising.
+    """
+
+    __slots__ = ("_bounds", "_by_digit", "_by_latency", "_seconds")
+
+    def __init__(self, bounds: tuple[float, ...]) -> None:
+        self._bounds = bounds
+        self._by_digit = [0] * 10  # the first one of the status
+        self._by_latency = [0] * (len(bounds) + 1)
+        self._seconds = 0.0
+
+    def count(self, status: int, seconds: float) -> None:
+        """Count a response whose head came `seconds` after that of its request."""
+        self._by_digit[status // 100] += 1
+        self._by_latency[bisect_left(self._bounds, seconds)] += 1
+        self._seconds += seconds
+
+    def absorb(self, other: Tally) -> None:
+        """Add the counts of `other`."""
+        self._by_digit = list(map(add, self._by_digit, other._by_digit))
+        self._by_latency = list(map(add, self._by_latency, other._by_latency))
+        self._seconds += other._seconds
+
+    def wire(self) -> tuple[list[int], list[int], float]:
+        """Return the counts for the control process; a status above 599 counts as 5xx (RFC 9110 15)."""
+        return [*self._by_digit[1:5], sum(self._by_digit[5:])], [*self._by_latency], self._seconds
