@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip._contract.desired import Kind
-from kubevip._daemon.moves import confirm_move
+from kubevip._runtime.moves import confirm_move
 from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError
 
