@@ -475,3 +475,11 @@ def test_holder_says_when_no_other_node_can_take_over() -> None:
         "no other node can take over 2 groups, such as g0, g1; `kubevip status` on the others says why"
     ]
     assert degraded(status_of(Snapshot(node="n1", groups=groups), {})) == []
+
+
+def test_witness_is_not_degraded_by_a_check_that_fails() -> None:
+    groups = (GroupStatus(name="web", election="raft", leader="n1", fitness=0, problem="health check: no nginx"),)
+    members = [{"name": "n1", "is_witness": False}, {"name": "pi", "is_witness": True}]
+    detail = {("election", "raft"): {"members": members}}
+    assert degraded(status_of(Snapshot(node="pi", groups=groups), detail)) == []
+    assert degraded(status_of(Snapshot(node="n1", groups=groups), detail)) == ["group web: health check: no nginx"]

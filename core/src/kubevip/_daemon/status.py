@@ -12,7 +12,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                            config}]}
     groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem,
                                 has_spare: whether another node could take over; null unless this node holds it and the
-                                election knows}
+                                election knows, is_witness: this node only votes}
     vips[]                      {name, address, group, is_held, holder, held_since, why,
                                 last_outage: null | {milliseconds, parts: [detect, elect, add, announce], how},
                                 health: {level: "good" | "degraded" | "failed", reason}}
@@ -85,6 +85,7 @@ def status_of(
     from kubevip._version import __version__
 
     unheard, without_spare = _unheard(services), _without_spare(services)
+    witnessed = {name for (kind, name), it in services.items() if kind == "election" and _is_witness(snapshot.node, it)}
     return {
         "node": snapshot.node,
         "instance": snapshot.instance,
@@ -103,7 +104,10 @@ def status_of(
             for it in snapshot.services
             if it.kind == "election"
         ],
-        "groups": [_group(it, snapshot.node, without_spare.get(it.election)) for it in snapshot.groups],
+        "groups": [
+            _group(it, snapshot.node, without_spare.get(it.election), is_witness=it.election in witnessed)
+            for it in snapshot.groups
+        ],
         "vips": [_vip(it, unheard) for it in snapshot.vips],
         "listeners": [_listener(it) for it in snapshot.listeners],
         "drained_backends": sorted(drained),
@@ -141,12 +145,21 @@ def _leader(group: GroupStatus, node: str) -> str | None:
     return node if group.is_leading else group.leader
 
 
-def _group(group: GroupStatus, node: str, without_spare: Collection[str] | None) -> dict[str, object]:
+def _is_witness(node: str, election: Mapping[str, object]) -> bool:
+    members = cast("Sequence[Mapping[str, object]]", election.get("members") or ())  # in the form above
+    return any(it.get("name") == node and it.get("is_witness") is True for it in members)
+
+
+def _group(
+    group: GroupStatus, node: str, without_spare: Collection[str] | None, *, is_witness: bool
+) -> dict[str, object]:
     return {
         **asdict(group),
         "leader": _leader(group, node),
         "lease_seconds_left": _rounded(group.lease_seconds_left),
         "has_spare": group.name not in without_spare if group.is_leading and without_spare is not None else None,
+        "is_witness": is_witness,
+        "problem": "" if is_witness else group.problem,  # a witness need not pass the group's checks
     }
 
 

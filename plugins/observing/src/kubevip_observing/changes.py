@@ -69,7 +69,7 @@ class DeliveryError(KubevipError):
 
 
 def read_groups(status: Mapping[str, object]) -> dict[str, GroupState]:
-    """Return the state of each group that has addresses."""
+    """Return the state of each group that has addresses, and that this node may hold."""
     vips: defaultdict[str, list[Mapping[str, object]]] = defaultdict(list)
     for vip in rows(status, "vips"):
         vips[text(vip, "group")].append(vip)
@@ -77,6 +77,8 @@ def read_groups(status: Mapping[str, object]) -> dict[str, GroupState]:
     states: dict[str, GroupState] = {}
     for name, own in vips.items():
         group = groups.get(name, {})
+        if group.get("is_witness"):
+            continue
         held = next((vip for vip in own if vip.get("is_held")), None)
         fitness = number(group, "fitness")
         states[name] = GroupState(
@@ -112,7 +114,7 @@ class GroupChanges:
     ) -> None:
         self._host, self._deliver, self._groups = host, deliver, groups
         self._logger = logging.getLogger(f"kubevip.{name}")
-        before = host.handed_over.state if host.handed_over is not None else {}
+        before: Mapping[str, object] = host.handed_over.state if host.handed_over is not None else {}
         self._known = {name: _restore(part(before, name)) for name in before}
         self._resuming = set(self._known)  # groups that the version before knew, and this one has yet to pick up
         self._resume_by = current_time() + UPGRADE_SECONDS
