@@ -91,6 +91,7 @@ def whole_files(page: str) -> Iterator[str]:
         "docs/bare-metal.md",
         "docs/checks-and-hooks.md",
         "docs/configuration.md",
+        "docs/configuration-original.md",
         "docs/control-plane.md",
         "docs/from-keepalived.md",
         "docs/getting-started.md",
@@ -120,12 +121,12 @@ def keys_of(cls: type) -> set[str]:
     ids=lambda cls: cls.__name__,
 )
 def test_every_key_without_a_table_is_documented(cls: type[Any]) -> None:
-    assert keys_of(cls) - code_words("docs/configuration.md") == set()
+    assert keys_of(cls) - code_words("docs/configuration.md") - code_words("docs/configuration-original.md") == set()
 
 
 def test_every_variable_of_the_original_format_is_documented() -> None:
     names = {*environment.OVERRIDES, *environment.OBSOLETE}
-    assert names - code_words("docs/configuration.md") == set()
+    assert names - code_words("docs/configuration-original.md") == set()
 
 
 # Commands

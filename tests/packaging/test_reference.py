@@ -28,6 +28,7 @@ CONFIGURATION = "\n".join(
     page.read_text() for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md")
 )
 COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools")]
+COMMAND_PAGES.append((DOCS.parent / "plugins/lab/README.md").read_text())
 COMMANDS = "\n".join(COMMAND_PAGES)
 
 
@@ -56,6 +57,7 @@ def classes() -> dict[str, type[Any]]:
         "Original format: key of a load balancer": original.OriginalLoadBalancer,
         "Native format: top-level key": native.NativeFile,
         "key of `groups.NAME.healthCheck`": native.NativeHealthCheck,
+        "Native format: key of a group": native.NativeGroup,
         "Native format: key of a virtual IP": native.NativeVirtualIP,
         "Native format: key of a load balancer": native.NativeLoadBalancer,
         "`healthCheck` of a load balancer: key": BackendCheck,
@@ -127,7 +129,7 @@ def grammar() -> list[Syntax]:
 
 def test_overview_of_commands_is_that_of_help() -> None:
     whole = grammar()[0]
-    overview = dict(re.findall(r"^kubevip ([\w-]+) +(.*?)(?: \(extra `.*`\))?$", COMMANDS, re.MULTILINE))
+    overview = dict(re.findall(r"^kubevip ([\w-]+) +(.*?)(?: \(extra `.*`\))?$", COMMAND_PAGES[0], re.MULTILINE))
     assert overview == {name: text[0].lower() + text[1:] for name, text in whole.commands.items()}
 
 
