@@ -126,6 +126,18 @@ async def test_node_without_the_subnet_is_second_choice(wanted, is_second):
         assert notes(cluster, "Refused") == ["192.168.0.70: node n1 has it as its own; choose another"]
 
 
+async def test_local_service_shows_its_address_without_endpoints():
+    cluster = cluster_of(service(policy="Local"))
+    async with following(cluster, election="raft") as running:
+        await running.until_addresses(A)
+        assert [vip.group for vip in parts(running, "vips")] == ["services"]
+        running.hold(A)
+        await running.until_addresses()
+        running.hold(leads=True)
+        await sleep(60)
+        assert (shown(cluster), running.addresses) == ([A], [])
+
+
 async def test_address_leaves_a_node_whose_endpoints_terminate():
     cluster = cluster_of(service(policy="Local"))
     ending = endpoint_slice("web", "10.1.0.1")

@@ -39,6 +39,7 @@ def terms_of(config: K8sSourceConfig, node: str) -> Terms:
         proxy=config.proxy,
         local_election=OWN_LOCAL if own else config.election or "",
         has_device_groups=config.group is None and not own,  # further Leases would need further rights
+        writes_status=config.write_status,
         instances=instances,
         local_instances=local_instances,
         groups=groups,

@@ -51,6 +51,7 @@ class Terms:
     proxy: str = ""
     local_election: str = ""
     has_device_groups: bool = False
+    writes_status: bool = False
     instances: tuple[Instance, ...] = ()
     local_instances: tuple[Instance, ...] = ()
     groups: tuple[Group, ...] = ()
@@ -309,6 +310,10 @@ class Translator:
         """Add the virtual IP and its group, if this node stands for the address."""
         terms, wishes = self._terms, [self._wishes[key] for key in grant.sharers]
         local = [wish for wish in wishes if wish.only_local]
+        if terms.writes_status and not any(address in wish.shown or self._nodes_of(wish) - {""} for wish in local):
+            # Users wait for the status before they start Pods. So the common group holds the address until the status
+            # has it, which also finds out whether another machine answers for it.
+            local = []
         if not wishes or (local and not any(active(self._local(wish)) for wish in local)):
             return grant
         if self._ban is not None or not self._may_hold(address if local else None):
