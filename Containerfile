@@ -10,11 +10,12 @@ ARG BASE=docker.io/library/python:3.13-slim
 # kubevip's own wheels are the same for every platform, so they are built once, without emulation.
 FROM --platform=$BUILDPLATFORM ${BASE} AS wheels
 WORKDIR /src
-COPY pyproject.toml README.md CHANGELOG.md LICENSE constraints.txt ./
+COPY constraints.txt ./
+RUN python -m venv /opt/builder && /opt/builder/bin/pip install --quiet --constraint constraints.txt hatchling
+COPY pyproject.toml README.md CHANGELOG.md LICENSE ./
 COPY core core
 COPY plugins plugins
 COPY tools tools
-RUN python -m venv /opt/builder && /opt/builder/bin/pip install --quiet --constraint constraints.txt hatchling
 RUN for part in core plugins/*/ .; do (cd "$part" && /opt/builder/bin/hatchling build --target wheel --directory /opt/dist) || exit; done
 # The versions that were tested; and these very wheels, whatever an index has under their names.
 RUN { cat constraints.txt; for wheel in /opt/dist/*.whl; do echo "$(basename "$wheel" | cut -d- -f1) @ file://$wheel"; done; } > /opt/dist/constraints.txt
@@ -24,10 +25,12 @@ FROM ${BASE} AS build
 ARG TARGETARCH
 RUN [ "$TARGETARCH" != arm ] || { apt-get update && apt-get install --yes --no-install-recommends gcc libc6-dev libffi-dev; }
 RUN python -m venv /opt/kubevip
-COPY --from=wheels /opt/dist /opt/dist
+WORKDIR /src
+COPY constraints.txt ./
 # An old pip finds no extras of a wheel that a constraint names.
-RUN /opt/kubevip/bin/python -m pip install --quiet --constraint /opt/dist/constraints.txt pip
-RUN /opt/kubevip/bin/python -m pip install --quiet --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,tcp,http,nft,k8s,apiserver,cloud-provider,etcd,starboard,metrics,web]'
+RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt pip
+COPY --from=wheels /opt/dist /opt/dist
+RUN /opt/kubevip/bin/python -m pip install --quiet --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,tcp,http,nft,k8s,apiserver,cloud-provider,etcd,starboard,checks,exec,webhook,metrics,web]'
 RUN /opt/kubevip/bin/python -m pip uninstall --quiet --yes pip
 RUN /opt/kubevip/bin/python -m compileall -q /opt/kubevip/lib
 

@@ -10,6 +10,7 @@ import shutil
 import subprocess
 import sys
 import time
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -51,6 +52,32 @@ def test_image_contains_only_the_installed_environment() -> None:
 
 def test_containerfile_and_manifests_use_one_tag() -> None:
     assert f"kubevip:{__version__} " in (ROOT / "Containerfile").read_text().splitlines()[0] + " "
+
+
+def test_image_has_every_extra_but_the_lab() -> None:
+    (everything,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]["all"]
+    assert f"'{everything.replace(',lab', '')}'" in (ROOT / "Containerfile").read_text()
+
+
+@pytest.mark.parametrize(
+    ("builder", "export"),
+    [
+        ("docker", "save --output dist/kubevip-image.tar {name}"),
+        ("podman", "save --output dist/kubevip-image.tar {name}"),
+        ("buildah", "push --quiet {name} docker-archive:dist/kubevip-image.tar:{name}"),
+    ],
+)
+def test_make_image_uses_the_builder_that_answers(builder: str, export: str, tmp_path: Path) -> None:
+    for name in ("docker", "podman", "buildah"):
+        (tmp_path / name).write_text(f'#!/bin/sh\n[ {name} = {builder} ] && echo "$*" >>{tmp_path}/asked\n')
+        (tmp_path / name).chmod(0o755)
+    (tmp_path / "tools").mkdir()
+    for file in ("tools/image", "pyproject.toml"):
+        shutil.copy(ROOT / file, tmp_path / file)
+    subprocess.run([tmp_path / "tools/image", ""], env={"PATH": f"{tmp_path}:/usr/bin:/bin"}, check=True, timeout=30)
+    name = f"docker.io/library/kubevip:{__version__}"  # containerd's full form of the name in the manifests
+    asked = (tmp_path / "asked").read_text().splitlines()
+    assert asked == ["info", f"build --file Containerfile --tag {name} .", export.format(name=name)]
 
 
 def test_ignore_file_lets_through_all_that_is_copied() -> None:
