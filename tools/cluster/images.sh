@@ -2,7 +2,7 @@
 
 STAGE=$CLUSTER_DIR/stage # the files of the next image
 NODE_PACKAGES=containerd,runc,containernetworking-plugins,iptables,nftables,conntrack,iproute2,procps,mount,netbase
-NODE_PACKAGES+=,python3,python-is-python3,curl,socat,busybox-static,netcat-openbsd
+NODE_PACKAGES+=,python3,python-is-python3,curl,socat,busybox-static,netcat-openbsd,wget
 
 export CONTAINERS_STORAGE_CONF=$CLUSTER_DIR/storage.conf BUILDAH_ISOLATION=chroot
 

@@ -16,9 +16,8 @@ upstream() { # [OPTIONS OF ginkgo]
 
 _agnhost() { # PROGRAM
     stage_busybox
-    stage /usr/bin/curl /usr/bin/nc
+    rm "$STAGE"/bin/{sh,nc,wget} # busybox's own nc and wget, which its shell prefers, fail with the tests' options
+    stage /bin/sh /usr/bin/{curl,nc,wget}
     cp "$1" "$STAGE/agnhost"
-    rm "$STAGE/bin/nc" "$STAGE/bin/sh"
-    stage /bin/sh # busybox's shell would prefer its own nc, which lacks options that the tests use
     make_staged_image "$AGNHOST" --entrypoint '["/agnhost"]' --cmd pause
 }
