@@ -1,9 +1,10 @@
 """Without any setting the Pods keep their addresses beside Pods that spin. MINUTES=... shortens the hour."""
 
 import os
+from datetime import UTC, datetime
 
 import pytest
-from tests.cluster.cluster import SERVICES_STATE, SHOP, VIP, pause
+from tests.cluster.cluster import SERVICES_STATE, SHOP, VIP, documented, pause
 
 MINUTES = float(os.environ.get("MINUTES", "60"))
 SPINNERS = f"""
@@ -25,7 +26,13 @@ spec:
 
 @pytest.fixture(scope="module")
 def cluster(nodes):
-    nodes.tool("create", 3, 0)
+    """One API server, so that a small machine bears it; but all three nodes vote for its address."""
+    nodes.tool("create", 1, 2)
+    for node in ("n2", "n3"):
+        for file in ("/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/ca.crt"):
+            nodes.sh(node, f"cat >{file}", input=nodes.sh("n1", f"cat {file}"))
+        nodes.sh(node, documented("control-plane.md", "mkdir"))
+        nodes.sh(node, documented("control-plane.md", f"kubevip manifest pod --vip {VIP} >"))
     nodes.kubectl("taint nodes --all node-role.kubernetes.io/control-plane-")
     nodes.sh(
         "n1", "kubevip manifest daemonset --services --pool default=192.168.0.200/29 --last-resort | kubectl apply -f -"
@@ -42,6 +49,7 @@ def cluster(nodes):
 
 def test_no_ping_is_lost_beside_spinning_pods(cluster):
     with cluster.watching("ping", VIP) as api, cluster.watching("ping", cluster.address_of("shop")) as service:
+        print(f"begins at {datetime.now(UTC):%X}")
         pause(60 * MINUTES)
     assert (api["outages"], service["outages"]) == ([], [])
 
