@@ -33,7 +33,7 @@ def cluster(nodes):
             nodes.sh(node, f"cat >{file}", input=nodes.sh("n1", f"cat {file}"))
         nodes.sh(node, documented("control-plane.md", "mkdir"))
         nodes.sh(node, documented("control-plane.md", f"kubevip manifest pod --vip {VIP} >"))
-    nodes.kubectl("taint nodes --all node-role.kubernetes.io/control-plane-")
+    nodes.kubectl("taint nodes n1 node-role.kubernetes.io/control-plane-")
     nodes.sh(
         "n1", "kubevip manifest daemonset --services --pool default=192.168.0.200/29 --last-resort | kubectl apply -f -"
     )

@@ -19,6 +19,7 @@ make_cgroups() {
         delegate_controllers /sys/fs/cgroup
         mkdir -p "/sys/fs/cgroup/$PREFIX"
         delegate_controllers "/sys/fs/cgroup/$PREFIX"
+        echo $((100 * CLUSTER_WEIGHT)) >"/sys/fs/cgroup/$PREFIX/cpu.weight"
         return
     fi
     v1_hierarchies >"$STATE/hierarchies"
@@ -27,6 +28,7 @@ make_cgroups() {
         parent=/sys/fs/cgroup/${hierarchy#name=}$(awk -F: -v name="$hierarchy" '$2 == name { print $3 }' /proc/self/cgroup)
         echo "$parent/$PREFIX" >>"$STATE/cgroups"
         make_cgroup "$parent/$PREFIX"
+        [ ! -f "$parent/$PREFIX/cpu.shares" ] || echo $((1024 * CLUSTER_WEIGHT)) >"$parent/$PREFIX/cpu.shares"
     done
 }
 

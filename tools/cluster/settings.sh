@@ -4,6 +4,7 @@ KUBERNETES=1.34.3 ETCD=3.4.16 COREDNS=1.8.4 PAUSE=3.10.1 # node/etc names some o
 REPOSITORY=localhost/cluster
 
 export CLUSTER=${CLUSTER:-dev} CLUSTER_DIR=${CLUSTER_DIR:-/var/tmp/kubevip-cluster}
+CLUSTER_WEIGHT=${CLUSTER_WEIGHT:-8} # against the rest of the machine, the cluster weighs as much as so many processes
 CHECKOUT=${HERE%/tools/cluster}
 ROOT=$CLUSTER_DIR/root     # the Debian that all nodes share
 IMAGES=$CLUSTER_DIR/images # an archive for each image
