@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from kubevip import BackendCheck
+from kubevip_dataplane._backends.expectation import Expectation
 from kubevip_dataplane._worker.checks import QUESTIONS_PER_SECOND, Checker, Pace
 from kubevip_dataplane.worker import Loop
 
@@ -158,3 +160,66 @@ def test_backends_are_asked_in_turn_when_there_are_many() -> None:
         counts.append(len(asked))
     assert counts[99] == pytest.approx(QUESTIONS_PER_SECOND, rel=0.05)
     assert asked == list(range(3 * QUESTIONS_PER_SECOND))
+
+
+def test_check_begins_with_the_proxy_header(make_bench: Callable[..., CheckBench]) -> None:
+    """But not on another port, where another program answers."""
+    server, agent = Server(), Server()
+    bench = make_bench(server, type="http", proxyProtocol="v1")
+    taken = bench.next_question(server)
+    line = f"PROXY TCP4 127.0.0.1 127.0.0.1 {taken.getpeername()[1]} {server.port}\r\n"
+    assert bench.request(taken).startswith(line.encode() + b"GET / ")
+    bench = make_bench(Server(), type="http", proxyProtocol="v1", port=agent.port)
+    bench.servers += (agent,)
+    assert bench.request(bench.next_question(agent)).startswith(b"GET / ")
+
+
+def test_all_backends_are_checked_at_once_after_a_start(make_bench: Callable[..., CheckBench]) -> None:
+    """Until then each counts as up, also a replica that must get no client."""
+    bench = make_bench(Server(), Server(), Server(), intervalSeconds=60.0)
+    bench.until(lambda: all(is_readable(server.listening) for server in bench.servers))
+
+
+def test_answer_that_stays_open_without_the_text_is_bad(make_bench: Callable[..., CheckBench]) -> None:
+    server = Server()
+    bench = make_bench(server, sendHex=b"ROLE\r\n\r\n".hex(), expectHex=b"master".hex())
+    taken = bench.next_question(server)
+    assert bench.request(taken) == b"ROLE\r\n\r\n"
+    taken.send(b"slave")
+    bench.loop.turn(1)
+    bench.time += 1.0
+    bench.until(lambda: bench.told > 0)
+    assert bench.checker.down() == {server.target().key: "its answer lacks 'master'"}
+
+
+@pytest.mark.parametrize(
+    ("answer", "while_open", "at_the_end"),
+    [
+        (b"HTTP/1.1 200 OK\r\n\r\nall ready", "", ""),
+        (b"HTTP/1.1 103 x\r\n\r\nHTTP/1.1 200 OK\r\n\r\nready", "", ""),
+        (b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n3\r\nrea\r\n2;a\r\ndy\r\n", "", ""),
+        (b"HTTP/1.1 200 OK\r\nState: ready\r\n\r\n", None, "its answer lacks 'ready'"),
+        (b"HTTP/1.1 503 x\r\n\r\nready", "it answered 503", "it answered 503"),
+        (b"HTTP/1.1 2", None, "it does not answer in HTTP/1.1"),
+    ],
+)
+def test_expected_text_is_searched_in_the_body(answer: bytes, while_open: str | None, at_the_end: str) -> None:
+    expectation = Expectation(is_http=True, status=None, text=b"ready")
+    assert [expectation.judge(answer, is_complete=it) for it in (False, True)] == [while_open, at_the_end]
+
+
+@pytest.mark.parametrize(
+    ("keys", "said"),
+    [
+        ({"type": "tcp", "port": 0}, "expected a port"),
+        ({"type": "tcp", "host": "a"}, "host is for tls, http and https, not for tcp"),
+        ({"type": "http", "host": "a\r\nB: c"}, "expected a host"),
+        ({"type": "http", "send": "a"}, "send is for tcp and tls"),
+        ({"type": "tcp", "send": "a", "send_hex": "61"}, "not both"),
+        ({"type": "tcp", "expect_hex": "6"}, "pairs of hexadecimal digits"),
+        ({"type": "tcp", "expect": ""}, "1-4096 bytes"),
+    ],
+)
+def test_check_that_cannot_work_is_refused(keys: dict[str, Any], said: str) -> None:
+    with pytest.raises(ValueError, match=said):
+        BackendCheck(**keys)

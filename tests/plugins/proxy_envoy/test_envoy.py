@@ -151,8 +151,6 @@ async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
         with anyio.fail_after(20):
             while [one.is_up for one in reports[-1].backends] != [False, True, False]:
                 await anyio.sleep(0.05)
-            while reports[-1].backends[0].reason == "it accepts no connection":  # a client may notice before the check
-                await anyio.sleep(0.05)
         assert reports[-1].backends[0].reason == "it failed its health check"
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
-from kubevip_dataplane._backends.health import HealthTeller, Traffic, add_requests
+from kubevip_dataplane._backends.health import HealthTeller, Traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
 from kubevip_dataplane._control.proxy import WorkerProxy
 from kubevip_dataplane._control.serving import serve
@@ -23,9 +23,9 @@ __all__ = [
     "WorkerPool",
     "WorkerProcess",
     "WorkerProxy",
-    "add_requests",
     "close_sockets",
     "open_pool",
+    "read_requests",
     "reserve_port",
     "serve",
     "show_place",

@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_dataplane._backends.backends import BUSY, NOBODY, RETRY_SECONDS, Backends, Target
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
+from kubevip_dataplane._backends.tally import Tally
 from kubevip_dataplane._messages import Message
 from kubevip_dataplane._worker.admission.proxy_protocol import Origin, encode_header
 from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
@@ -64,6 +65,7 @@ __all__ = [
     "Source",
     "SourceRanges",
     "Stream",
+    "Tally",
     "Target",
     "Workshop",
     "encode_header",

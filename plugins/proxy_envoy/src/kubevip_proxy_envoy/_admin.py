@@ -7,8 +7,10 @@ import socket
 from http.client import HTTPConnection, HTTPException
 from typing import TYPE_CHECKING
 
+from kubevip import Backend
+
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterator, Mapping, Sequence
     from pathlib import Path
 
     from kubevip_proxy_envoy._resources.names import Resource
@@ -56,10 +58,10 @@ class Admin:
         listeners = self._ask("/listeners?format=json").get("listener_statuses", ())
         return {it["name"]: it["local_address"]["socket_address"]["port_value"] for it in listeners}
 
-    def down(self) -> Mapping[str, Mapping[str, str]]:
-        """Return for each cluster why backends of it are down, by "HOST:PORT" as they were configured."""
+    def down(self) -> Mapping[str, Sequence[str]]:
+        """Return for each cluster the backends that fail their check, as "ADDRESS:PORT"."""
         clusters = self._ask("/clusters?format=json").get("cluster_statuses", ())
-        return {it["name"]: dict(_down(it.get("host_statuses", ()))) for it in clusters}
+        return {it["name"]: list(_down(it.get("host_statuses", ()))) for it in clusters}
 
     def refusals(self) -> Mapping[str, str]:
         """Return why listeners and clusters were refused, by name."""
@@ -72,17 +74,8 @@ class Admin:
         return found
 
 
-def _down(hosts: list[Resource]) -> list[tuple[str, str]]:
-    down: list[tuple[str, str]] = []
+def _down(hosts: list[Resource]) -> Iterator[str]:
     for host in hosts:
-        address = host["address"]["socket_address"]
-        name, port, health = host.get("hostname") or address["address"], address["port_value"], host["health_status"]
-        if health.get("failed_active_health_check"):
-            down.append((_key(name, port), "it failed its health check"))
-        elif health.get("failed_outlier_check"):
-            down.append((_key(name, port), "it accepts no connection"))
-    return down
-
-
-def _key(name: str, port: int) -> str:
-    return f"[{name}]:{port}" if ":" in name else f"{name}:{port}"
+        if host["health_status"].get("failed_active_health_check"):
+            place = host["address"]["socket_address"]
+            yield str(Backend(address=place["address"], port=place["port_value"]))

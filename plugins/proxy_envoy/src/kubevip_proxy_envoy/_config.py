@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import Literal
 
@@ -43,6 +44,8 @@ class EnvoyOptions:
     """Clients that a listener has at a time; further ones wait in its queue until one leaves."""
     balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
     """How a backend is chosen: in turn, as often as its weight says, or the one with the fewest requests."""
+    trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
     tls: FrontTls | None = None
     """The certificates with which clients are met; left out: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)

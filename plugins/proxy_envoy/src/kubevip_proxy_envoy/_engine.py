@@ -12,10 +12,12 @@ from kubevip import Backoff
 from kubevip_dataplane.pool import WorkerProcess, show_status
 from kubevip_proxy_envoy._admin import Admin
 from kubevip_proxy_envoy._files import Files
+from kubevip_proxy_envoy._requests import RequestLog
 from kubevip_proxy_envoy._resources.bootstrap import bootstrap
+from kubevip_proxy_envoy._sockets import reset_connections
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Collection, Mapping
+    from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
     from pathlib import Path
     from random import Random
 
@@ -30,7 +32,7 @@ ASK_SECONDS, ASK_SOON_SECONDS = 1.0, 0.02
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.1, 30.0
 
 #: Without hot restart, for which Envoys of one machine would need numbers; Envoy logs its errors into our log.
-_ARGUMENTS = ("--disable-hot-restart", "--log-level", "error")
+_ARGUMENTS = ("--disable-hot-restart", "--log-level", "error", "--file-flush-interval-msec", "500")
 
 
 class Engine:
@@ -44,6 +46,7 @@ class Engine:
         self._admin, self._files, self._rng = Admin(folder / "admin.sock"), Files(folder), rng
         self._files.write("bootstrap.json", bootstrap(folder, node))
         self._files.write_all(())
+        self._requests = RequestLog(self._files.request_log)
         self._balancers: dict[str, Balancer] = {}
         self._last_name = 0
         self._has_changed = Event()
@@ -76,7 +79,7 @@ class Engine:
         while True:
             reason, has_served = await self._live()
             for balancer in self._balancers.values():
-                balancer.hear_envoy(None, {}, f"Envoy ended ({reason}) and is started again: clients are turned away")
+                balancer.hear_envoy(None, (), f"Envoy ended ({reason}) and is started again: clients are turned away")
             if has_served:
                 backoff.reset()
             pause = backoff.next(self._rng.random())
@@ -94,7 +97,8 @@ class Engine:
         self._has_answered, status = False, 0
         try:
             async with create_task_group() as tg:
-                tg.start_soon(self._watch)
+                tg.start_soon(self._watch, process.pid)
+                tg.start_soon(self._requests.count, self._balancers)
                 status = await process.wait()
                 tg.cancel_scope.cancel()
         except BaseException:
@@ -107,7 +111,7 @@ class Engine:
             process.channel.close()
         return show_status(status), self._has_answered
 
-    async def _watch(self) -> None:
+    async def _watch(self, pid: int) -> None:
         """Tell it what is wanted, and hear how it does."""
         while True:
             self._has_changed = Event()
@@ -123,15 +127,31 @@ class Engine:
             self._has_answered = True
             for balancer in [one for one in balancers if one.name in self._balancers]:  # some may have left meanwhile
                 problem = self._files.problems.get(balancer.name) or balancer.find_refusal(refusals)
-                balancer.hear_envoy(ports.get(balancer.name), down.get(balancer.name, {}), problem)
+                balancer.hear_envoy(ports.get(balancer.name), down.get(balancer.name, ()), problem)
+            await self._end_connections(pid)
             is_complete = all(name in ports for name in self._balancers if name not in refusals)
             with move_on_after(ASK_SECONDS if is_complete else ASK_SOON_SECONDS):
                 await self._has_changed.wait()
 
+    async def _end_connections(self, pid: int) -> None:
+        """Reset the connections that load balancers are done with, unless another one still uses their backend."""
+        over = {end for balancer in self._balancers.values() for end in balancer.take_finished()}
+        if over:
+            over -= {end for balancer in self._balancers.values() for end in balancer.in_use}
+        if over:
+            try:
+                await to_thread.run_sync(reset_connections, pid, over, abandon_on_cancel=True, limiter=self._limiter)
+            except OSError as error:
+                logger.warning(
+                    "requests to a backend that is removed or down go on reason=%r: to end them, kubevip needs "
+                    "CAP_NET_ADMIN and a kernel with CONFIG_INET_DIAG_DESTROY",
+                    error.strerror,
+                )
+
     def _tell_and_ask(
         self, balancers: Collection[Balancer]
-    ) -> tuple[Mapping[str, int], Mapping[str, Mapping[str, str]], Mapping[str, str]]:
-        """Return where load balancers are served, why backends are down, and what was refused; blocks for a moment."""
+    ) -> tuple[Mapping[str, int], Mapping[str, Sequence[str]], Mapping[str, str]]:
+        """Return the ports of load balancers, the backends that are down, and what was refused; blocks for a moment."""
         self._files.write_all(balancers)
         down = self._admin.down()  # of those whose backends were asked for the first time; before that, all are down
         listening = self._admin.ports()

@@ -50,6 +50,7 @@ class Files:
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
+        self.request_log = folder / "requests.pipe"
         self._authorities = next((file for file in _AUTHORITIES if os.path.exists(file)), _AUTHORITIES[0])
         self._made: dict[str, tuple[object, tuple[tuple[Resource, ...], Resource]]] = {}  # and what they were made of
         self._is_written = False
@@ -66,7 +67,7 @@ class Files:
                 basis = (balancer.version, [_stamp(file) for file in balancer.files])
                 if known is None or known[0] != basis:
                     content = {file: file.read_bytes() for file in balancer.files}
-                    known = basis, balancer.resources(content, self._authorities)
+                    known = basis, balancer.resources(content, self._authorities, self.request_log)
             except OSError as error:
                 reason = (error.strerror or "").lower()
                 problems[balancer.name] = f"{error.filename} cannot be read ({reason}): its old content stays in use"

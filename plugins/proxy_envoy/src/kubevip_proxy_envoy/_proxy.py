@@ -62,7 +62,8 @@ class EnvoyProxy:
         if not isinstance(options, EnvoyOptions):
             raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
         engine = self._engine
-        balancer = Balancer(engine.new_name(), listener, options, report, engine.changed)
+        balancer = Balancer(engine.new_name(), listener, options, self._pool, report, engine.changed)
+        balancer.enter()
         engine.add(balancer)
         try:
             with move_on_after(READY_SECONDS):
@@ -71,6 +72,7 @@ class EnvoyProxy:
             yield balancer, front, _wire_options(options, len(self._pool.workers))
         finally:
             engine.remove(balancer)
+            balancer.leave()
 
 
 class _Serving:

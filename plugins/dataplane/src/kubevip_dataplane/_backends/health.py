@@ -41,6 +41,11 @@ def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequ
     return sums
 
 
+def read_requests(by_class: Sequence[int], by_latency: Sequence[int], sum_seconds: float) -> RequestCounts:
+    """Return the value for what `Tally.wire` returns."""
+    return RequestCounts(by_class=tuple(by_class), by_latency=tuple(by_latency), sum_seconds=sum_seconds)
+
+
 def add_requests(counts: Iterable[RequestCounts]) -> RequestCounts:
     """Return the sum of `counts`."""
     parts = [RequestCounts(), *counts]

@@ -11,7 +11,7 @@ from anyio import CancelScope, Event, current_time
 from attrs import field, frozen
 
 from kubevip import RequestCounts, Serving
-from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic
+from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
 from kubevip_dataplane._control.names import Resolved
 from kubevip_dataplane.options import path_of
@@ -121,10 +121,7 @@ class ServedListener:
                     accepted=int(message["accepted"]),
                     connect_errors=int(message["connectErrors"]),
                     traffic=message.get("traffic", {}),
-                    requests={
-                        key: RequestCounts(by_class=tuple(classes), by_latency=tuple(latencies), sum_seconds=seconds)
-                        for key, (classes, latencies, seconds) in message.get("requests", {}).items()
-                    },
+                    requests={key: read_requests(*counts) for key, counts in message.get("requests", {}).items()},
                 )
                 self._report()
             case "checked":

@@ -30,19 +30,21 @@ class Connection:
         "_host",
         "_is_kept_alive",
         "_listener",
-        "_origin",
         "_server",
         "_tried",
         "active_at",
         "deadline",
         "is_over",
         "is_up",
+        "origin",
         "started_at",
         "target",
     )
 
-    def __init__(self, listener: TcpListener, sock: Socket, host: str, origin: Origin | None) -> None:
-        self._listener, self._host, self._origin = listener, host, origin
+    def __init__(self, listener: TcpListener, sock: Socket, host: str) -> None:
+        self._listener, self._host = listener, host
+        self.origin: Origin | None = None
+        """The PROXY header that it came with."""
         self._client = End(self, sock, listener.shop)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
@@ -175,7 +177,7 @@ class Connection:
 
     def _header(self, version: Literal["v1", "v2"]) -> bytes:
         """Return what tells the backend of the client."""
-        if self._origin is not None and (header := self._origin.pass_on(version)):
+        if self.origin is not None and (header := self.origin.pass_on(version)):
             return header
         sock = cast("Socket", self._client.sock)
         target: tuple[str, int] = sock.getsockname()[:2]

@@ -12,6 +12,7 @@ if TYPE_CHECKING:
     import socket
     from collections.abc import Sequence
 
+    from kubevip_dataplane._worker.relayed import Relayed
     from kubevip_dataplane.worker import Loop, Message, Notices, Origin, Socket, Target
 
 
@@ -25,6 +26,7 @@ class TcpSettings(Settings):
         self.proxy_protocol: Literal["v1", "v2"] | None = wire["proxyProtocol"]
         """How backends are told of the client's address; None: they are not."""
         self.routes = ServerNames(wire["routes"]) if wire.get("routes") else None
+        self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])
 
 
 class TcpListener(BalancedListener[TcpSettings]):
@@ -32,11 +34,16 @@ class TcpListener(BalancedListener[TcpSettings]):
 
     has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
 
-    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Connection:
+    def new_connection(self, client: Socket, host: str) -> Connection:
         """Return the connection of a client that was accepted."""
         if self.options.routes is None:
-            return Connection(self, client, host, origin)
-        return RoutedConnection(self, client, host, origin)
+            return Connection(self, client, host)
+        return RoutedConnection(self, client, host)
+
+    def set_origin(self, connection: Relayed, origin: Origin) -> None:
+        """Keep the header, to pass it on."""
+        assert isinstance(connection, Connection)
+        connection.origin = origin
 
 
 class TcpRelay:

@@ -112,9 +112,12 @@ class BalancedListener(Generic[SettingsT]):
 
     # Methods that each proxy overrides
 
-    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Relayed:
-        """Return the connection of a client of the address `host`; `origin` is the PROXY header that it came with."""
+    def new_connection(self, client: Socket, host: str) -> Relayed:
+        """Return the connection of a client that was accepted from the address `host`."""
         raise NotImplementedError
+
+    def set_origin(self, connection: Relayed, origin: Origin) -> None:
+        """Give a new connection the PROXY header that it came with, if it needs more of that than `host`."""
 
     def tidy(self, now: float) -> None:
         """Let go of what was kept for too long, for other connections to use; called now and then."""
@@ -160,7 +163,9 @@ class BalancedListener(Generic[SettingsT]):
         self._notices.changed()
 
     def _admit(self, client: Socket, host: str, origin: Origin | None) -> None:
-        connection = self.new_connection(client, host, origin)
+        connection = self.new_connection(client, host)
+        if origin is not None:
+            self.set_origin(connection, origin)
         self._connections.add(connection)
         self._accepted += 1
         connection.start()

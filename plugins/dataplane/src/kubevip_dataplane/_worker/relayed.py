@@ -11,6 +11,8 @@ if TYPE_CHECKING:
     from kubevip_dataplane._backends.backends import Target
     from kubevip_dataplane._messages import Message
 
+_NO_BACKENDS = frozenset[str]()
+
 
 class Settings:
     """The options that every load balancer has, as a worker uses them; spans in seconds."""
@@ -47,8 +49,8 @@ class Settings:
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
         self.closes_when_down = bool(wire.get("closeConnections"))
         """Whether the connections to a backend are reset when it fails its health check."""
-        self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])
-        """The backends that any route names, as "HOST:PORT"."""
+        self.routed = _NO_BACKENDS
+        """The backends that any route names, as "HOST:PORT"; a proxy that has routes sets it."""
 
 
 class Attempt(Protocol):

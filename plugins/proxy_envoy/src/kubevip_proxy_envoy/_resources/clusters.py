@@ -2,72 +2,82 @@
 
 from __future__ import annotations
 
-from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_envoy._resources.names import Resource, extension, inline, span, typed
+from kubevip_proxy_envoy._resources import encryption
+from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, span, typed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Backend, BackendCheck
-    from kubevip_dataplane.options import BackendTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
 _POLICIES = {"roundRobin": "ROUND_ROBIN", "leastConnections": "LEAST_REQUEST"}
 
-#: How long a backend that accepts no connection is left out, as the proxies of kubevip do it.
-_EJECTION_SECONDS = 2.0
+#: Envoy's circuit breakers would stop at 1,024 requests and 3 retries; `maxConnections` is the only limit.
+_UNLIMITED = dict.fromkeys(("max_connections", "max_pending_requests", "max_requests", "max_retries"), 2**31 - 1)
+
+#: Backups get requests while the share of healthy backends, times this percentage, is below 100 (default: 140).
+_OVERPROVISIONING = 1_000_000
+
+#: How much of a body is searched for the expected text, and how long an unused connection stays: as in `proxy: http`.
+_ANSWER_BYTES, _IDLE_SECONDS = 64 << 10, 60.0
 
 
 def cluster(
     name: str,
     backends: Sequence[Backend],
     options: EnvoyOptions,
-    check: BackendCheck | None,
+    check: BackendCheck,
     files: Mapping[Path, bytes],
     authorities: str,
 ) -> Resource:
-    """Return the cluster `name` with `backends`, but for those of weight 0.
+    """Return the cluster `name` with `backends`, which have addresses, but for those of weight 0.
+
+    It has no outlier detection: that counts a request that a backend drops, so a client could take the backend out.
 
     :param files: the content of the files that `options.backend_tls` and `check` name.
     :param authorities: the file of those that this machine trusts.
     """
     used = [backend for backend in backends if backend.weight]
     endpoints = [
-        {"priority": priority, "lb_endpoints": [_endpoint(one, options) for one in some]}
+        {"priority": priority, "lb_endpoints": [_endpoint(one, options, check) for one in some]}
         for priority, some in enumerate(_by_priority(used))
     ]
-    made = typed(
+    is_traffic_port = all(check.port in (None, backend.port) for backend in used)
+    transports = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
+    tls, names = options.backend_tls, {_server_name(one, options) for one in used if _is_encrypted(one)}
+    for one in sorted(names):
+        transports[f"tls {one}"] = encryption.for_requests(one, tls, files, authorities, is_h2=options.http2)
+    health_check = _health_check(check, is_h2=options.http2 and is_traffic_port)
+    if check.type not in ("tls", "https"):
+        if not is_traffic_port:
+            health_check["transport_socket_match_criteria"] = {"transport": "plain"}
+    elif check.ca_file or check.host or not is_traffic_port or not all(map(_is_encrypted, used)):
+        asked = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
+        transports["check"] = encryption.for_checks(asked, tls, files, check, is_h2=options.http2 and is_traffic_port)
+        health_check["transport_socket_match_criteria"] = {"transport": "check"}
+    return typed(
         "config.cluster.v3.Cluster",
         name=name,
-        type="STATIC" if all(_is_literal(one.address) for one in used) else "STRICT_DNS",
+        type="STATIC",
         connect_timeout=span(options.connect_timeout),
         lb_policy=_POLICIES[options.balance],
         common_lb_config={"healthy_panic_threshold": {"value": 0}},  # never send to those that are down
-        load_assignment={"cluster_name": name, "endpoints": endpoints},
-        transport_socket_matches=_transports(used, options.backend_tls, check, files, authorities),
-        outlier_detection={
-            "split_external_local_origin_errors": True,
-            "consecutive_local_origin_failure": 1,
-            "enforcing_consecutive_5xx": 0,
-            "enforcing_consecutive_gateway_failure": 0,
-            "enforcing_success_rate": 0,
-            "enforcing_local_origin_success_rate": 0,
-            "interval": "0.5s",
-            "base_ejection_time": span(_EJECTION_SECONDS),
-            "max_ejection_time": span(_EJECTION_SECONDS),
-            "max_ejection_percent": 100,
+        load_assignment={
+            "cluster_name": name,
+            "endpoints": endpoints,
+            "policy": {"overprovisioning_factor": _OVERPROVISIONING},
         },
+        transport_socket_matches=[
+            {"name": title, "match": {"transport": title}, "transport_socket": way} for title, way in transports.items()
+        ],
+        circuit_breakers={"thresholds": [_UNLIMITED]},
+        typed_extension_protocol_options=_protocol(options),
+        health_checks=[health_check],
     )
-    if options.http2:
-        kind = "extensions.upstreams.http.v3.HttpProtocolOptions"
-        protocol = typed(kind, explicit_http_config={"http2_protocol_options": {}})
-        made["typed_extension_protocol_options"] = {f"envoy.{kind}": protocol}
-    if check is not None:
-        made["health_checks"] = [_health_check(check)]
-    return made
 
 
 def _by_priority(backends: Sequence[Backend]) -> list[list[Backend]]:
@@ -76,78 +86,60 @@ def _by_priority(backends: Sequence[Backend]) -> list[list[Backend]]:
     return [group for group in groups if group]
 
 
-def _is_literal(address: str) -> bool:
-    try:
-        ip_address(address)
-    except ValueError:
-        return False
-    return True
-
-
 def _is_encrypted(backend: Backend) -> bool:
     return backend.url is not None and backend.url.lower().startswith("https://")
 
 
-def _endpoint(backend: Backend, options: EnvoyOptions) -> Resource:
-    transport = f"tls {_name_of(backend, options.backend_tls)}" if _is_encrypted(backend) else "plain"
-    address = {"address": backend.address, "port_value": backend.port}
+def _server_name(backend: Backend, options: EnvoyOptions) -> str:
+    return (_is_encrypted(backend) and options.backend_tls.server_name) or backend.host or backend.address
+
+
+def _endpoint(backend: Backend, options: EnvoyOptions, check: BackendCheck) -> Resource:
+    name = _server_name(backend, options)
+    transport = f"tls {name}" if _is_encrypted(backend) else "plain"
     return {
-        "endpoint": {"address": {"socket_address": address}, "hostname": backend.address},
+        "endpoint": {
+            "address": {"socket_address": {"address": backend.address, "port_value": backend.port}},
+            "health_check_config": {
+                "hostname": check.host or (f"[{name}]" if ":" in name else name),
+                "port_value": check.port or 0,
+            },
+        },
         "load_balancing_weight": backend.weight,
         "metadata": {"filter_metadata": {"envoy.transport_socket_match": {"transport": transport}}},
     }
 
 
-def _name_of(backend: Backend, tls: BackendTls) -> str:
-    return tls.server_name or backend.address
+def _protocol(options: EnvoyOptions) -> Resource:
+    kind = "extensions.upstreams.http.v3.HttpProtocolOptions"
+    version: Resource = {"http_protocol_options": {"enable_trailers": True}}
+    if options.http2:
+        version = {"http2_protocol_options": {}}
+    common = {"idle_timeout": span(_IDLE_SECONDS), "max_headers_count": MOST_FIELDS}
+    return {f"envoy.{kind}": typed(kind, explicit_http_config=version, common_http_protocol_options=common)}
 
 
-def _transports(
-    backends: Sequence[Backend],
-    tls: BackendTls,
-    check: BackendCheck | None,
-    files: Mapping[Path, bytes],
-    authorities: str,
-) -> list[Resource]:
-    """Return the ways to meet a backend, by what an endpoint, or the health check, says that it needs."""
-    ways = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
-    for backend in backends:
-        if _is_encrypted(backend):
-            name = _name_of(backend, tls)
-            ways[f"tls {name}"] = _encryption(name, tls, files, authorities)
-    if check is not None and check.type in ("tls", "https"):
-        validation = {} if check.ca_file is None else {"trusted_ca": inline(files[check.ca_file])}
-        context = {"validation_context": validation} if validation else {}
-        ways["check"] = extension("check", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=context)
-    return [{"name": name, "match": {"transport": name}, "transport_socket": way} for name, way in ways.items()]
-
-
-def _encryption(name: str, tls: BackendTls, files: Mapping[Path, bytes], authorities: str) -> Resource:
-    is_address = _is_literal(name)
-    common: Resource = {}
-    if tls.verify:
-        matcher = {"san_type": "IP_ADDRESS" if is_address else "DNS", "matcher": {"exact": name}}
-        common["validation_context"] = {
-            "trusted_ca": {"filename": authorities} if tls.ca_file is None else inline(files[tls.ca_file]),
-            "match_typed_subject_alt_names": [matcher],
-        }
-    if tls.cert_file is not None:
-        key = files[tls.key_file or tls.cert_file]
-        common["tls_certificates"] = [{"certificate_chain": inline(files[tls.cert_file]), "private_key": inline(key)}]
-    sni = {} if is_address else {"sni": name}
-    return extension("tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=common, **sni)
-
-
-def _health_check(check: BackendCheck) -> Resource:
+def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
+    """Return the check. Unless it is given a transport, it takes that of the requests to each backend."""
     said: Resource = {
         "interval": span(check.interval),
         "no_traffic_interval": span(check.interval),
         "timeout": span(check.timeout),
         "healthy_threshold": check.rise,
         "unhealthy_threshold": check.fall,
-        "transport_socket_match_criteria": {"transport": "check" if check.type in ("tls", "https") else "plain"},
+        "reuse_connection": False,
     }
-    if check.type in ("http", "https"):
-        first, end = (200, 400) if check.status is None else (check.status, check.status + 1)
-        return {**said, "http_health_check": {"path": check.path, "expected_statuses": [{"start": first, "end": end}]}}
-    return {**said, "tcp_health_check": {}}
+    expected = [{"text": check.expected_bytes.hex()}] if check.expected_bytes else []
+    if check.type in ("tcp", "tls"):
+        sent = {"send": {"text": check.sent_bytes.hex()}} if check.sent_bytes else {}
+        return {**said, "tcp_health_check": {**sent, "receive": expected}}
+    first, end = (200, 400) if check.status is None else (check.status, check.status + 1)
+    request = {
+        "path": check.path,
+        "expected_statuses": [{"start": first, "end": end}],
+        "retriable_statuses": [{"start": 100, "end": 600}],  # else one bad status counts for all of `fall`
+        "receive": expected,
+        "response_buffer_size": _ANSWER_BYTES,
+        "codec_client_type": "HTTP2" if is_h2 else "HTTP1",
+    }
+    return {**said, "http_health_check": request}

@@ -7,6 +7,9 @@ from typing import Any
 #: Any: a JSON value; Envoy itself knows the shape.
 Resource = dict[str, Any]
 
+#: Header fields of one message. Envoy's default of 100 is less than `proxy: http` passes.
+MOST_FIELDS = 1024
+
 
 def typed(kind: str, **fields: Any) -> Resource:
     """Return a message of the type `envoy.KIND`."""

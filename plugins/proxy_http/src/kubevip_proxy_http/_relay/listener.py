@@ -4,18 +4,17 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane.worker import WATCH_ALL, BalancedListener, Probe, ProbeSettings
+from kubevip_dataplane.worker import WATCH_ALL, BalancedListener, Probe, ProbeSettings, Tally
 from kubevip_proxy_http._relay.client import Client
 from kubevip_proxy_http._relay.server import Server
 from kubevip_proxy_http._relay.settings import HttpSettings
-from kubevip_proxy_http._relay.tally import Tally
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import Callable, Collection, Sequence
     from ssl import SSLContext
 
-    from kubevip_dataplane.worker import Message, Notices, Origin, Socket, Target, Workshop
+    from kubevip_dataplane.worker import Message, Notices, Socket, Target, Workshop
     from kubevip_proxy_http._relay.access_log import AccessLog
     from kubevip_proxy_http._relay.certificates import Certificates
 
@@ -63,7 +62,7 @@ class HttpListener(BalancedListener[HttpSettings]):
             self.log = AccessLog(shop.loop, *settings.access_log)
         super().__init__(shop, listening, targets, settings, notices)
 
-    def new_connection(self, client: Socket, host: str, origin: Origin | None) -> Client:
+    def new_connection(self, client: Socket, host: str) -> Client:
         """Return the connection of a client that was accepted."""
         return Client(self, client, host)
 

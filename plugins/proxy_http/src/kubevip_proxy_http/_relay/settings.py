@@ -47,6 +47,7 @@ class HttpSettings(Settings):
         self.cookie = AffinityCookie(wire["cookieAffinity"].encode()) if wire["cookieAffinity"] else None
         self.routes = _routes(wire)
         """Decides where each request goes; None: to any backend."""
+        self.routed = frozenset[str](name for route in wire["routes"] for name in route["backends"])
         self.request_edits, self.response_edits = _edits(wire["requestHeaders"]), _edits(wire["responseHeaders"])
         self.latency_bounds = tuple(map(float, wire["latencyBounds"]))
         self.trusts = _members_of(wire["trustedProxies"])

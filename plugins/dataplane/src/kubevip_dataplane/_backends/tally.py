@@ -26,6 +26,12 @@ class Tally:
         self._by_latency[bisect_left(self._bounds, seconds)] += 1
         self._seconds += seconds
 
+    def count_many(self, status: int, seconds: float, times: int) -> None:
+        """Count several responses that are alike."""
+        self._by_digit[status // 100] += times
+        self._by_latency[bisect_left(self._bounds, seconds)] += times
+        self._seconds += seconds * times
+
     def absorb(self, other: Tally) -> None:
         """Add the counts of `other`."""
         self._by_digit = list(map(add, self._by_digit, other._by_digit))

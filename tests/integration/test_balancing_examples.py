@@ -1,0 +1,247 @@
+"""The examples of docs/load-balancing.md work as they are written.
+
+Whole files run in a real daemon, with an election of one node and servers that answer as Patroni and Vault document it.
+The checks of databases meet the real ones, where these are installed.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import socket
+import subprocess
+import sys
+import threading  # noqa: TID251 -- servers beside clients that block
+import time
+from contextlib import ExitStack, contextmanager, suppress
+from http.client import HTTPConnection, HTTPException
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import pytest
+import yaml
+from tests.plugins.proxy_http.authority import Authority
+
+from kubevip import BackendCheck, Section, structure
+from kubevip.testing import free_port
+from kubevip_dataplane._control.serving import wire_check
+from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.network import SUBNET, open_network
+
+ROOT = Path(__file__).parents[2]
+VIP, BACKENDS = "10.77.0.75", ("10.77.0.81", "10.77.0.82", "10.77.0.83")
+
+
+def until(see, wanted):
+    end, seen = time.monotonic() + 90, None
+    while seen != wanted and time.monotonic() < end:
+        with suppress(OSError, HTTPException):
+            seen = see()
+        time.sleep(0.05)  # noqa: TID251 -- no loop runs here
+    assert seen == wanted
+
+
+def serve(address, port, answer, context=None):
+    """Answer each request with the status and text that `answer(address, request)` returns."""
+
+    class Handler(BaseHTTPRequestHandler):
+        protocol_version = "HTTP/1.1"
+
+        def do_GET(self):
+            status, text = answer(address, self)
+            self.send_response(status)
+            self.send_header("Content-Length", str(len(text)))
+            self.end_headers()
+            self.wfile.write(text.encode())
+
+        do_LIST = do_GET  # noqa: N815
+
+        def log_message(self, *_): ...
+
+    class Server(ThreadingHTTPServer):
+        def server_bind(self):  # without a lookup of its own name
+            self.socket.bind(self.server_address)
+
+        def handle_error(self, *_): ...
+
+    server = Server((address, port), Handler)
+    if context is not None:
+        server.socket = context.wrap_socket(server.socket, server_side=True, do_handshake_on_connect=False)
+    threading.Thread(target=server.serve_forever, daemon=True).start()
+
+
+def connect(port, authority=None, name=None):
+    connection = HTTPConnection(name or VIP)
+    connection.sock = socket.create_connection((VIP, port), 20)
+    if authority is not None:
+        connection.sock = authority.client().wrap_socket(connection.sock, server_hostname=name)
+    return connection
+
+
+def ask(connection, path="/", method="GET"):
+    connection.request(method, path)
+    response = connection.getresponse()
+    return response.status, response.read().decode(), response.headers
+
+
+@contextmanager
+def running(example, folder):
+    """Run an example on a host that has its backends' addresses as well; the body runs on that host."""
+    text = (ROOT / "examples" / example).read_text().replace("192.168.", "10.77.").replace("/etc/kubevip", str(folder))
+    (folder / example).write_text(yaml.safe_dump({**yaml.safe_load(text), "elections": {"single": {}}}))
+    with open_network() as network:
+        host = network.add_host("n1", SUBNET[70])
+        command = [sys.executable, "-m", "kubevip_keeper", "run", "--config", str(folder / example)]
+        command += ["--node", "n1", "--state-dir", str(folder / "state")]
+        daemon = Daemon(host=host, arguments=command, log=folder / "log", environment=dict(os.environ))
+        with host.entered():
+            for address in BACKENDS:
+                subprocess.run(["ip", "address", "add", f"{address}/32", "dev", "e0"], check=True)
+            daemon.start()
+            try:
+                yield
+            finally:
+                daemon.kill()
+                print((folder / "log").read_text(), file=sys.stderr)
+
+
+@pytest.mark.netns
+def test_clients_follow_patronis_primary(tmp_path):
+    primary = [BACKENDS[0]]
+
+    def api(address, request):
+        return 200 if (request.path == "/primary") == (address == primary[0]) else 503, ""
+
+    def who(port):
+        return {ask(connect(port))[1] for _ in range(6)}
+
+    def is_cut(connection):
+        with suppress(ConnectionError):
+            return not ask(connection)
+        return True
+
+    def body():
+        with running("patroni.yaml", tmp_path):
+            for address in BACKENDS:
+                serve(address, 8008, api)
+                serve(address, 5432, lambda address, _: (200, address))
+            until(lambda: (who(5000), who(5001) <= {*BACKENDS[1:]}), ({BACKENDS[0]}, True))
+            session = connect(5000)
+            assert ask(session)[1] == BACKENDS[0]
+            primary[0] = BACKENDS[1]
+            until(lambda: is_cut(session), True)
+            until(lambda: who(5000), {BACKENDS[1]})
+
+    sandbox.call(body)
+
+
+@pytest.mark.netns
+def test_requests_reach_vaults_active_node(tmp_path):
+    authority, name = Authority(tmp_path), "vault.example.org"
+    context, health = authority.server(name), dict(zip(BACKENDS, (429, 200, 503), strict=True))
+
+    def vault(address, request):
+        return (health[address], "") if request.path == "/v1/sys/health" else (200, f"{request.command} {address}")
+
+    def listed():
+        return {ask(connect(8200, authority, name), "/v1/secret", "LIST")[1] for _ in range(6)}
+
+    def body():
+        with running("vault.yaml", tmp_path):
+            for address in BACKENDS:
+                serve(address, 8200, vault, context)
+            until(listed, {f"LIST {BACKENDS[1]}"})
+
+    sandbox.call(body)
+
+
+@pytest.mark.netns
+def test_site_redirects_routes_and_edits(tmp_path):
+    authority, name = Authority(tmp_path), "www.example.org"
+    authority.issue(name)
+
+    def site(address, request):
+        if request.path == "/healthz":
+            return 200, "ok" if request.headers["Host"] == name else "unknown site"
+        return 200, f"{request.server.server_address[1]} {request.path} {request.headers['X-Forwarded-Port']}"
+
+    def secure(path):
+        return ask(connect(443, authority, name), path)
+
+    def body():
+        with running("site.yaml", tmp_path):
+            for address, port in zip(BACKENDS, (8080, 8080, 9000), strict=True):
+                serve(address, port, site)
+            until(lambda: [secure(it)[1] for it in ("/a", "/api/b?c")], ["8080 /a 443", "9000 /b?c 443"])
+            headers = secure("/")[2]
+            assert (headers["Strict-Transport-Security"], headers["Server"]) == ("max-age=31536000", None)
+            assert secure("/api/../admin")[0] == 403
+            status, _, headers = ask(connect(80, name=name), "/a?b")
+            assert (status, headers["Location"]) == (301, f"https://{name}/a?b")
+            command = [sys.executable, "-m", "kubevip_keeper", "status", "--check", "--state-dir", tmp_path / "state"]
+            until(lambda: subprocess.run(command, check=False).returncode, 0)
+
+    sandbox.call(body)
+
+
+# Databases
+
+
+def check_from_guide(heading, port):
+    """Return the result of the check that the guide has under `heading`: "" if it passes."""
+    block = re.search(rf"(?s)### {heading}\n.*?```yaml\n(.*?)```", (ROOT / "docs/load-balancing.md").read_text())[1]
+    check = structure(Section(provider="test", data=yaml.safe_load(block)["healthCheck"]), BackendCheck)
+    loop, results = Loop(), []
+    Probe(loop, ProbeSettings(wire_check(check)), Target("db", "127.0.0.1", port), results.append).begin()
+    while not results:
+        loop.turn(0.1)
+    return results[0]
+
+
+@contextmanager
+def database(*commands):
+    """Run the commands in a new folder, and leave the last one running; PostgreSQL and MySQL refuse to be root."""
+    if missing := [command[0] for command in commands if not shutil.which(command[0])]:
+        pytest.skip(f"{missing[0]} is not installed")
+    with TemporaryDirectory() as folder, ExitStack() as stack:
+        os.chmod(folder, 0o777)
+        how = {"cwd": folder, "user": "nobody" if os.geteuid() == 0 else None}
+        *before, last = [[word.replace("FOLDER", folder) for word in command] for command in commands]
+        for command in before:
+            subprocess.run(command, check=True, **how)
+        stack.callback(stack.enter_context(subprocess.Popen(last, **how)).terminate)
+        yield
+
+
+def test_check_of_redis_passes_on_the_primary_alone():
+    port = free_port()
+    with database(["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", ""]):
+        until(lambda: check_from_guide("Redis", port), "")
+        with socket.create_connection(("127.0.0.1", port)) as admin:
+            admin.sendall(b"REPLICAOF 127.0.0.1 %d\r\n" % free_port())
+            until(lambda: check_from_guide("Redis", port), "its answer lacks 'role:master'")
+
+
+@pytest.mark.slow
+def test_check_of_postgresql_passes():
+    port = free_port()
+    make = ["initdb", "--no-sync", "-U", "postgres", "-A", "trust", "FOLDER/data"]
+    with database(make, ["postgres", "-D", "FOLDER/data", "-k", "FOLDER", "-h", "127.0.0.1", "-p", str(port)]):
+        until(lambda: check_from_guide("PostgreSQL", port), "")
+
+
+@pytest.mark.slow
+@pytest.mark.timeout(300)
+def test_check_of_mysql_passes():
+    port, mysqld = free_port(), ["mysqld", "--no-defaults", "--datadir=FOLDER/data"]
+    listen = ["--bind-address=127.0.0.1", f"--port={port}", "--socket=FOLDER/socket", "--mysqlx=0"]
+    with database(
+        [*mysqld, "--initialize-insecure"],
+        [shutil.which("sh"), "-c", "echo 'CREATE USER kubevip;' > init.sql"],
+        [*mysqld, *listen, "--init-file=FOLDER/init.sql"],
+    ):
+        until(lambda: check_from_guide("MySQL", port), "")

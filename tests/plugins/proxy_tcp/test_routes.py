@@ -1,0 +1,130 @@
+"""Routes by the server name of TLS, and clients behind another proxy; real sockets, time set by hand."""
+
+from __future__ import annotations
+
+import ssl
+from contextlib import suppress
+from random import Random
+
+import pytest
+
+from kubevip_dataplane._tcp.client_hello import MOST_BYTES, HelloReader
+from kubevip_dataplane._tcp.routed import HELLO_SECONDS
+from kubevip_dataplane.worker import encode_header
+from kubevip_proxy_tcp._config import Route, TcpOptions
+
+from .bench import Server
+
+CLIENT, FRONT = ("192.0.2.7", 40000), ("192.0.2.1", 443)
+
+
+def hello_for(name):
+    """Return the first bytes of a real client of TLS."""
+    context, sent = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.MemoryBIO()
+    context.check_hostname = False
+    with suppress(ssl.SSLWantReadError):
+        context.wrap_bio(ssl.MemoryBIO(), sent, server_hostname=name).do_handshake()
+    return sent.read()
+
+
+def routed(make_bench, **options):
+    servers = {name: Server() for name in ("shop.example.org", "*.example.org", "")}
+    routes = [{"serverName": name, "backends": [it.target().key]} for name, it in servers.items() if name]
+    return make_bench([*servers.values()], routes=routes, **options), servers
+
+
+@pytest.mark.parametrize(
+    ("name", "route"),
+    [
+        ("Shop.example.org", "shop.example.org"),
+        ("a.b.example.org", "*.example.org"),
+        ("example.org", ""),
+        (None, ""),
+    ],
+)
+def test_server_name_chooses_the_backend(make_bench, name, route):
+    bench, servers = routed(make_bench)
+    client, hello = bench.client(), hello_for(name)
+    client.send(hello[:20])
+    bench.settle()
+    client.send(hello[20:])
+    taken = bench.taken(servers[route])
+    client.send(b"more")
+    assert bench.read(taken, len(hello) + 4) == hello + b"more"
+    taken.send(b"back")
+    assert bench.read(client, 4) == b"back"
+    bench.advance(HELLO_SECONDS)
+    assert all(bench.is_quiet(server.listening) for server in servers.values())
+
+
+def test_other_protocols_go_to_backends_without_a_route(make_bench):
+    bench, servers = routed(make_bench)
+    bench.client().send(b"SSH-2.0\r\n")
+    assert bench.read(bench.taken(servers[""]), 9) == b"SSH-2.0\r\n"
+    bench.client()  # it waits for the server to speak first
+    bench.until(lambda: bench.connections() == 2)
+    bench.advance(HELLO_SECONDS)
+    bench.taken(servers[""])
+
+
+def test_client_that_leaves_within_its_hello_is_forgotten(make_bench):
+    bench, _ = routed(make_bench)
+    (client := bench.client()).send(hello_for("shop.example.org")[:20])
+    bench.until(lambda: bench.connections() == 1)
+    client.close()
+    bench.until(lambda: bench.connections() == 0)
+    bench.advance(HELLO_SECONDS)
+
+
+def test_hello_is_read_in_any_records_and_pieces():
+    message = hello_for("shop.example.org")[5:]
+    records = b"".join(b"\x16\x03\x01\0\1" + message[at : at + 1] for at in range(len(message)))
+    reader = HelloReader()
+    said = [reader.feed(records[at : at + 1]) for at in range(len(records))]
+    assert said == [None] * (len(records) - 1) + ["shop.example.org"]
+
+
+def test_no_hello_breaks_the_reader_or_has_no_end():
+    rng, hello = Random(3), hello_for("shop.example.org")
+    for _ in range(2000):
+        changed = bytearray(hello)
+        for _ in range(3):
+            changed[rng.randrange(200)] = rng.randrange(256)
+        assert HelloReader().feed(bytes(changed) + b"\x16" * MOST_BYTES) is not None
+
+
+def test_routes_that_cannot_work_are_refused():
+    with pytest.raises(ValueError, match="expected a name like"):
+        Route(server_name="shop.example.org:443", backends=("a:1",))
+    with pytest.raises(ValueError, match="a has 2 routes"):
+        TcpOptions(routes=tuple(Route(server_name=name, backends=("a:1",)) for name in "aA"))
+
+
+def test_source_ranges_judge_the_client_of_a_proxy(make_bench):
+    server = Server()
+    for ranges, is_served in ((["192.0.2.0/24"], True), (["127.0.0.0/8"], False)):
+        bench = make_bench([server], sourceRanges=ranges, proxyProtocolFrom=["127.0.0.0/8"])
+        (client := bench.client()).send(encode_header("v1", CLIENT, FRONT))
+        assert bench.taken(server) if is_served else bench.end_of(client) == "RST"
+
+
+def test_proxy_header_is_passed_on_whole(make_bench):
+    """With both addresses and ports, and in version 2 with its extensions; here together with a route."""
+    plain, extension = encode_header("v2", CLIENT, FRONT), b"\x02\0\4shop"
+    header, hello = plain[:15] + bytes([12 + len(extension)]) + plain[16:] + extension, hello_for("shop.example.org")
+    for version, passed in (("v2", header), ("v1", b"PROXY TCP4 192.0.2.7 192.0.2.1 40000 443\r\n")):
+        bench, servers = routed(make_bench, proxyProtocol=version, proxyProtocolFrom=["127.0.0.0/8"])
+        bench.client().send(header + hello)
+        assert bench.read(bench.taken(servers["shop.example.org"]), len(passed + hello)) == passed + hello
+
+
+@pytest.mark.parametrize("closes", [True, False])
+def test_failed_check_ends_connections_only_if_asked(make_bench, closes):
+    server = Server()
+    bench = make_bench([server], closeConnections=closes)
+    client, _ = bench.pair(server)
+    bench.settle()
+    ill = server.target()
+    ill.illness = "it answered 503"
+    bench.listener.set_backends([ill], 10.0)
+    assert bench.end_of(client) == "RST" if closes else bench.is_quiet(client)
