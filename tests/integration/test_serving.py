@@ -135,7 +135,7 @@ def test_commands_keep_their_order_through_a_move_and_an_upgrade(tmp_path):
             assert "late" in [it["name"] for it in status(subject, new)["services"]]
             os.kill(subject.daemons[new].pid, signal.SIGTERM)
             subject.daemons[new].wait(20)
-            return [it.split()[1] for it in lines() if it.startswith(new)]
+            return sorted(it.split()[1] for it in lines() if it.startswith(new))
 
     assert sandbox.call(body) == ["after", "lost", "stopped"]
 

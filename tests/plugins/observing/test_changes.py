@@ -26,13 +26,10 @@ class Node:
         self.told, self.seconds, self.error = [], 0, None
 
     async def status(self):
-        vips = [
-            {"group": g, "address": "192.0.2.1", "is_held": h == "n1", "holder": h} for g, h in self.holders.items()
-        ]
-        return {
-            "vips": vips,
-            "groups": [{"name": g, "fitness": self.fitness} for g in self.holders if self.is_standing],
-        }
+        held = self.holders.items()
+        vips = [{"group": g, "address": "192.0.2.1", "is_held": h == "n1", "holder": h} for g, h in held]
+        groups = [{"name": g, "fitness": self.fitness, "is_leading": h == "n1", "leader": h} for g, h in held]
+        return {"node": "n1", "vips": vips, "groups": groups if self.is_standing else []}
 
     async def deliver(self, change):
         await sleep(self.seconds)

@@ -32,6 +32,9 @@ _PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness
 #: The pause before a look, in which a takeover ends; and the longest time before the first look.
 SETTLE_SECONDS, FIRST_LOOK_SECONDS = 0.02, 1.0
 
+#: A look at thousands of groups is long work. The rest after it is so many times as long, to leave time for takeovers.
+REST_FACTOR, LONGEST_REST_SECONDS = 5.0, 10.0
+
 #: How long the remaining changes may take when the observer closes. The keeper gives a whole stop 10 s.
 CLOSE_SECONDS = 5.0
 
@@ -79,17 +82,23 @@ def read_groups(status: Mapping[str, object]) -> dict[str, GroupState]:
         group = groups.get(name, {})
         if group.get("is_witness"):
             continue
-        held = next((vip for vip in own if vip.get("is_held")), None)
+        # When the leadership has ended the addresses are silent, although thousands take seconds to leave the status.
+        held = next((vip for vip in own if vip.get("is_held") and group.get("is_leading")), None)
         fitness = number(group, "fitness")
         states[name] = GroupState(
             addresses=tuple(sorted(text(vip, "address") for vip in own)),
             is_held=held is not None,
             fitness=100 if fitness is None else int(fitness),
-            holder=text(held or own[0], "holder"),
+            holder=text(held, "holder") if held else _other_holder(status, group),
             reason=text(group, "problem") or text(held or {}, "why"),
             is_standing=name in groups,
         )
     return states
+
+
+def _other_holder(status: Mapping[str, object], group: Mapping[str, object]) -> str:
+    leader = text(group, "leader")
+    return "" if leader == text(status, "node") else leader
 
 
 def compare(before: GroupState | None, now: GroupState) -> Iterator[tuple[EventName, GroupState]]:
@@ -168,7 +177,9 @@ class GroupChanges:
                 await self._is_prompted.wait()
             await sleep(SETTLE_SECONDS)
             self._is_prompted = Event()
+            began = current_time()
             await self._look(is_last=False)
+            await sleep(min(REST_FACTOR * (current_time() - began), LONGEST_REST_SECONDS))
             patience = FIRST_LOOK_SECONDS if self._resuming else None
 
     async def _look(self, *, is_last: bool) -> None:
