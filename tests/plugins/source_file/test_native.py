@@ -512,3 +512,25 @@ def test_udp_takes_the_options_of_nft_without_naming_it() -> None:
 
 def test_load_balancer_that_only_redirects_needs_no_backends() -> None:
     assert balancer_with("type: http, http: {redirectToHttps: true}").backends == ()
+
+
+@pytest.mark.parametrize(
+    ("text", "advice"),
+    [
+        ("apiVersion: v1\nkind: ConfigMap\ndata: {cidr-default: 192.168.0.200/29}", "these are address pools"),
+        ("data: {range-global: 192.168.0.10-192.168.0.20}", "these are address pools"),
+        ("cidr-default: 192.168.0.200/29", "these are address pools"),
+        (
+            "loadBalancers: [{name: a, type: tcp, port: 1, bindTo: all, backends: [{address: 192.0.2.1, port: 1}]}]",
+            'add "apiVersion: kubevip/v1": "bindTo" is a key of that format',
+        ),
+        (
+            "loadBalancers: [{name: a, type: tcp, port: 1, bindToVip: true, backends: [{url: 'http://a'}]}]",
+            "add `vip: ADDRESS` at the top",
+        ),
+    ],
+)
+def test_fragment_gets_advice_that_fits_it(text: str, advice: str) -> None:
+    with pytest.raises(ConfigError) as refused:
+        read(text)
+    assert [advice in problem.message for problem in refused.value.problems] == [True]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -52,7 +53,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     for vip in outlook.vips[:MOST_ASKED]:
         device = outlook.devices.get(vip.name, "")
         if len(hardware.get(device, b"")) == 6:
-            findings += await _duplicates(vip, device, hardware[device], outlook)
+            findings += await _duplicates(vip, device, hardware, outlook)
     return findings
 
 
@@ -60,11 +61,15 @@ def _rights(announcer: str, *needed: int) -> Iterator[Finding]:
     try:
         require(announcer, *needed)
     except NotPermittedError as error:
-        yield Finding(
-            fact=str(error).partition(":")[0].removeprefix(f"announcer {announcer} "),
-            consequence="a daemon with these rights ends with status 77; that of the unit has what it needs",
-            remedy="run `kubevip doctor` as the daemon's user, or as root",
-        )
+        lack = str(error).partition(":")[0].removeprefix(f"announcer {announcer} ")
+        if os.geteuid():  # a user's shell says nothing of what a unit grants to that user
+            yield Finding(fact=f"{lack}; a daemon that is not root gets it by AmbientCapabilities= in its unit")
+        else:
+            yield Finding(
+                fact=lack,
+                consequence="a daemon with these rights ends with status 77",
+                remedy="grant the capability to this container, or in the unit's CapabilityBoundingSet=",
+            )
 
 
 def _fence() -> Finding:
@@ -137,9 +142,11 @@ def _shares_subnet(outlook: Outlook, name: str, other: Interface) -> bool:
     )
 
 
-async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outlook: Outlook) -> Sequence[Finding]:
+async def _duplicates(vip: VirtualIP, device: str, hardware: Mapping[str, bytes], outlook: Outlook) -> Sequence[Finding]:
+    """Say which other machines answer for an address; `hardware` has the addresses of this machine's devices."""
+    own = {show(address) for address in hardware.values()}
     try:
-        answers = await _ask(vip.address, device, hardware_address)
+        answers = [it for it in await _ask(vip.address, device, hardware[device]) if it not in own]
     except OSError as error:
         return [Finding(fact=f"{device} was not asked who has {vip.address}: {error.strerror}")]
     who = ", ".join(answers)

@@ -21,6 +21,11 @@ _ONLY_NATIVE = frozenset({*KINDS, "cluster", "groups", "virtualIPs"})
 #: And those that only the original one has, in lower case.
 _ONLY_ORIGINAL = frozenset(key.lower() for key in KEYS[()]) - {"loadbalancers"}
 
+_POOLS_ADVICE = (
+    "these are address pools, which belong into the cluster's ConfigMap kube-system/plndr and not into a "
+    "configuration: apply that with kubectl, and `kubevip pools` shows what is wrong with them"
+)
+
 
 def read_format(
     data: Mapping[str, object], places: Places, environment: Mapping[str, str]
@@ -40,7 +45,11 @@ def read_format(
             f"expected {API_VERSION}, got {str(version)[:60]!r}; a file without this key is of kube-vip's own format"
         )
         raise ConfigError([places.problem(message, "apiVersion")])
+    if _has_pools(data):
+        raise ConfigError([places.problem(_POOLS_ADVICE, next(iter(data)))])
     native = next((key for key in data if key in _ONLY_NATIVE), None)
+    if native is None and any("bindTo" in it for it in _mappings(data.get("loadBalancers"))):
+        native = "bindTo"
     if native is None or not _ONLY_ORIGINAL.isdisjoint(key.lower() for key in data):
         return read_original(data, places, environment)
     mistyped = next((key for key in data if key.lower() == "apiversion"), None)
@@ -60,9 +69,17 @@ def read_format(
     raise ConfigError((missing, *problems), desired)
 
 
+def _has_pools(data: Mapping[str, object]) -> bool:
+    """Return whether this is the ConfigMap of address pools, or a part of it."""
+    tables = (data, *_mappings(data.get("data")))
+    return any(str(key).startswith(("cidr-", "range-")) for table in tables for key in table)
+
+
 def _of_kubernetes(data: Mapping[str, object]) -> str:
     """Say what to do with an object of Kubernetes."""
     kind = str(data["kind"])[:60]
+    if kind == "ConfigMap" and _has_pools(data):
+        return _POOLS_ADVICE
     if kind == "ConfigMap":
         return "this is a ConfigMap of Kubernetes, not a configuration: save the text below its `data` as a file"
     containers = [it for it in _mappings(data) if "kube-vip" in str(it.get("image", ""))]

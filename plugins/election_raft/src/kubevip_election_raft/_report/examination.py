@@ -38,7 +38,8 @@ async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
     if priority := priority_for(config):
         is_real_time = _has_real_time(priority, outlook)
         timing = timing if is_real_time else timing_without_real_time(config)
-        findings.append(_scheduling(config, is_real_time=is_real_time))
+        if is_real_time or outlook.status is not None or os.geteuid() == 0:  # a unit may grant a user more than a shell
+            findings.append(_scheduling(config, is_real_time=is_real_time))
     late = await best_of(measure_late_seconds, lambda seconds: seconds <= timing.slack_seconds / 2)
     findings = [await _disk(timing, outlook), _timers(timing, late), *findings]
     own = next((member for member in config.members if member.name == outlook.node_name), None)
