@@ -21,6 +21,8 @@ from kubevip._contract.machine import read_machine
 from kubevip.errors import ConfigError
 
 if TYPE_CHECKING:
+    from pathlib import Path
+
     from kubevip._config.loading import Loaded
     from kubevip._config.options import Options
     from kubevip._plugins.registry import PluginRegistry
@@ -75,17 +77,7 @@ class LastGood:
         with suppress(OSError):
             if self.path.read_bytes() == text:
                 return
-        new = self.path.with_suffix(".new")
-        with open(new, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self.path)
-        folder = os.open(self.path.parent, os.O_RDONLY)
-        try:
-            os.fsync(folder)
-        finally:
-            os.close(folder)
+        save_file(self.path, text)
 
     def _is_refused(self, loaded: Loaded, kept: Loaded) -> bool:
         machine = read_machine()
@@ -95,3 +87,21 @@ class LastGood:
                 judge_change = ChangeJudge(options=self._options, registry=self._registry, node=node)
                 return bool(judge_change((loaded.base,), loaded.file, kept.file))
         return bool(judge((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet
+
+
+def save_file(path: Path, content: bytes) -> None:
+    """Replace a file of the state directory in one step, readable for this user alone; return when it is on disk.
+
+    :raises OSError: when the disk refuses; the old file stays.
+    """
+    new = path.with_suffix(".new")
+    with open(new, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
+    new.replace(path)
+    folder = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(folder)
+    finally:
+        os.close(folder)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import logging
-import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, move_on_after, to_thread
 
+from kubevip._config.last_good import save_file
 from kubevip._contract.drained import MOST_BACKENDS, DrainedBackends
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.errors import ControlError
@@ -46,7 +46,9 @@ class BackendDrain:
             names = self.drained.names
             try:
                 if text != self._saved.value:
-                    await to_thread.run_sync(self._save, text, limiter=limiter, abandon_on_cancel=True)
+                    await to_thread.run_sync(
+                        save_file, self._path, text.encode(), limiter=limiter, abandon_on_cancel=True
+                    )
                     self._saved.set(text)
             except OSError as error:
                 logger.error("cannot write %s: %s", self._path, error.strerror)
@@ -73,13 +75,6 @@ class BackendDrain:
         if saving.cancelled_caught:
             said.append(f"{self._path} could not be written: this node may forget it at a restart")
         return ". ".join(said)
-
-    def _save(self, text: str) -> None:
-        with open(new := self._path.with_suffix(".new"), "w") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        new.replace(self._path)
 
 
 def _list(names: Collection[str]) -> str:
