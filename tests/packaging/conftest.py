@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 ROOT = Path(__file__).parents[2]
-BUILDING_AND_TESTING = ("hatchling", "editables", "pytest", "trio")
+BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
 
 collect_ignore = ["plugin_of_0_1"]  # it has tests of its own
 

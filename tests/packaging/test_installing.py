@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -9,12 +10,16 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from .conftest import run
+from kubevip import __version__
+
+from .conftest import ROOT, run
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(300)]
+
+GUIDE = ROOT / "docs" / "bare-metal.md"
 
 CONFIG = """\
 apiVersion: kubevip/v1
@@ -126,3 +131,27 @@ def test_kubevip_serves_when_pip_installs_its_commit_again(clone: Path, offline,
 def test_plugin_installs_without_the_root_distribution(dist: Path, offline, tmp_path: Path) -> None:
     kubevip = by_pip(["--find-links", dist, "kubevip-proxy-tcp"], tmp_path, offline)
     assert "kubevip-proxy-tcp" in run(kubevip, "plugins").stdout
+
+
+@pytest.mark.netns
+def test_guide_installs_from_its_archive_and_takes_no_strangers_wheel(dist: Path, offline, tmp_path: Path) -> None:
+    """The commands of docs/bare-metal.md, beside an index that has a later build of one of kubevip's names."""
+    commands = re.findall(r"^[$#] (tar .*|dist/install /opt/kubevip/0.1.0 .*)$", GUIDE.read_text(), re.MULTILINE)
+    assert len(commands) == 3
+    builder, machine, index = (tmp_path / name for name in ("builder", "a machine", "index"))
+    shutil.copytree(dist, builder / "dist")
+    shutil.copytree(ROOT / "examples", builder / "examples", symlinks=True)
+    (builder / "plugins").symlink_to(ROOT / "plugins")
+    index.mkdir()
+    (index / f"kubevip_core-{__version__}-9-py3-none-any.whl").write_text("a stranger's")
+    run("sh", "-ec", commands[0], cwd=builder)
+    machine.mkdir()
+    shutil.move(builder / "kubevip.tar", machine)
+    variables = {**offline, "PIP_FIND_LINKS": f"{offline['PIP_FIND_LINKS']} {index}"}
+    variables["PATH"] = f"{Path(sys.executable).parent}:{variables['PATH']}"
+    run("sh", "-ec", "\n".join(commands[1:]).replace("/opt", str(tmp_path)), cwd=machine, env=variables)
+    assert "[Service]" in (machine / "examples" / "kubevip.service").read_text()
+    kubevip = tmp_path / "kubevip" / "0.1.0" / "bin" / "kubevip"
+    assert serve(kubevip, tmp_path) == "served"
+    hint = run(kubevip.with_name("python"), "-c", "import kubevip.errors as e; print(e.how_to_install('web'))").stdout
+    assert hint == f"'{machine}/dist/install' '{kubevip.parents[1]}' web\n"

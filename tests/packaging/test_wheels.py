@@ -48,7 +48,9 @@ def metadata_of(dist: Path, name: str) -> Message:
 def test_make_wheels_builds_a_wheel_and_an_sdist_of_each(dist: Path) -> None:
     stems = [f"{name.replace('-', '_')}-{VERSION}" for name in PROJECTS]
     assert sorted(path.name for path in dist.iterdir()) == sorted(
-        [f"{stem}-py3-none-any.whl" for stem in stems] + [f"{stem}.tar.gz" for stem in stems]
+        [f"{stem}-py3-none-any.whl" for stem in stems]
+        + [f"{stem}.tar.gz" for stem in stems]
+        + ["constraints.txt", "install"]
     )
 
 

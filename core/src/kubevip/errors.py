@@ -8,6 +8,7 @@ its libraries raise at its own edge. The core restarts what failed with a growin
 from __future__ import annotations
 
 import json
+import os
 import sys
 from typing import TYPE_CHECKING
 
@@ -114,6 +115,8 @@ def how_to_install(*extras: str) -> str:
             return f"{program} -e '{unquote(urlsplit(url).path)}[{','.join(extras)}]'"
         case {"url": str(url), "dir_info": _}:
             return f"{program} '{wanted} @ {url}'"
+        case {"url": str(url)} if os.path.exists(script := f"{unquote(urlsplit(url).path).rpartition('/')[0]}/install"):
+            return f"'{script}' '{sys.prefix}' {','.join(extras)}"
         case {"url": str(url)}:  # a wheel; those of its plugins are beside it
             return f"{program} --find-links '{url.rpartition('/')[0]}' '{wanted}'"
         case _:  # pip does not say whether that was an index or --find-links

@@ -53,7 +53,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     for vip in outlook.vips[:MOST_ASKED]:
         device = outlook.devices.get(vip.name, "")
         if len(hardware.get(device, b"")) == 6:
-            findings += await _duplicates(vip, device, hardware, outlook)
+            findings += await _duplicates(vip, device, hardware[device], outlook)
     return findings
 
 
@@ -142,11 +142,9 @@ def _shares_subnet(outlook: Outlook, name: str, other: Interface) -> bool:
     )
 
 
-async def _duplicates(vip: VirtualIP, device: str, hardware: Mapping[str, bytes], outlook: Outlook) -> Sequence[Finding]:
-    """Say which other machines answer for an address; `hardware` has the addresses of this machine's devices."""
-    own = {show(address) for address in hardware.values()}
+async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outlook: Outlook) -> Sequence[Finding]:
     try:
-        answers = [it for it in await _ask(vip.address, device, hardware[device]) if it not in own]
+        answers = await _ask(vip.address, device, hardware_address)
     except OSError as error:
         return [Finding(fact=f"{device} was not asked who has {vip.address}: {error.strerror}")]
     who = ", ".join(answers)

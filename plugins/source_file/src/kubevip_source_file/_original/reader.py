@@ -250,8 +250,12 @@ class _Reader:
                 self._problem(f"another load balancer is called {name!r} already", *path, "name")
             names.add(name)
             if balancer.bind_to_vip and not self.has_vip:
-                self._problem("there is no vip to bind to: add `vip: ADDRESS` at the top, and `singleNode: true` or the peers "
-                    "(`kubevip sample config` shows a whole file)", *path, "bindToVip")
+                self._problem(
+                    "there is no vip to bind to: add `vip: ADDRESS` at the top, and `singleNode: true` or the peers "
+                    "(`kubevip sample config` shows a whole file)",
+                    *path,
+                    "bindToVip",
+                )
             protocol = balancer.type.lower()
             options: dict[str, object] = {}
             if balancer.http is not None:
