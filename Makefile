@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster wheels image reference site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster wheels image reference charts site simulate constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -62,7 +62,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 
@@ -80,6 +80,9 @@ image:           ## Build the container image, and write it to dist/kubevip-imag
 
 reference: setup ## Write docs/metrics.md from the code
 	$(BIN)/python tools/reference.py metrics >docs/metrics.md
+
+charts: setup    ## Draw the charts of docs/performance.md from the results of bench-failover, bench-tcp and bench-http
+	$(BIN)/python tools/charts.py build/bench docs/pictures
 
 site: setup      ## Build the documentation as a site into build/site; a broken link is an error
 	@tools/site

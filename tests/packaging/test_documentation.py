@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import inspect
 import re
+import runpy
 import subprocess
 import sys
+from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import attrs
 import pytest
 
-from kubevip import Desired, hookspecs
+from kubevip import Desired, Provider, hookspecs
 from kubevip._config.structuring.conversion import key_of
+from kubevip.testing import FakeAnnouncer, FakeProxy, Recorder, running_app
 from kubevip_keeper._exit_status import BAD_RESULT, NO_DAEMON, NOT_PERMITTED, REFUSED, USAGE
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import environment
@@ -210,3 +213,41 @@ anyio.run(main)
         cwd=tmp_path,
     )
     assert result.returncode == 0, result.stderr
+
+
+@pytest.mark.parametrize(("page", "module"), [("source", "kubevip_inventory"), ("announcer", "kubevip_floating")])
+def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_path: Path) -> None:
+    plugin, test = blocks(f"docs/plugin-{page}.md", "python")
+    assert "kubevip._" not in plugin + test
+    (tmp_path / f"{module}.py").write_text(plugin)
+    checked = (
+        f"\n\ndef test_plugin():\n    import kubevip.testing, {module}\n    kubevip.testing.check_plugin({module})\n"
+    )
+    (tmp_path / "test_it.py").write_text(test + checked)
+    command = [sys.executable, "-m", "pytest", "-q", "-k", "not trio", "-p", "no:cacheprovider"]
+    result = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False, cwd=tmp_path)
+    assert "2 passed" in result.stdout, result.stdout
+
+
+@pytest.mark.anyio
+async def test_source_of_the_guide_feeds_a_running_core(tmp_path: Path) -> None:
+    page, plugin = "docs/plugin-source.md", tmp_path / "plugin.py"
+    plugin.write_text(blocks(page, "python")[0])
+    (tmp_path / "sites.json").write_text(blocks(page, "json")[0])
+    desired, _ = read_configuration(blocks(page, "yaml")[0].replace("/etc", str(tmp_path)).encode(), "c.yaml", {})
+    record = Recorder()
+
+    def fake(name: str, service: object) -> Provider[Any, Any]:
+        empty = attrs.make_class("Empty", [], frozen=True)
+        return Provider(name=name, summary="", config=empty, open=lambda *_: nullcontext(service), protocols=("tcp",))
+
+    async with running_app(
+        desired,
+        state_dir=tmp_path,
+        sources=[runpy.run_path(str(plugin))["INVENTORY"]],
+        announcers=[fake(name, FakeAnnouncer(record, name=name)) for name in ("address", "arp")],
+        proxies=[fake("tcp", FakeProxy(record))],
+    ) as app:
+        status = await app.wait_until(lambda status: any(vip.is_held for vip in status.vips))
+    assert ([str(vip.address) for vip in status.vips], status.problems) == (["192.168.0.80"], ())
+    assert "listen shop" in record.words
