@@ -7,6 +7,7 @@ import pytest
 from tests.cluster.cluster import SERVICES_STATE, SHOP, VIP, documented, pause
 
 MINUTES = float(os.environ.get("MINUTES", "60"))
+#: Three nodes share one or two processors here, so a request buys a fraction of what it buys on a real node.
 SPINNERS = f"""
 apiVersion: apps/v1
 kind: DaemonSet
@@ -20,7 +21,7 @@ spec:
       - name: spin
         image: {SHOP}
         command: [sh, -c, "while :; do :; done"]
-        resources: {{requests: {{cpu: 250m}}}}
+        resources: {{requests: {{cpu: 50m}}}}
 """
 
 
