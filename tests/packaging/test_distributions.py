@@ -192,7 +192,8 @@ def test_constraints_pin_indirect_requirements() -> None:
 def test_packaging_files_name_no_host() -> None:
     files = tracked("*pyproject.toml", "*.txt", "Makefile", "tools", ".ci")
     assert ROOT / "constraints.txt" in files
-    module = re.compile(r"k8s\.io/[a-z-]+")  # the path of a module of Go, which stands for no address
+    # Names that nothing is fetched by: modules of Go, Kubernetes' groups and labels, and images that are built here.
+    module = re.compile(r"\b(k8s|kubernetes)\.io\b|github\.com/onsi/ginkgo|docker\.io/library/kubevip|containerd\.grpc")
     found = [
         f"{file.relative_to(ROOT)}: {match[0]}"
         for file in files
