@@ -38,7 +38,7 @@ def tables(page: str) -> dict[str, list[list[str]]]:
     for heading, text in re.findall(r"^#+ (.*)\n((?:(?!##).*\n)*)", page, re.MULTILINE):
         for first, rows in re.findall(r"^\| (.*?) \|.*\n\|[-|]+\n((?:\|.*\n)+)", text, re.MULTILINE):
             title = first if "`" in first else f"{heading}: {first}"
-            found[title] = [re.split(r" *\| *", row)[1:-1] for row in rows.splitlines()]
+            found.setdefault(title, []).extend(re.split(r" *\| *", row)[1:-1] for row in rows.splitlines())
     return found
 
 
