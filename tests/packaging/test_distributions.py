@@ -192,8 +192,10 @@ def test_constraints_pin_indirect_requirements() -> None:
 def test_packaging_files_name_no_host() -> None:
     files = tracked("*pyproject.toml", "*.txt", "Makefile", "tools", ".ci")
     assert ROOT / "constraints.txt" in files
-    # Names that nothing is fetched by: modules of Go, Kubernetes' groups and labels, and images that are built here.
-    module = re.compile(r"\b(k8s|kubernetes)\.io\b|github\.com/onsi/ginkgo|docker\.io/library/kubevip|containerd\.grpc")
+    # Names that nothing is fetched by: modules of Go, Kubernetes' groups, images that are built here, SVG.
+    module = re.compile(
+        r"\b(k8s|kubernetes)\.io\b|github\.com/onsi/ginkgo|docker\.io/library/kubevip|containerd\.grpc|http://www\.w3\.org"
+    )
     found = [
         f"{file.relative_to(ROOT)}: {match[0]}"
         for file in files
