@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from ipaddress import IPv4Network
 
 import pytest
@@ -163,3 +164,20 @@ def test_source_ranges_believe_no_untrusted_client(make_bench):
     begin(bench, server, b"PROXY TCP4 192.0.2.7 192.0.2.1 1 80\r\n" + GET)
     forged = b"PROXY TCP4 198.51.100.7 192.0.2.1 1 80\r\n" + get(fields=b"X-Forwarded-For: 192.0.2.7\r\n")
     assert own_answer(bench, forged).startswith(b"HTTP/1.1 403 ")
+
+
+def test_pipelined_requests_are_read_as_they_are_answered(make_bench):
+    """The proxy answers these at once, so nothing else would stop it from reading all that the client sends."""
+    bench, count = make_bench(0, redirect_to_https=True), 1500
+    client, received = bench.client(), bytearray()
+    client.sendall(GET * count)
+    bench.until(lambda: bench.connections() == 1)
+    (relayed,) = bench.listener._connections
+
+    def has_all_answers():
+        assert len(relayed.rest) < 10_000
+        with suppress(BlockingIOError):
+            received.extend(client.recv(1 << 20))
+        return received.count(b"HTTPS\n") == count
+
+    bench.until(has_all_answers)

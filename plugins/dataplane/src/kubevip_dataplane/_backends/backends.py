@@ -206,7 +206,6 @@ class Backends:
         now: float,
         tried: Collection[Target] = (),
         client: str = "",
-        *,
         among: Callable[[str], bool] | None = None,
         rather: Callable[[str], bool] | None = None,
     ) -> Target | None:

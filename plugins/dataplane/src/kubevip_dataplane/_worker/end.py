@@ -123,7 +123,7 @@ class End:
         "target",
     )
 
-    def __init__(self, connection: Pair, sock: Stream, shop: Workshop, *, can_splice: bool = True) -> None:
+    def __init__(self, connection: Pair, sock: Stream, shop: Workshop, can_splice: bool = True) -> None:
         self.connection: Pair = connection
         self.sock, self.fd, self._shop = sock, sock.fileno(), shop
         self.other: End | None = None

@@ -20,6 +20,7 @@ _absolute = re.compile(rb"(?i)https?://([^/?#@]+)(/[^#]*|\?[^#]*|)").fullmatch
 _bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
 
 _END = b"\r\n\r\n"
+_NO_FIELDS = Fields()
 
 
 class Request:
@@ -49,16 +50,19 @@ class Response:
 class RequestReader:
     """Reads the heads of the requests of one client; fields that are as before, as most are, cost a comparison."""
 
-    __slots__ = ("_checked", "_fields", "_lines", "_most_bytes")
+    __slots__ = ("_checked", "_fields", "_lines", "_most_bytes", "_request")
 
     def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
         self._most_bytes = most_bytes
         self._checked = 0  # of an incomplete head: one that comes in pieces is searched only once
         self._lines: bytes | None = None
-        self._fields = Fields()
+        self._fields = _NO_FIELDS
+        self._request: Request | None = None
 
     def read(self, data: bytes) -> Request | None:
         """Return the head that `data` begins with; None when more of it is to come, or it begins with an empty line.
+
+        The result is valid until the next call, which may use the same object again.
 
         :raises Refused: with the status for the client.
         """
@@ -93,7 +97,12 @@ class RequestReader:
             raise Refused(400, "no Host")  # RFC 9112 3.2
         if target[0] != 0x2F or b"#" in target:
             target, fields = _origin_form(method, target, fields, lines)
-        return Request(method, target, fields, end + 4, is_1_0)
+        request = self._request
+        if request is None or request.fields is not fields or request.is_1_0 is not is_1_0:
+            request = self._request = Request(method, target, fields, end + 4, is_1_0)
+        else:
+            request.method, request.target, request.size = method, target, end + 4
+        return request
 
 
 class ResponseReader:

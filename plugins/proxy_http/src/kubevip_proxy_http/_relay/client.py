@@ -36,6 +36,7 @@ class Client(Wire):
 
     __slots__ = (
         "_forwarding",
+        "_has_next",
         "_is_last",
         "_is_over",
         "_listener",
@@ -77,19 +78,20 @@ class Client(Wire):
         """The idle backend connections of a client that signed in, by backend. They count as that user's, so they serve
         no other client and end with this one. None: it shares connections."""
         self._tunnel: Tunnel | None = None
+        self._has_next = False  # a pipelined request waits in `rest`; reading on would let that grow without bound
         self._is_last = False  # the connection ends with this response
         self.is_leaving = False  # it was told so, and what it sends is thrown away
         self._is_over = False
         self.began_at = 0.0
         """When the head of its request had come."""
-        self.since = listener.now  # when the header that is incomplete began to come, or the client was told to go
+        self.since = self.active_at  # when the header that is incomplete began to come, or the client was told to go
 
     # Requests
 
     def may_read(self) -> bool:
         """Whether a request is due, or the backend has taken everything so far."""
         if self.request is None:
-            return not self.unsent or self.is_leaving
+            return not (self.unsent or self._has_next) or self.is_leaving
         server = self.server
         return self.left != 0 and server is not None and server.is_up and not server.unsent
 
@@ -256,6 +258,7 @@ class Client(Wire):
         if self._is_last or self.left != 0:
             self._leave()
         elif self.rest:
+            self._has_next = True
             self._shop.loop.call_soon(self._next)
         elif self.has_more:
             self.resume_later()
@@ -264,7 +267,7 @@ class Client(Wire):
         """Deal with the request that came behind the one before."""
         if self.request is None and not self.is_closed and not self.unsent and not self.is_leaving:
             if self.rest:
-                data, self.rest = self.rest, b""
+                data, self.rest, self._has_next = self.rest, b"", False
                 try:
                     self.on_head(data)
                 except Refused as error:

@@ -60,8 +60,8 @@ class Server(Wire):
         self._takes_no_more = False
         self.is_reused = False
         """Whether it has carried a request before this one."""
-        self.started_at = self.idle_since = listener.now
-        self.deadline = listener.now + listener.options.connect_seconds
+        self.started_at = self.idle_since = self.active_at
+        self.deadline = self.active_at + listener.options.connect_seconds
         """When the backend must have accepted."""
 
     def assign(self, client: Client, message: bytes) -> None:
@@ -160,12 +160,12 @@ class Server(Wire):
                 client.switch_protocol(response, data)
                 return
             client.on_interim(response)
-        self.response, fields = response, response.fields
+        self.response, fields, status = response, response.fields, response.status
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
-        self.tally.count(response.status, self._shop.loop.now - client.began_at)
+        self.tally.count(status, self._shop.loop.now - client.began_at)
         head = client.head_for(response)
-        if client.is_without_body(response.status):
+        if client.is_without_body(status):
             self.rest = data
             client.send(head)
         elif fields.length == len(data):  # most come as a whole

@@ -32,6 +32,7 @@ if TYPE_CHECKING:
 
 #: Reads per turn; then the others have theirs.
 BUDGET = 8
+_TURN = (None,) * BUDGET  # cheaper to iterate than a range
 
 #: As much is read at a time where a head is due: few are longer, and a long body stays in the socket, for a pipe.
 HEAD_BYTES = 4 << 10
@@ -197,7 +198,7 @@ class Wire:
         """Read until there is nothing, or no place to go, or the budget of this turn is used up."""
         sock, buffer = self.sock, self._shop.buffer
         data: bytes | memoryview
-        for _ in range(BUDGET):
+        for _ in _TURN:
             left = self.left
             if left and (left >= SPLICE_FROM_BYTES or self._pipe) and (pipe := self._take_pipe()) is not None:
                 if not self._splice(pipe, left):
