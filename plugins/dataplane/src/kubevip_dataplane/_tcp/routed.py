@@ -27,7 +27,7 @@ class ServerNames:
         """Return the backends of the route for `name`; empty when no route has it."""
         labels = name[-253:].split(".")  # no name is longer (RFC 1035 2.3.4)
         patterns = (name, *("*." + ".".join(labels[start:]) for start in range(1, len(labels))))
-        return next((self._backends[it] for it in patterns if it in self._backends), frozenset())
+        return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
 
 
 class RoutedConnection(Connection):
@@ -41,7 +41,7 @@ class RoutedConnection(Connection):
         loop = self._listener.shop.loop
         self.watch_client()
         self._read_hello()
-        if self._hello is not None:
+        if self.target is None and not self.is_over:
             loop.call_at(loop.now + HELLO_SECONDS, lambda: self._take_route(""))
 
     def on_connecting(self, end: End, events: int) -> None:
