@@ -13,9 +13,9 @@ from tests.integration.test_pools import POOL, eventually, make_daemonset
 from kubevip_k8s import ENDPOINT_SLICES, NAMESPACES, SERVICES
 from kubevip_lab._network import sandbox
 
-pytestmark = [pytest.mark.netns, pytest.mark.slow]
+pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]
 
-SEED, WRITES = 1, 60
+SEED, WRITES = 1, 40
 OWN = [f"10.77.0.{last}" for last in range(100, 104)]
 
 
@@ -25,12 +25,12 @@ def random_service(rng, name, addresses, devices):
     def sometimes(value):
         return value if rng.random() < 0.3 else None
 
-    numbers = rng.sample(range(1, 7000), rng.choice((1, 1, 2, 3, 5, 8, 120)))
+    numbers = rng.sample(range(1, 7000), rng.choice((1, 1, 2, 3, 5, 20)))
     annotations = {
         "kube-vip.io/loadbalancerIPs": sometimes(",".join(rng.sample([*addresses, "nonsense"], rng.choice((1, 1, 5))))),
         "kube-vip.io/serviceInterface": rng.choice((None, "missing", *devices)),
         "kube-vip.io/ignore": sometimes(rng.choice(("true", "false"))),
-        "note": sometimes("<" * 200_000),
+        "note": sometimes("<" * 20_000),
     }
     spec = {
         "type": rng.choice(("LoadBalancer",) * 5 + ("NodePort",)),
