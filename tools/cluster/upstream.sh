@@ -8,7 +8,7 @@ upstream() { # [OPTIONS OF ginkgo]
     [ -f "$IMAGES/agnhost.tar" ] || unshare --mount "$SELF" _agnhost "$programs/agnhost"
     for node in "$STATE"/n?; do import_images "${node##*/}" agnhost; done
     run n1 cat /etc/kubernetes/admin.conf >"$STATE/admin.conf"
-    run client "$programs/ginkgo" --no-color --procs 4 --label-filter 'Feature: containsAny LoadBalancer' \
+    run client "$programs/ginkgo" --no-color --procs 6 --label-filter 'Feature: containsAny LoadBalancer' \
         --json-report upstream.json --output-dir "$STATE" "$@" "$programs/e2e.test" -- \
         --kubeconfig "$STATE/admin.conf" --kubectl-path "$ROOT/usr/local/bin/kubectl" --provider skeleton \
         --dump-logs-on-failure=false

@@ -9,6 +9,9 @@ kubernetesVersion: v1.34.3
 imageRepository: localhost/cluster
 dns: {disabled: true} # kubeadm's Corefile needs a newer CoreDNS; see dns.yaml
 etcd: {local: {imageTag: 3.4.16}}
+controllerManager: &patient # on a busy machine they would lose their Leases, and exit
+  extraArgs: [{name: leader-elect-lease-duration, value: 45s}, {name: leader-elect-renew-deadline, value: 40s}]
+scheduler: *patient
 networking: {podSubnet: 10.244.0.0/16}
 ---
 apiVersion: kubelet.config.k8s.io/v1beta1
