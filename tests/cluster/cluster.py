@@ -42,7 +42,6 @@ class Cluster:
         self.environment = os.environ | {"CLUSTER": name}
         self.folder = Path(os.environ.get("CLUSTER_DIR", "/var/tmp/kubevip-cluster"))
         self.state = self.folder / "clusters" / name
-        self.admin = "n1"  # the node on which kubectl runs
 
     def tool(self, *arguments, **options):
         command = [TOOL, *map(str, arguments)]
@@ -55,7 +54,14 @@ class Cluster:
         return self.tool("exec", node, "bash", "-e", "-o", "pipefail", "-c", line, **options)
 
     def kubectl(self, line, **options):
-        return self.sh(self.admin, f"kubectl {line}", **options)
+        """Run kubectl on n1. The address leaves an API server that is too busy, and that ends kubectl's connection."""
+        try:
+            return self.sh("n1", f"kubectl {line}", **options)
+        except CommandError as error:
+            if "Unable to connect to the server" not in str(error):
+                raise
+            print(f"once more: {error}")
+            return self.sh("n1", f"kubectl {line}", **options)
 
     def get(self, what):
         return json.loads(self.kubectl(f"get {what} -o json"))

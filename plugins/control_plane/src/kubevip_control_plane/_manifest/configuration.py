@@ -46,7 +46,10 @@ def _control_plane(wanted: Wanted) -> Json:
         election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
         if wanted.api_port != API_PORT:
             election["k8s"] |= _own_server(wanted)
-    check = {"type": "apiserver", **({"port": wanted.api_port} if wanted.api_port != API_PORT else {})}
+    # The whole interval: a busy API server answers late, and a move ends the connections of all its clients.
+    check: Json = {"type": "apiserver", "timeout": "2s"}
+    if wanted.api_port != API_PORT:
+        check["port"] = wanted.api_port
     addresses = [
         str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(wanted.vips, wanted.prefixes)
     ]
