@@ -432,7 +432,7 @@ def test_members_are_those_that_were_given() -> None:
         ("n3", "192.168.0.72"),
     ]
     (group,) = desired.groups
-    assert group.health_check == NodeCheck(check="api")
+    assert group.health_check == NodeCheck(check="api", timeout_seconds=2.0)
     assert desired.load_balancers == ()
 
 
