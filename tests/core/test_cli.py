@@ -386,7 +386,7 @@ def test_command_exits_with_69_when_no_daemon_answers(
         (["move", "api", "n2"], ("move", {"group": "api", "to": "n2"})),
         (["drain"], ("drain", {"undo": False})),
         (["drain", "--undo"], ("drain", {"undo": True})),
-        (["reload"], ("reload", {})),
+        (["reload"], ("reload", {"wait": True})),
     ],
 )
 def test_command_asks_the_daemon_of_its_instance(

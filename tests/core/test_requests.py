@@ -254,3 +254,21 @@ async def test_election_that_cannot_move_says_so(tmp_path: Path) -> None:
     async with rig.running():
         with pytest.raises(ControlError, match="group 'api': election 'raft' cannot move a group"):
             await rig.ask("move", group="api", to="n2")
+
+
+async def test_reload_answers_at_once_when_a_module_is_foreign(rig: Rig) -> None:
+    class Mixed:
+        async def run(self, feed: Any) -> None:
+            feed.publish(Desired())
+            await feed.reload.wait_until(bool)
+            raise ImportError("no name x")
+
+    async def follow() -> None:
+        with pytest.raises(ImportError):
+            await rig.sources.follow("file", Mixed())
+
+    async with create_task_group() as tg:
+        tg.start_soon(follow)
+        await sleep(1)
+        with pytest.raises(ControlError, match="run: kubevip reload --upgrade"):
+            await rig.ask("reload", wait=True)

@@ -132,7 +132,7 @@ def reload(parsed: argparse.Namespace, options: Options) -> int:
         from kubevip._cli.upgrade import upgrade
 
         return upgrade(options)
-    return _ask(options, "reload")
+    return _ask(options, "reload", wait=True)
 
 
 def cleanup(parsed: argparse.Namespace, options: Options) -> int:

@@ -27,25 +27,22 @@ def upgrade(options: Options) -> int:
     :raises ControlError: when the file is refused, or the upgrade fails; then the message says which version runs.
     """
     client = Client(options.state_dir)
-    refusal: ControlError | None = None
-    try:
-        client.request("reload")
-    except ControlError as error:  # the installed version may accept the file: it may have a plugin more
-        refusal = error
     try:
         before = _describe_process(client)
     except ControlError as error:
         if "unknown request" not in str(error):
             raise
+        client.request("reload")
         raise ControlError("the version that runs is too old for an upgrade without a gap: restart it") from None
     try:
         said = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
     except HungUpError:  # that is how one becomes another
-        said, refusal = _wait_for_successor(client, before), None
+        said = _wait_for_successor(client, before)  # it has read the file, perhaps with a plugin more
     except ControlError as error:
+        client.request("reload")
         raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
-    if refusal is not None:
-        raise refusal
+    else:
+        client.request("reload", {"wait": True})
     print(said)
     return 0
 

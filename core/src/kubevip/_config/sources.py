@@ -18,14 +18,13 @@ from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
 from kubevip._contract.calls import Feed
 from kubevip._contract.desired import Desired, Kind
-from kubevip._contract.places import Severity
+from kubevip._contract.places import Place, Problem, Severity
 from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
 
     from kubevip._config.resolved import Resolved
-    from kubevip._contract.places import Problem
     from kubevip._contract.snapshot import Snapshot
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import ConfigSource
@@ -102,16 +101,21 @@ class Sources:
         """Run `source` and take over what it publishes, until cancelled or it has nothing more to say."""
         await checkpoint()
         said = self._said.get(name) if name not in self._refused else None
-        await source.run(
-            Feed(
-                publish=partial(self._publish, name),
-                reject=partial(self._reject, name),
-                status=self._status,
-                reload=self.reload,
-                known=said.text_digest if said is not None else "",
-                judge=partial(self._judge_source, name),
-            )
+        feed = Feed(
+            publish=partial(self._publish, name),
+            reject=partial(self._reject, name),
+            status=self._status,
+            reload=self.reload,
+            known=said.text_digest if said is not None else "",
+            judge=partial(self._judge_source, name),
         )
+        try:
+            await source.run(feed)
+        except ImportError as error:  # a module that is loaded late belongs to another version than the rest
+            if name == FILE_SOURCE:
+                why = f"cannot be judged ({error}); if kubevip was upgraded, run: kubevip reload --upgrade"
+                self._reject(name, [Problem(place=Place(file="the configuration file"), message=why)])
+            raise
 
     def read_again(self) -> None:
         """Ask all sources to read again."""

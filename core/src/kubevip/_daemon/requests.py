@@ -46,7 +46,7 @@ class Requests:
             case "status":
                 return dict(await self._status())
             case "reload":
-                return await self._reload()
+                return await self._reload(wait=_truth(request.args, "wait"))
             case "upgrade":
                 return await self._upgrades.upgrade(_text(request.args, "software"), _text(request.args, "program"))
             case "process":
@@ -73,7 +73,10 @@ class Requests:
             raise ControlError(f"{kind.value} {request.name!r} answers no requests")
         return await service.request(request.verb, request.args)
 
-    async def _reload(self) -> str:
+    async def _reload(self, *, wait: bool) -> str:
+        if not wait:
+            self._sources.read_again()
+            return "reading the configuration again"
         if (refusal := await self._sources.read_file_again()) is not None:
             problems = "\n".join(map(str, refusal.problems))
             raise ControlError(f"the file is refused, and the previous configuration stays in force:\n{problems}")

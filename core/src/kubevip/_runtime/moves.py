@@ -69,7 +69,7 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
         if kind is Kind.ANNOUNCER and isinstance(task.service, SupportsRequests):
             with suppress(KubevipError):  # it cannot look
                 answer = await task.service.request("look", {"group": group})
-                found = cast("Mapping[str, object]", answer) if isinstance(answer, Mapping) else {}
+                found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
                 seen |= {name: it and seen.get(name, True) for name, it in found.items() if isinstance(it, bool)}
     return seen
 

@@ -52,7 +52,7 @@ class CommandAnnouncer:
     def __init__(self, config: AnnouncerConfig, host: Host) -> None:
         self._config, self._host, self._limiter = config, host, CapacityLimiter(MOST_RUNNING)
         self._groups: defaultdict[str, _Group] = defaultdict(_Group)
-        for name, is_up in (host.handed_over.state if host.handed_over is not None else {}).items():
+        for name, is_up in (host.handed_over or Handover()).state.items():
             self._groups[name] = _Group(outcome="" if is_up else None, needs_after=bool(is_up))
 
     @property
