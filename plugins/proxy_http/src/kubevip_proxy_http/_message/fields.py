@@ -121,7 +121,7 @@ def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
         else:
             cuts.append(found.span())
             if name == b"connection":
-                options += _tokens(value)
+                options += (option,) if (option := value.lower()) in _CONNECTION_OPTIONS else _tokens(value)
             elif name == b"upgrade":
                 upgrade = _listed(upgrade, value)
             elif name == b"te":
@@ -136,7 +136,8 @@ def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
         fields.upgrade = upgrade if b"upgrade" in fields.connection else b""
         fields.takes_trailers = te == b"trailers"
         fields.ends_1_0, fields.ends_1_1 = b"keep-alive" not in fields.connection, b"close" in fields.connection
-        fields.text = _without_named(fields.text, fields.connection)
+        if not fields.connection <= _CONNECTION_OPTIONS:
+            fields.text = _without_named(fields.text, fields.connection - _CONNECTION_OPTIONS)
     return fields
 
 
@@ -172,9 +173,6 @@ def without_fields(lines: bytes, names: Collection[bytes]) -> bytes:
 
 def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
     """Leave out the fields that `Connection` names: they are for this connection only."""
-    names -= _CONNECTION_OPTIONS
-    if not names:
-        return lines
     if needed := names & _ESSENTIAL:
         raise Refused(400, f"Connection names {min(needed).decode()}, which the message needs")
     return without_fields(lines, names)

@@ -76,7 +76,7 @@ class Forwarding:
         if fields.host is None:  # HTTP/1.0 needs none, but it goes on as HTTP/1.1
             lines = b"\r\nHost: " + host + lines
         address = self._address.encode()
-        node = b'"[%b]"' % address if b":" in address else address  # RFC 7239 6
+        node = b'"[%b]"' % address if ":" in self._address else address  # RFC 7239 6
         if self._is_trusted:
             self.source = self._client_of(fields)
             lines += _HOP % (*self._continue_hops(fields, address), node, host, self._scheme)
@@ -86,7 +86,7 @@ class Forwarding:
             lines += _HOP % (address, host, self._scheme, b"", node, host, self._scheme)
         if self._edits is not None:
             lines = self._edits.apply(lines)
-        if fields.connection:
+        if fields.upgrade or fields.takes_trailers:
             lines += _connection_fields(fields)
         self._passed = b" HTTP/1.1%b%b" % (lines, b"" if self._has_ids else b"\r\n\r\n")
 

@@ -21,6 +21,7 @@ _bare_line_feed = re.compile(rb"(?<!\r)\n|\r(?=[^\n])").search
 
 _END = b"\r\n\r\n"
 _NO_FIELDS = Fields()
+_SLASH, _HASH = b"/#"  # as numbers: `in` with bytes first tries to read them as a number, which costs an exception
 
 
 class Request:
@@ -95,7 +96,7 @@ class RequestReader:
                 raise Refused(400, "Transfer-Encoding in HTTP/1.0")  # RFC 9112 6.1
         elif fields.host is None:
             raise Refused(400, "no Host")  # RFC 9112 3.2
-        if target[0] != 0x2F or b"#" in target:
+        if target[0] != _SLASH or _HASH in target:
             target, fields = _origin_form(method, target, fields, lines)
         request = self._request
         if request is None or request.fields is not fields or request.is_1_0 is not is_1_0:

@@ -371,7 +371,8 @@ class Client(Wire):
         if self._is_over:
             return
         self._is_over = True
-        self._write_down(ABORTED, 0, self.target)
+        if self.request is not None:
+            self._write_down(ABORTED, 0, self.target)
         server, self.server, self.request = self.server, None, None
         if server is not None:
             server.close()
