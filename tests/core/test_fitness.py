@@ -296,3 +296,15 @@ async def test_fitness_is_the_worst_within_the_rise_time(
             if not before:
                 expected = min(expected, told[0][1].level)
             assert fitness.value.value == expected, told
+
+
+async def test_address_that_moves_no_group_counts_as_degraded() -> None:
+    fitness = Fitness()
+    fitness.expect("vip api")
+    fitness.expect("vip guest", moves_group=False)
+    fitness.refuse("vip guest", "no device cali1", is_foreseen=True)
+    assert fitness.value.value == Level.DEGRADED
+    fitness.report("vip guest", FAILED)
+    assert fitness.value.value == Level.DEGRADED
+    fitness.forget("vip api")  # nothing else is left to lose
+    assert fitness.value.value == 0

@@ -115,6 +115,14 @@ async def test_service_that_names_a_device_leaves_the_common_group():
         assert [group.name for group in running.now.groups] == ["services"]
 
 
+async def test_device_of_a_service_moves_no_group_that_a_lease_elects():
+    named = service(namespace="blog", ip=B, annotations={"serviceInterface": "cali1"})
+    async with following(cluster_of(service(), named)) as running:
+        await sleep(2)
+        found = {vip.name: (vip.group, vip.moves_group) for vip in parts(running, "vips")}
+        assert found == {A: ("services", True), B: ("services", False)}
+
+
 @pytest.mark.parametrize(("wanted", "is_second"), [((A,), False), ((C,), True), ((C, A), False)])
 async def test_node_without_the_subnet_is_second_choice(wanted, is_second):
     cluster = cluster_of(*(service(f"s{at}", ip=it) for at, it in enumerate(wanted)), service(ip="192.168.0.70"))

@@ -120,6 +120,7 @@ class VirtualIP:
     `interface` is a device name or "auto": the device whose subnet holds the address, else the default route's.
     `announcers` names instances, outermost first. `options` holds a section per announcer that has something to say
     of this item. `prefix_length` is that of the subnet that the address is in, where that was written.
+    `moves_group`: whether the group leaves a node that cannot hold this address but can hold others of the group.
     """
 
     name: str
@@ -128,6 +129,7 @@ class VirtualIP:
     group: str
     interface: str = "auto"
     announcers: tuple[str, ...] = ("address", "arp")
+    moves_group: bool = True
     options: Mapping[str, object] = field(factory=dict[str, object])
     places: Places = field(factory=Places, eq=False)
 

@@ -71,7 +71,7 @@ class VirtualIPTask:
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
         self._is_ready = False  # every announcer is open and got ready for it
-        fitness.expect(self._part)
+        fitness.expect(self._part, moves_group=vip.moves_group)
         self._show(is_held=False)
 
     async def run(self) -> None:

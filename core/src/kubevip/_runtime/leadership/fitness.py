@@ -48,7 +48,7 @@ class Fitness:
     def __init__(self) -> None:
         self.value: Latest[int] = Latest(int(Level.GOOD))
         self.reason = ""
-        self._addresses: set[str] = set()
+        self._addresses: dict[str, int] = {}  # with the fitness that each leaves while it cannot be held
         self._down: set[str] = set()  # those that count as down
         self._counted: dict[str, _Part] = {}
         self._unwell: dict[tuple[int, bool], dict[str, _Part]] = {}  # those that keep it down, by rank
@@ -59,9 +59,9 @@ class Fitness:
         self._well_since: dict[str, float] = {}  # of addresses that are up
         self._patience: dict[str, float] = {}  # for how long an address that is not up must have been well to count so
 
-    def expect(self, address: str) -> None:
-        """Say that the part `address` is an address of the group."""
-        self._addresses.add(address)
+    def expect(self, address: str, *, moves_group: bool = True) -> None:
+        """Say that the part `address` is an address of the group, and whether its failure is a reason to move."""
+        self._addresses[address] = PARTLY_FIT if moves_group else int(Level.DEGRADED)
         self._sum_up()
 
     def report(self, part: str, health: Health) -> None:
@@ -71,7 +71,7 @@ class Fitness:
             self._lose_patience(part)
         elif part in self._up:
             self._well_since.setdefault(part, current_time())
-        level = PARTLY_FIT if is_down else int(health.level)
+        level = self._addresses[part] if is_down else int(health.level)
         self._update_part(part, _Part(level=level, reason=health.reason, is_down=is_down))
 
     def refuse(self, address: str, reason: str, *, is_foreseen: bool) -> None:
@@ -82,7 +82,7 @@ class Fitness:
         """
         if not is_foreseen:
             self._lose_patience(address)
-        level = PARTLY_FIT if is_foreseen else int(Level.DEGRADED)
+        level = self._addresses.get(address, PARTLY_FIT) if is_foreseen else int(Level.DEGRADED)
         self._update_part(address, _Part(level=level, reason=reason, is_down=True))
 
     def limit(self, part: str) -> None:
@@ -104,7 +104,8 @@ class Fitness:
 
     def forget(self, part: str) -> None:
         """Leave `part` out from now on: it is no longer wanted here."""
-        for names in (self._addresses, self._down, self._up):
+        self._addresses.pop(part, None)
+        for names in (self._down, self._up):
             names.discard(part)
         self._leave_out(part)
         self._rising.pop(part, None)
