@@ -8,7 +8,6 @@ its libraries raise at its own edge. The core restarts what failed with a growin
 from __future__ import annotations
 
 import json
-import os
 import sys
 from typing import TYPE_CHECKING
 
@@ -98,6 +97,7 @@ class AgentError(KubevipError):
 def how_to_install(*extras: str) -> str:
     """Return the command that adds extras to this installation of kubevip, from where kubevip itself came."""
     from importlib import metadata
+    from pathlib import Path
     from urllib.parse import unquote, urlsplit
 
     wanted = f"kubevip[{','.join(extras)}]"
@@ -115,7 +115,7 @@ def how_to_install(*extras: str) -> str:
             return f"{program} -e '{unquote(urlsplit(url).path)}[{','.join(extras)}]'"
         case {"url": str(url), "dir_info": _}:
             return f"{program} '{wanted} @ {url}'"
-        case {"url": str(url)} if os.path.exists(script := f"{unquote(urlsplit(url).path).rpartition('/')[0]}/install"):
+        case {"url": str(url)} if (script := Path(unquote(urlsplit(url).path)).parent / "install").exists():
             return f"'{script}' '{sys.prefix}' {','.join(extras)}"
         case {"url": str(url)}:  # a wheel; those of its plugins are beside it
             return f"{program} --find-links '{url.rpartition('/')[0]}' '{wanted}'"
