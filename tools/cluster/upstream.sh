@@ -18,6 +18,7 @@ _agnhost() { # PROGRAM
     stage_busybox
     rm "$STAGE"/bin/{sh,nc,wget} # busybox's own nc and wget, which its shell prefers, fail with the tests' options
     stage /bin/sh /usr/bin/{curl,nc,wget}
+    install -D /dev/stdin "$STAGE/etc/wgetrc" <<<"tries = 1" # the tests expect some requests to time out
     cp "$1" "$STAGE/agnhost"
     make_staged_image "$AGNHOST" --entrypoint '["/agnhost"]' --cmd pause
 }
