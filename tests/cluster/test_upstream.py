@@ -5,10 +5,12 @@ from contextlib import suppress
 
 from tests.cluster.cluster import CommandError, documented
 
-#: It wants answers from the endpoints of all nodes under the policy Local, but the holder serves only its own.
-FAILS = "should target all nodes with endpoints"
-#: It wants answers from two endpoints, and passes when the scheduler has put two of its three Pods on the holder.
-MAY_FAIL = "should be able to switch session affinity for LoadBalancer service with Local traffic policy"
+#: These want answers from two endpoints under the policy Local, but the holder serves only its own. They pass when it
+#: has two, or when the address moves meanwhile.
+MAY_FAIL = (
+    "should target all nodes with endpoints",
+    "should be able to switch session affinity for LoadBalancer service with Local traffic policy",
+)
 
 
 def test_kubernetes_tests_of_load_balancers_pass(nodes):
@@ -24,4 +26,4 @@ def test_kubernetes_tests_of_load_balancers_pass(nodes):
         print(it.get("Failure", {}).get("Message", "")[:500], end="\n" * ("Failure" in it))
     assert len(tests) == 17
     failed = [it["LeafNodeText"] for it in tests if it["State"] != "passed"]
-    assert [text for text in failed if not text.startswith(MAY_FAIL)] == [FAILS]
+    assert [text for text in failed if not text.startswith(MAY_FAIL)] == []
