@@ -163,10 +163,12 @@ async def test_refusal_is_shown_until_a_good_snapshot_follows(rig: Rig, caplog: 
     async with create_task_group() as tg:
         first, _ = await rig.start(tg)
         await rig.publish(first, ONE)
+        caplog.clear()
         first.reject([BROKEN])
+        first.reject([BROKEN])  # as one that polls does; the log has it once
         assert rig.wanted == [("api", 1)]
         assert rig.refused() == (BROKEN,)
-        assert caplog.messages[-2:] == [
+        assert caplog.messages == [
             "config.yaml:3: expected a mapping",
             "config.yaml is refused: the previous configuration stays in force",
         ]

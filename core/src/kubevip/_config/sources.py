@@ -168,6 +168,9 @@ class Sources:
             self._verdicts.set(self._verdicts.value + 1)
 
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
+        before = self._refused.get(name)
+        if name != FILE_SOURCE and before is not None and before.problems == tuple(problems):
+            return  # a source that polls says so every time
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
         self._refused[name] = Refusal(at=at, problems=tuple(problems))
         for problem in problems:
