@@ -116,6 +116,18 @@ def test_kubevip_names_a_variable_when_its_value_is_wrong(
     assert "KUBEVIP_LOG_LEVEL: expected one of debug, info, warning, error, got 'loud'" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(("in_use", "started"), [("0.1.0", "current"), ("0.0.9", "0.1.0")])
+def test_sample_unit_starts_the_link_that_points_at_this_version(
+    in_use: str, started: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    (tmp_path / "0.1.0/bin").mkdir(parents=True)
+    (tmp_path / "0.1.0/bin/kubevip").touch()
+    (tmp_path / "current").symlink_to(in_use)
+    monkeypatch.setattr("sys.executable", str(tmp_path / "0.1.0/bin/python"))
+    assert main(["sample", "unit"]) == 0
+    assert f"\nExecStart={tmp_path}/{started}/bin/kubevip " in capsys.readouterr().out
+
+
 @pytest.mark.parametrize("form", [[], ["--native"]])
 def test_check_accepts_the_samples(form: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["sample", "config", *form]) == 0

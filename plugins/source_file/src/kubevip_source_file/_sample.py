@@ -18,6 +18,9 @@ def unit() -> str:
     assert advised is not None  # it is a unit
     if not program.exists() or (Path(advised[1]).exists() and program.samefile(advised[1])):
         return text  # the link to the version in use outlives an upgrade
+    linked = program.parent.parent.parent / "current/bin/kubevip"
+    if linked.exists() and program.samefile(linked):
+        program = linked
     _, unit_begins, rest = text.partition("[Unit]")
     return f"# A systemd unit for the kubevip in {program.parent.parent}.\n\n{unit_begins}{rest}".replace(
         advised[1], str(program)
