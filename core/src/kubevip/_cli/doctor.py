@@ -30,7 +30,7 @@ _GOOD, _BAD = "ok", "!!"
 
 #: Consequence and remedy of what the daemon itself reports, by the kinds of `degraded_by_kind`.
 _ADVICE = {
-    "file": ("the daemon goes on with the configuration before, and would not start again", "correct the file"),
+    "file": ("the daemon goes on with the last good configuration, and no edit takes effect", "correct the file"),
     "election": (
         "clients depend on the other nodes, which may wait as well",
         "bring back what it waits for; `kubevip plan` lists the ports",
