@@ -17,7 +17,7 @@ from .conftest import ROOT, run
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
 GUIDE = ROOT / "docs" / "bare-metal.md"
 

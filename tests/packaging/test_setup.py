@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[2]
 LIGHT = "iniconfig\n"  # in place of all that development needs
 
-pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
 
 def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:

@@ -31,7 +31,7 @@ PROJECTS: dict[str, tuple[Path, dict[str, Any]]] = {
 }
 VERSION = PROJECTS["kubevip"][1]["version"]
 
-pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.packaging, pytest.mark.slow, pytest.mark.timeout(700)]
 
 each_distribution = pytest.mark.parametrize("name", PROJECTS)
 

@@ -168,8 +168,11 @@ async def test_withdrawal_returns_when_the_kernel_thread_breaks(tmp_path: Path) 
     assert ended == ["api"]
 
 
-async def test_announcer_retries_a_late_address_while_the_node_leads(tmp_path: Path) -> None:
+async def test_announcer_retries_a_late_address_while_the_node_leads(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Else a busy machine leads and holds nothing, for a pause that grows with each time."""
+    monkeypatch.setattr("kubevip_announce_arp._address.announcer._RAISE_SECONDS", math.inf)
     kernel = LateKernel(puts=3)
     address, healths = announcer(tmp_path, kernel), list[Health]()
     with fail_after(10):

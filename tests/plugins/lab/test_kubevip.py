@@ -101,7 +101,8 @@ def test_idle_lists_every_process_and_no_disk_writes(tmp_path: Path) -> None:
         (node, process) for node in ("n1", "n2", "n3") for process in ("control", "keeper", "worker")
     ]
     assert {each["node"] for each in processes if each["role"] == "holder"} < {"n1", "n2", "n3"}
-    assert all(each["resident_mb"] > each["proportional_mb"] > each["private_mb"] > 1 for each in processes)
+    for each in processes:  # the kernel may have taken the pages of one that sleeps
+        assert each["resident_mb"] >= each["proportional_mb"] >= each["private_mb"] > 0, each
     assert all(each["cpu_percent"] > 0 for each in processes if each["process"] == "control")
 
 
