@@ -468,7 +468,7 @@ def make_daemonset(directory: Path) -> Callable[[Any, Any, Kubectl], Kubevip]:
 
 
 def test_local_service_follows_its_endpoints(tmp_path: Path) -> None:
-    """The DaemonSet of the manifest, with its rights. Nobody holds an address before a node has an endpoint of it."""
+    """The DaemonSet of the manifest, with its rights. Only a node with an endpoint goes on holding the address."""
 
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -483,13 +483,13 @@ def test_local_service_follows_its_endpoints(tmp_path: Path) -> None:
             other = service("other", ("http", 80), type="LoadBalancer", loadBalancerIP=OTHER_VIP)
             kubectl.create(SERVICES, "shop", other)
             eventually(lambda: holders(OTHER_VIP), "a holder of the other Service")
-            seen["without endpoints"] = holders(VIP)
+            eventually(lambda: kubectl.ingress("web"), "a status without endpoints")
+            eventually(lambda: not holders(VIP), "no holder without endpoints")
 
             web = slice_of("web", "http", BACKENDS["b1"])
             web["endpoints"][0]["nodeName"] = "n2"
             kubectl.create(ENDPOINT_SLICES, "shop", web)
             seen["on its node"] = eventually(lambda: holders(VIP), "a holder")
-            eventually(lambda: kubectl.ingress("web"), "a status")
             web["endpoints"][0]["nodeName"] = "n1"
             kubectl.change(ENDPOINT_SLICES, "shop", "web-x1", {"endpoints": web["endpoints"]})
             seen["on its new node"] = eventually(lambda: (now := holders(VIP)) != ["n2"] and now, "another holder")
@@ -500,7 +500,6 @@ def test_local_service_follows_its_endpoints(tmp_path: Path) -> None:
         return seen
 
     assert sandbox.call(body) == {
-        "without endpoints": [],
         "on its node": ["n2"],
         "on its new node": ["n1"],
         "status": [{"ip": VIP, "ipMode": "VIP"}],

@@ -53,6 +53,7 @@ def pods(directory: Path, network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
 def update(directory: Path, subject: Kubevip, kubectl: Kubectl, crowd: Crowd) -> None:
     """Apply what the command prints now, and replace one Pod after the other."""
     printed = manifests("daemonset", "--services")
+    kubectl.apply([each for each in printed if each["kind"] == "Secret"])  # the release had none
     for each in printed:
         if (resource := {"Role": ROLES, "ClusterRole": CLUSTER_ROLES}.get(each["kind"])) is not None:
             metadata = each["metadata"]
