@@ -17,13 +17,14 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).parents[2]
 BUILDING_AND_TESTING = ("hatchling", "editables", "pip", "pytest", "trio")
+PATIENCE = 600  # seconds; these tests give way to all others
 
 collect_ignore = ["plugin_of_0_1"]  # it has tests of its own
 
 
 def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str]:
-    """Run to the end, bounded; show everything it said when that fails. It gives way to other tests, so it may be slow."""
-    result = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False, **options)
+    """Run to the end, bounded; show everything it said when that fails."""
+    result = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE, check=False, **options)
     assert result.returncode == 0, f"{command}\n{result.stdout}\n{result.stderr}"
     return result
 
