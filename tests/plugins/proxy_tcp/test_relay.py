@@ -389,7 +389,7 @@ def test_backend_is_told_of_the_client(make_bench: Make, version: Literal["v1", 
     bench.settle()
     client.send(told[9:] + b"hello")
     taken = bench.taken(server)
-    expected = encode_header(version, ("192.0.2.7", client.getsockname()[1]), bench.place)
+    expected = encode_header(version, ("192.0.2.7", 40000), bench.place)
     assert bench.read(taken, len(expected) + 5) == expected + b"hello"
 
 
