@@ -134,9 +134,9 @@ def forgets_the_length_of_what_waits(node: Node) -> None:
     voter.promises.__class__ = _Forgetful
 
     def without_settling_later(*arguments):
-        settles_at = voter.settles_at
+        before = voter.settles_at, dict(voter._long_ones)
         response = promise(*arguments)
-        voter.settles_at = settles_at
+        voter.settles_at, voter._long_ones = before
         return response
 
     voter.promise = without_settling_later
