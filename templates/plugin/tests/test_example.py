@@ -9,7 +9,8 @@ import kubevip_announce_example.plugin
 import pytest
 from attrs import frozen
 from kubevip import Desired, Duration, Group, Instance, Kind, Section, VirtualIP
-from kubevip.testing import Wire, check_announcer, check_plugin, make_host, running_app
+from kubevip.errors import AnnounceError
+from kubevip.testing import Wire, check_announcer, check_plugin, make_host, make_tenure, running_app
 from kubevip_announce_example._config import ExampleConfig
 from kubevip_announce_example.plugin import EXAMPLE
 
@@ -78,6 +79,15 @@ async def test_the_announcer_keeps_its_duties(site: Site) -> None:
         impossible=REFUSED,
         quiet_seconds=0.5,
     )
+
+
+async def test_program_that_hangs_is_said_to_be_late(site: Site) -> None:
+    site.program.write_text("#!/bin/sh\nexec sleep 10\n")
+    config = ExampleConfig(program=site.program, timeout=Duration(0.05))
+    async with EXAMPLE.open(config, make_host(site.folder)) as announcer:
+        with pytest.raises(AnnounceError, match=r"took longer than 0\.05 s"):
+            async with announcer.announce(VIP, make_tenure(), lambda health: None):
+                pass
 
 
 async def test_node_raises_its_address_and_drops_it_when_it_stops(site: Site) -> None:

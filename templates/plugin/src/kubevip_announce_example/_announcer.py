@@ -68,11 +68,11 @@ class ProgramAnnouncer:
                     stdin=subprocess.DEVNULL,
                     stderr=subprocess.STDOUT,
                 )
+        except TimeoutError as error:  # an OSError, too
+            raise AnnounceError(f"{failed} took longer than {self._config.timeout:g} s") from error
         except OSError as error:
             reason = f"cannot be called: {error.strerror}; see `program` of the announcer"
             raise AnnounceError(f"{failed} {reason}") from error
-        except TimeoutError as error:
-            raise AnnounceError(f"{failed} took longer than {self._config.timeout:g} s") from error
         if done.returncode != 0:
             said = done.stdout.decode(errors="replace").strip().splitlines()
             raise AnnounceError(f"{failed} ended with status {done.returncode}: {said[-1] if said else 'no message'}")
