@@ -63,7 +63,8 @@ def _place(item: pytest.Item) -> int:
 def give_way(item: pytest.Item) -> None:
     """Let the processor go to others first while a test computes, where its priority can be had back afterwards."""
     if (own := _priority()) is not None:
-        is_patient = item.get_closest_marker("computing") or item.get_closest_marker("packaging")
+        markers = {marker.name for marker in item.iter_markers()}
+        is_patient = bool(markers & {"computing", "packaging"}) and "deadlines" not in markers
         os.setpriority(os.PRIO_PROCESS, 0, own + _PATIENT if is_patient else own)
 
 
