@@ -371,6 +371,10 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """Where it listens itself, on whatever node: a load balancer that would be in the way is refused beforehand."""
     stays_open: Callable[[ConfigT], bool] | None = None
     """Elections: whether an instance is open even while this node stands for nothing, because its peers count on it."""
+    has_many_holders: bool = False
+    """Elections: whether every fit node leads a group at the same time, and knows nothing of the others (anycast)."""
+    needs_one_holder: bool = False
+    """Announcers: whether two holders would disturb each other; it is then refused in a group with many holders."""
     default: Callable[[Mapping[str, str]], Section | None] | None = None
     """Sources: the section that the environment stands for where there is no configuration file; None: it says nothing.
 

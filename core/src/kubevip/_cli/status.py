@@ -199,6 +199,7 @@ def _members(status: Mapping[str, object]) -> list[list[str]]:
 
 def _vips(status: Mapping[str, object]) -> list[list[str]]:
     table = [["VIP", "ADDRESS", "GROUP", "HOLDER", "SINCE", "WHY", "LAST OUTAGE (detect+elect+add+announce)"]]
+    shared = _groups_with_many_holders(status)
     for it in rows(status, "vips"):
         holder = text(it, "holder")
         outage = one(it if holder else _NOTHING, "last_outage")  # without a holder the newest one is not over
@@ -209,13 +210,17 @@ def _vips(status: Mapping[str, object]) -> list[list[str]]:
                 text(it, "name", "?"),
                 text(it, "address", "-"),
                 text(it, "group", "-"),
-                holder or "-",
+                (holder or "-") + (" (of many)" if text(it, "group") in shared else ""),
                 date(number(it, "held_since")),
                 text(it, "why", "-"),
                 millis(number(outage, "milliseconds")) + (f" ({how})" if how else ""),
             ]
         )
     return table
+
+
+def _groups_with_many_holders(status: Mapping[str, object]) -> set[str]:
+    return {text(it, "name") for it in rows(status, "groups") if it.get("has_many_holders") is True}
 
 
 def _listeners(status: Mapping[str, object]) -> list[list[str]]:
@@ -302,6 +307,7 @@ def _remarks(status: Mapping[str, object]) -> list[str]:
             remarks.append(f"{text(it, 'kind')} {text(it, 'name')} is {state}" + (f": {problem}" if problem else ""))
         said = items(one(it, "detail"), "problems")
         remarks += [f"{text(it, 'kind')} {text(it, 'name')}: {printable(problem)}" for problem in said[:_MOST_SAID]]
+    shared = _groups_with_many_holders(status)
     for it in rows(status, "vips"):
         health = one(it, "health")
         level, reason = text(health, "level", "good"), text(health, "reason")
@@ -311,7 +317,7 @@ def _remarks(status: Mapping[str, object]) -> list[str]:
             remarks.append(f"vip {text(it, 'name')} is {level}: {reason}")
         elif reason:  # nothing that another node would do better
             remarks.append(f"vip {text(it, 'name')}: {reason}")
-        if not text(it, "holder"):
+        if not text(it, "holder") and text(it, "group") not in shared:
             remarks.append(f"nobody holds vip {text(it, 'name')}, as far as this node knows")
     for it in rows(status, "listeners"):
         if problem := text(it, "problem"):

@@ -190,6 +190,9 @@ class _Resolver:
     def _is_group(self, name: str) -> bool:
         return name in self.groups or self.frame.groups.get(name) is not None
 
+    def _has_many_holders(self, name: str) -> bool:
+        return self._is_group(name) and self._group(name).has_many_holders
+
     def _groups(self) -> Iterator[Group]:
         """Yield the configured groups and those that are only named, each with its election."""
         groups = {group.name: group for group in self.desired.groups}
@@ -219,7 +222,7 @@ class _Resolver:
                 self._leave_out("group", group.name, why, group.places, "healthCheck", is_told=True)
                 continue
             if not self._is_incomplete("group", group.name):
-                yield group if group.election == found.name else evolve(group, election=found.name)
+                yield evolve(group, election=found.name, has_many_holders=found.provider.has_many_holders)
 
     def _only_election(self, group: Group) -> str:
         """Return the election of a group that names none; "" where that cannot be told, which is noted."""
@@ -262,6 +265,13 @@ class _Resolver:
             if instance is None:
                 why = f"it needs announcer {name!r}"
                 self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_told=True)
+                is_complete = False
+            elif instance.provider.needs_one_holder and self._has_many_holders(vip.group):
+                why = (
+                    f"announcer {name!r} needs one holder, and every fit node holds group {vip.group!r}: list an "
+                    "announcer of routes under `announce`, or choose another election"
+                )
+                self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index)
                 is_complete = False
             elif name in vip.options:
                 try:

@@ -95,7 +95,7 @@ class Group:
 
     `is_drained`: this node holds them only while no other node can, as after `kubevip drain`.
     `is_second_choice`: it holds them only while no node is fully fit. A node is fit for the group while it passes
-    `health_check` and all `further_checks`.
+    `health_check` and all `further_checks`. The core copies `has_many_holders` from the election's provider.
     """
 
     name: str
@@ -105,6 +105,7 @@ class Group:
     further_checks: tuple[NodeCheck, ...] = ()
     is_drained: bool = False
     is_second_choice: bool = False
+    has_many_holders: bool = False
     places: Places = field(factory=Places, eq=False)
 
     @property

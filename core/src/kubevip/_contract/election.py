@@ -38,12 +38,18 @@ class Leading:
 
     An election that leads many groups by one promise gives all of them the same `lease`, where `Candidacy.shares_lease`
     says that the core reads it. It then renews the lease alone, however many groups there are.
+
+    `rank` and `is_draining` are for announcers of routes, and may change within a term. Routers prefer the holder with
+    the higher rank, so each holder of a group has a higher one than the holder before, on any node. 0 is the last
+    resort; None: the election has no ranks. A holder that `is_draining` still answers, but attracts no clients.
     """
 
     term: int
     valid_until: float
     cause: Cause | None = None
     lease: Lease | None = field(default=None, eq=False)
+    rank: int | None = field(default=None, eq=False)
+    is_draining: bool = field(default=False, eq=False)
 
 
 @frozen(kw_only=True)
@@ -80,6 +86,7 @@ class Candidacy:
     may change; an election that cannot keep it says so in its status.
 
     `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
+    `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
     """
 
     group: str
@@ -90,3 +97,4 @@ class Candidacy:
     withdrawn: Callable[[], Awaitable[None]] | None = None
     soonest_takeover: Callable[[], float] = _at_any_time
     shares_lease: bool = False
+    is_drained: Latest[bool] = field(factory=lambda: Latest(False))

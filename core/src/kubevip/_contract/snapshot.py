@@ -79,6 +79,7 @@ class GroupStatus:
     lease_seconds_left: float | None = None
     fitness: int = 100
     problem: str = ""
+    has_many_holders: bool = False
 
 
 def _by_name(vips: Iterable[VipStatus] | PersistentMap[str, VipStatus]) -> PersistentMap[str, VipStatus]:

@@ -105,6 +105,9 @@ class Tenure:
         self._followers: list[Callable[[float], None]] = []
         self._end_followers: list[Callable[[], None]] = []
         self._stop_following: Callable[[], None] | None = None
+        self._rank: int | None = None
+        self._is_draining = False
+        self._rank_followers: list[Callable[[], None]] = []
 
     def __repr__(self) -> str:
         return f"<Tenure {self._group} term={self._term} valid_until={self.valid_until:.3f}>"
@@ -123,6 +126,16 @@ class Tenure:
     def cause(self) -> Cause | None:
         """Why this node leads, if the election said."""
         return self._cause
+
+    @property
+    def rank(self) -> int | None:
+        """The preference that routers should give this holder; see `Leading`."""
+        return self._rank
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether routes to this holder are to be withdrawn while its addresses still answer."""
+        return self._is_draining
 
     @property
     def lease(self) -> Lease:
@@ -171,6 +184,18 @@ class Tenure:
         """Call `ended()` when this tenure ends although its lease goes on, not for renewals; return how to stop."""
         self._end_followers.append(ended)
         return partial(_remove, self._end_followers, ended)
+
+    def follow_rank(self, changed: Callable[[], None]) -> Callable[[], None]:
+        """Call `changed()` when `rank` or `is_draining` changes, in the event-loop thread; return how to stop."""
+        self._rank_followers.append(changed)
+        return partial(_remove, self._rank_followers, changed)
+
+    def _set_rank(self, rank: int | None, is_draining: bool) -> None:
+        """Change the rank and tell the followers; only the tenure's owner calls this."""
+        if (rank, is_draining) != (self._rank, self._is_draining):
+            self._rank, self._is_draining = rank, is_draining
+            for changed in tuple(self._rank_followers):
+                changed()
 
     def _unfollow(self, moved: Callable[[float], None]) -> None:
         _remove(self._followers, moved)

@@ -87,6 +87,8 @@ class Requests:
         if found is None:
             known = ", ".join(it.name for it in self._board.snapshot().groups) or "none"
             raise ControlError(f"there is no group {group!r} (groups: {known})")
+        if found.has_many_holders:
+            raise ControlError(f"group {group!r}: every fit node holds it; to take a node out, run kubevip drain there")
         election = self._reconciler.opened(Kind.ELECTION, found.election)
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")

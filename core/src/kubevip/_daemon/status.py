@@ -12,7 +12,8 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                            config}]}
     groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem,
                                 has_spare: whether another node could take over; null unless this node holds it and the
-                                election knows, is_witness: this node only votes}
+                                election knows, is_witness: this node only votes,
+                                has_many_holders: every fit node holds it, and this node knows only of itself}
     vips[]                      {name, address, group, is_held, holder, held_since, why,
                                 last_outage: null | {milliseconds, parts: [detect, elect, add, announce], how},
                                 health: {level: "good" | "degraded" | "failed", reason}}

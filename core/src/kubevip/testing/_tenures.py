@@ -19,6 +19,10 @@ class ManualTenure(Tenure):
         """Move the end to `seconds` from now, as a renewal does."""
         self._move(current_time() + seconds)
 
+    def set_rank(self, rank: int | None, *, is_draining: bool = False) -> None:
+        """Change the rank, as a report of the election does."""
+        self._set_rank(rank, is_draining)
+
     def end(self) -> None:
         """End it now, for good, without cancelling anybody: a frozen process finds its tenure so when it thaws."""
         self._move(-math.inf)

@@ -72,6 +72,7 @@ ARP = Provider(
     open=open_arp,
     describe=describe_arp,
     examine=examine_arp,
+    needs_one_holder=True,
 )
 
 

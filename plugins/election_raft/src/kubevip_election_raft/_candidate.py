@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from anyio import sleep
 from attrs import define
@@ -74,13 +74,14 @@ class Candidate:
             self._cause = _cause_of(holding.rise, offset)
         follows_lease = lease is not None and holding.lease.is_shared
         told = math.inf if follows_lease else holding.until
+        leading = partial(Leading, term=self.term, cause=self._cause, rank=holding.grant.index)
         if lease is not None and is_new:
             self._until = math.inf
-            self.candidacy.report(Leading(term=self.term, valid_until=valid_until, cause=self._cause, lease=lease))
+            self.candidacy.report(leading(valid_until=valid_until, lease=lease))
         if told != self._until or (is_new and lease is None):
             self._until = told  # without an end of its own it lasts as long as the lease
             end = math.inf if follows_lease else valid_until
-            self.candidacy.report(Leading(term=self.term, valid_until=end, cause=self._cause))
+            self.candidacy.report(leading(valid_until=end))
 
     def renew_term(self) -> None:
         """Have the next report begin a new term, if the last one named a lease: that is over."""

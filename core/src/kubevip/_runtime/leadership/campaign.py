@@ -40,6 +40,10 @@ class MovableTenure(Tenure):
         """Move the end."""
         self._move(valid_until)
 
+    def copy_rank(self, now: Leading) -> None:
+        """Take the rank of a report."""
+        self._set_rank(now.rank, now.is_draining)
+
 
 class Campaign:
     """The standing of this node in one group; outlives restarts of the work that it guards and of the election.
@@ -82,13 +86,14 @@ class Campaign:
         placement: Placement,
         grace_seconds: float,
         soonest_takeover: Callable[[], float] = lambda: 0.0,
+        is_drained: Latest[bool] | None = None,
     ) -> None:
         """Stand until cancelled; unwind all guarded work, then let the election release. One at a time.
 
         :param stand: `Election.campaign`.
         :param fitness: how fit this node is for the group, 0 (unfit) to 100; followed by the election.
         :param grace_seconds: how long the election may take to release.
-        :param soonest_takeover: as in `Candidacy`.
+        :param soonest_takeover: as in `Candidacy`; so is `is_drained`.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope, standing = CancelScope(shield=True), True
@@ -106,6 +111,7 @@ class Campaign:
             withdrawn=self._wait_until_silent,
             soonest_takeover=soonest_takeover,
             shares_lease=True,
+            is_drained=is_drained or Latest(False),
         )
 
         async def campaign() -> None:
@@ -154,6 +160,7 @@ class Campaign:
     def _report(self, now: Leadership) -> None:
         held = self.tenure.value
         if isinstance(now, Leading) and held is not None and held.term == now.term and held.remaining_seconds > 0:
+            held.copy_rank(now)
             if now.lease is not held.lease:
                 held.move(now.valid_until)  # renewed, shortened, or (in the past) ended
                 if held.shares_lease:
@@ -161,7 +168,9 @@ class Campaign:
             return  # an expired tenure is over even before its timer rings: its users have given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
-            self._put(MovableTenure(self._group, now.term, now.valid_until, now.cause, lease=now.lease))
+            begun = MovableTenure(self._group, now.term, now.valid_until, now.cause, lease=now.lease)
+            begun.copy_rank(now)
+            self._put(begun)
             if not self._silencing:
                 self._see_to_addresses()
         self.leadership.set(now)

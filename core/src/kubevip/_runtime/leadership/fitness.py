@@ -27,6 +27,9 @@ GROWTH, LONGEST_RISE_SECONDS, STEADY_SECONDS = 4.0, 600.0, 60.0
 #: How fit a node is that cannot hold one address of several: a node that can hold them all is preferred.
 PARTLY_FIT = 25
 
+#: The parts that fail on purpose: by `kubevip drain`, and by `Group.is_drained`.
+DRAINS = ("drain", "source")
+
 
 @frozen(kw_only=True)
 class _Part:
@@ -48,6 +51,7 @@ class Fitness:
     def __init__(self) -> None:
         self.value: Latest[int] = Latest(int(Level.GOOD))
         self.reason = ""
+        self.is_drained = Latest(False)
         self._addresses: dict[str, int] = {}  # with the fitness that each leaves while it cannot be held
         self._down: set[str] = set()  # those that count as down
         self._counted: dict[str, _Part] = {}
@@ -162,6 +166,9 @@ class Fitness:
             self.reason, level = f"{part}: {worst.reason}" if worst.reason else "", worst.level
         if self._addresses and len(self._down) == len(self._addresses):
             level = int(Level.FAILED)  # none can be held here, so there is nothing to lose by going elsewhere
+        is_drained = any(self._counted[it].level == Level.FAILED for it in DRAINS if it in self._counted)
+        if is_drained != self.is_drained.value:
+            self.is_drained.set(is_drained)
         if level != self.value.value:
             self.value.set(level)
 

@@ -118,7 +118,8 @@ class GroupTask:
                     for announcer in self._announcers:  # each has removed what an earlier process left
                         if announcer.content.value is None:
                             await announcer.content.wait_until(lambda service: service is not None)
-                    self._vacancies.follow(self._group.name, None, self._why_nobody_leads)
+                    if not self._group.has_many_holders:
+                        self._vacancies.follow(self._group.name, None, self._why_nobody_leads)
                     await supervise(
                         f"group {self._group.name}",
                         lambda: self._election.while_filled(self._stand),
@@ -146,6 +147,7 @@ class GroupTask:
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
             soonest_takeover=self._soonest_takeover,
+            is_drained=self._standing.fitness.is_drained,
         )
         if supports(election, SupportsFitness):
             await campaign()
@@ -222,7 +224,8 @@ class GroupTask:
             case Following(leader=leader):
                 logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")
                 self._observers.notify("following", f"follows {leader}", group=self._group.name, leader=leader)
-        self._follow_holder(self._told, now, why_left)
+        if not self._group.has_many_holders:  # else this node knows nothing of the other holders
+            self._follow_holder(self._told, now, why_left)
         self._told = now
         self._board.touch()
 
@@ -262,4 +265,5 @@ class GroupTask:
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
             fitness=self._standing.fitness.value.value,
             problem=self._problem or self._standing.fitness.reason,
+            has_many_holders=self._group.has_many_holders,
         )

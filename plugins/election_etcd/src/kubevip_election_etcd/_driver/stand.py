@@ -44,7 +44,7 @@ class Stand:
             elif self.shares_lease:
                 return  # the core reads renewals from the shared lease
             shared = lease if self.shares_lease else None
-            now = Leading(term=self._term, valid_until=lease.valid_until, cause=self._cause, lease=shared)
+            now = Leading(term=self._term, valid_until=lease.valid_until, cause=self._cause, lease=shared, rank=created)
             self._candidacy.report(now)
             return
         leader = first.node if first is not None and first != self._contender.mine else None

@@ -146,7 +146,8 @@ class Candidacies:
             elif abs(until - stand.until) < SLEEP_SECONDS:
                 return
             stand.until = until
-            stand.candidacy.report(Leading(term=stand.term, valid_until=until, cause=cause))
+            rank = self._candidate.transitions + 1
+            stand.candidacy.report(Leading(term=stand.term, valid_until=until, cause=cause, rank=rank))
             return
         leader = None if self._candidate.is_ours else self._candidate.shown_holder
         if stand.term is not None or leader != stand.leader:
