@@ -15,11 +15,10 @@ from typing import Any, Literal, Union, get_args, get_origin
 import attrs
 
 from kubevip import BackendCheck, Duration, Kind
-from kubevip._cli.grammar import syntaxes
-from kubevip._cli.main import _add_plugin_commands, _add_plugin_options, _make_parser
 from kubevip._config.structuring.conversion import key_of
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_commands._grammar import read_grammar
 from kubevip_metrics._observer import Metrics
 from kubevip_source_file._native.shape import KINDS, NativeFile, NativeGroup, NativeLoadBalancer, NativeVirtualIP
 from kubevip_source_file.plugin import FileConfig
@@ -120,12 +119,9 @@ def show_default(field: attrs.Attribute[Any]) -> str:
 
 def options_page() -> Iterator[str]:
     """Yield the paragraphs of the page that lists all commands with their options."""
-    parser = _make_parser()
-    _add_plugin_commands(parser)
-    _add_plugin_options(parser.of("run"))
     yield "# All options"
     yield "Every command, as `--help` describes it. [Commands](commands.md) has examples and exit codes."
-    for syntax in syntaxes(parser.whole, ("kubevip",)):
+    for syntax in read_grammar():
         yield f"## {' '.join(syntax.path)}"
         yield plain(syntax.summary)
         lines = [f"- `{name}`: {plain(summary)}" for name, summary in syntax.commands.items()]

@@ -10,7 +10,6 @@ import pytest
 from attrs import evolve, frozen
 
 from kubevip import Finding, Outlook, Provider
-from kubevip._cli.doctor import diagnose
 from kubevip._config.options import Options
 from kubevip._config.survey import survey
 from kubevip._daemon.control_socket import Request, serve
@@ -18,6 +17,7 @@ from kubevip._plugins.builtin import SINGLE
 from kubevip._plugins.plugin import Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import ElectionError
+from kubevip_commands._doctor import diagnose
 from kubevip_source_file.plugin import FILE
 
 if TYPE_CHECKING:
@@ -49,7 +49,7 @@ def diagnosis(tmp_path: Path, examine: Callable[[Any, Outlook], Awaitable[Sequen
     providers = ((Kind.SOURCE, FILE), (Kind.ELECTION, oracle), (Kind.ANNOUNCER, bell))
     registry = PluginRegistry([core, Plugin(origin=built_in(), providers=providers)])
     options = Options(config=file, state_dir=tmp_path, node="n1")
-    said, status = diagnose(survey(options, registry), options)
+    said, status = diagnose(survey(options, registry))
     return said.splitlines(), status
 
 
@@ -106,13 +106,13 @@ async def _fail(config: Nothing, outlook: Outlook) -> Sequence[Finding]:
 def test_doctor_goes_on_when_a_provider_fails(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, examine: Any, fact: str
 ) -> None:
-    monkeypatch.setattr("kubevip._config.examination.LONGEST_SECONDS", 0.05)
+    monkeypatch.setattr("kubevip_commands._doctor.LONGEST_SECONDS", 0.05)
     lines, _ = diagnosis(tmp_path, examine)
     assert f"!!  announcer bell: {fact}" in lines
 
 
 def test_doctor_notices_a_clock_that_is_behind(tmp_path: Path) -> None:
-    from kubevip._cli.doctor import _clock
+    from kubevip_commands._doctor import _clock
 
     file = tmp_path / "c.yaml"
     file.touch()

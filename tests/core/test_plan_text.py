@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 
 from kubevip import Group, Interface, LoadBalancer, Machine, Member, Place, Problem, Severity, VirtualIP
-from kubevip._cli.preview import WIDTH, render_check, render_plan, render_refusal
 from kubevip._config.options import Options
 from kubevip._config.resolved import Resolved
-from kubevip._config.survey import Survey, Told, WhileLeading
+from kubevip._config.survey import Described, Survey, WhileLeading
+from kubevip_commands._preview import WIDTH, render_check, render_plan, render_refusal
 
 MISSING = Problem(
     place=Place(file="config.yaml", line=18, path=("virtualIPs", 2, "interface")),
@@ -50,14 +50,14 @@ def survey(**changes: Any) -> Survey:
         ),
         "sources": (),
         "elections": (
-            Told(
+            Described(
                 name="raft",
                 lines=(
                     "n2 of n1 n2 n3, quorum 2, listens 192.168.0.71:10000/tcp (mTLS)",
                     "client waits: stop 15 ms, node lost 170-250 ms; no quorum = no VIP",
                 ),
             ),
-            Told(name="services", lines=("Lease kube-system/plndr-svcs-lock as n2, 5/3/1 s; node lost 6 s",)),
+            Described(name="services", lines=("Lease kube-system/plndr-svcs-lock as n2, 5/3/1 s; node lost 6 s",)),
         ),
         "groups": (
             WhileLeading(
@@ -71,7 +71,7 @@ def survey(**changes: Any) -> Survey:
             WhileLeading(group="web", announced=(), served=()),
         ),
         "always": ("80/tcp on every address -> 192.168.0.81:8080 (worker)",),
-        "agents": (Told(name="dns", lines=("on every node",)),),
+        "agents": (Described(name="dns", lines=("on every node",)),),
         "firewall": ("in 10000/tcp from 192.168.0.70 192.168.0.72", "in 6443/tcp to the VIPs"),
         "problems": (MISSING,),
     }

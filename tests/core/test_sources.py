@@ -130,7 +130,7 @@ async def test_first_configured_source_wins_when_names_are_equal(rig: Rig) -> No
         await rig.publish(second, Desired(groups=(GROUP,), vips=(vip("api", 9), vip("web", 2))))
         await rig.publish(first, ONE)
         assert rig.wanted == [("api", 1), ("web", 2)]
-        assert any("api" in problem for problem in rig.board.problems)
+        assert any("api" in problem.message for problem in rig.board.problems)
         tg.cancel_scope.cancel()
 
 
@@ -309,8 +309,9 @@ async def test_source_publishes_all_when_it_restarts_after_a_refusal() -> None:
 def test_fold_counts_items_that_one_setting_leaves_out() -> None:
     setting, elsewhere = Place(file="source k8s", path=("group",)), Place(file="config.yaml", line=3)
     no_group = Problem(place=setting, message="group 'apps' is left out: no election is configured")
+    reason = "it needs group 'apps'"
     left_out = [
-        Problem(place=setting, message=f"virtual IP '192.0.2.{last}' is left out: it needs group 'apps'")
+        Problem(place=setting, message=f"virtual IP '192.0.2.{last}' is left out: {reason}", reason=reason)
         for last in range(1, 201)
     ]
     other = Problem(place=elsewhere, message="virtual IP 'x' is left out: it needs group 'apps'")

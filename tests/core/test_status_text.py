@@ -16,12 +16,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kubevip import BackendHealth, Health, Level, ListenerHealth
+from kubevip._cli.main import main
 from kubevip._cli.status import degraded, render, show, unready
-from kubevip._cli.text import clock, millis, span
 from kubevip._contract.desired import Backend
 from kubevip._contract.snapshot import GroupStatus, ListenerStatus, Outage, ServiceStatus, Snapshot, VipStatus
 from kubevip._daemon.control_socket import Request, serve
 from kubevip._daemon.status import status_of
+from kubevip.status import ProblemDetail, problems_of
+from kubevip.status._words import clock, millis, span
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -254,9 +256,8 @@ def test_status_names_the_members_that_it_waits_for() -> None:
 
 def test_status_shows_an_elections_own_words_when_it_waits() -> None:
     status = healthy()
-    status["elections"][0]["waiting"] = "waiting for 2 of n2, n3 at 192.168.0.71:10000 (no answer)"
-    members = "n2, n3 at 192.168.0.71:10000 (no answer)"
-    assert degraded(status) == [f"no majority, so this node holds no address: 2 more members are needed of {members}"]
+    status["elections"][0]["waiting"] = "waiting for its disk"
+    assert degraded(status) == ["waiting for its disk"]
     status["elections"][0]["waiting"] = "the API: refused"
     assert degraded(status) == ["waiting for the API: refused"]
 
@@ -289,7 +290,10 @@ def test_status_lists_below_what_no_table_shows() -> None:
     )
     status = status_of(
         snapshot,
-        {("announcer", "a"): {"fence": "nft"}, ("announcer", "b"): {"fence": "unfenced: no nf_tables"}},
+        {
+            ("announcer", "a"): {"fence": "nft"},
+            ("announcer", "b"): {"fence": "unfenced: no nf_tables", "unfenced": "no nf_tables"},
+        },
         now=NOW,
         up_seconds=61,
     )
@@ -340,7 +344,11 @@ def test_node_is_ready_when_it_takes_part() -> None:
 
 def test_node_is_not_ready_when_it_waits() -> None:
     closed = ServiceStatus(kind="proxy", name="tcp", provider="tcp", state="waiting", problem="no right")
-    waiting = {**RAFT, "waiting": "waiting for 1 of n2 at 192.0.2.2:10000 (no answer)"}
+    waiting = {
+        **RAFT,
+        "waiting": "for n2",
+        "missing": {"for": 1, "members": [{"name": "n2", "address": "192.0.2.2:10000"}]},
+    }
     status = status_of(evolve(SNAPSHOT, services=(*SNAPSHOT.services, closed)), {("election", "raft"): waiting})
     assert unready(status) == [
         "no majority, so this node holds no address: 1 more member is needed of n2 at 192.0.2.2:10000 (no answer)",
@@ -460,7 +468,7 @@ async def test_status_ready_says_on_stderr_what_is_missing(
 
 
 def test_status_exits_with_69_when_no_daemon_answers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert show(tmp_path) == 69
+    assert main(["status", "--state-dir", str(tmp_path)]) == 69
     out, err = capsys.readouterr()
     assert out == ""
     assert err.startswith(f"kubevip: no daemon answers at {tmp_path}/control.sock")
@@ -483,3 +491,27 @@ def test_witness_is_not_degraded_by_a_check_that_fails() -> None:
     detail = {("election", "raft"): {"members": members}}
     assert degraded(status_of(Snapshot(node="pi", groups=groups), detail)) == []
     assert degraded(status_of(Snapshot(node="n1", groups=groups), detail)) == ["group web: health check: no nginx"]
+
+
+def test_json_lists_problems_with_kind_objects_and_remedy() -> None:
+    found = [(it["kind"], it["objects"], bool(it["remedy"])) for it in sample()["problem_details"]]
+    assert found == [
+        ("config-refused", [], True),
+        ("member-differs", ["n3"], True),
+        ("backend-down", ["192.168.0.82:8080"], True),
+    ]
+
+
+def test_service_reports_problems_of_its_own_kind() -> None:
+    own = ProblemDetail("peer-down", ("rack1",), "peer rack1 is down", remedy="call it", is_unready=True)
+    status = status_of(SNAPSHOT, {("announcer", "address"): {"problem_details": [own._asdict()]}})
+    assert own._replace(message="announcer address: peer rack1 is down") in problems_of(status)
+    assert unready(status) == ["announcer address: peer rack1 is down"]
+
+
+def test_thousand_addresses_with_one_problem_are_one_line() -> None:
+    health = Health(level=Level.FAILED, reason="no carrier")
+    vips = [evolve(SNAPSHOT.vips[0], name=f"v{number}", health=health) for number in range(1000)]
+    (problem,) = problems_of(status_of(Snapshot(node="n2", vips=vips), {}))
+    assert problem.message == "this node cannot hold 1,000 vips, such as v0, v1, v2: no carrier"
+    assert len(problem.objects) == 1000

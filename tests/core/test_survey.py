@@ -10,7 +10,7 @@ from attrs import field, frozen
 from kubevip import Description, Interface, Kind, Machine, Outlook, Place, Port, Problem, Provider, Severity
 from kubevip import __version__ as version
 from kubevip._config.options import Options
-from kubevip._config.survey import Survey, Told, WhileLeading, survey
+from kubevip._config.survey import Described, Survey, WhileLeading, survey
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import ConfigError
@@ -111,7 +111,7 @@ def told(found: Survey, config: Path) -> list[str]:
 def test_survey_asks_each_provider_what_it_would_do(config: Path) -> None:
     found = survey(Options(config=config, node="n2"), REGISTRY)
     assert (found.node, found.is_here, found.form) == ("n2", True, "native")
-    assert found.elections == (Told(name="vote", lines=("n2 votes for a b",)),)
+    assert found.elections == (Described(name="vote", lines=("n2 votes for a b",)),)
     assert found.groups == (
         WhileLeading(group="api", announced=("wires a b", "rings for a"), served=("serves one on a b",)),
     )
@@ -158,7 +158,7 @@ def test_survey_tells_providers_the_state_directory(config: Path, tmp_path: Path
     origin = Origin(name="fake", distribution="fake", load=lambda: None)
     registry = PluginRegistry([load_plugin(built_in()), Plugin(origin=origin, providers=providers)])
     found = survey(Options(config=config, node="n2", state_dir=tmp_path / "state"), registry)
-    assert found.elections == (Told(name="vote", lines=(str(tmp_path / "state"),)),)
+    assert found.elections == (Described(name="vote", lines=(str(tmp_path / "state"),)),)
 
 
 def test_check_works_when_this_machine_is_no_member(config: Path) -> None:

@@ -19,6 +19,8 @@ MODULES = (
     "kubevip.hookspecs",
     "kubevip.errors",
     "kubevip.control",
+    "kubevip.cli",
+    "kubevip.status",
     "kubevip.testing",
 )
 

@@ -21,7 +21,16 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).parents[2]
 PARTS = (ROOT / "core", *sorted(file.parent for file in ROOT.glob("plugins/*/pyproject.toml")))
 PLUGINS = [part for part in PARTS if list(part.glob("src/*/plugin.py"))]
-PUBLIC = ("kubevip", "kubevip.abc", "kubevip.control", "kubevip.errors", "kubevip.hookspecs", "kubevip.testing")
+PUBLIC = (
+    "kubevip",
+    "kubevip.abc",
+    "kubevip.control",
+    "kubevip.errors",
+    "kubevip.hookspecs",
+    "kubevip.testing",
+    "kubevip.cli",
+    "kubevip.status",
+)
 
 HEAVY = ("pyroute2", "scapy", "yaml", "rich", "kubernetes", "grpclib", "cryptography", "ssl", "asyncio.base_events")
 TYPES_ONLY = {"_typeshed"}  # exists for type checkers alone

@@ -58,11 +58,11 @@ def test_root_names_the_extra_of_every_provider() -> None:
     """Messages advise an extra by this table, and `--plugins` by the same name."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     provided = {
-        f"{kind.value}.{provider.name}": origin.name
+        f"{kind}.{name}": origin.name
         for origin in installed()
         if ours(origin.distribution) and origin.name != "file"
-        for kind, provider in load_plugin(origin).providers
+        for kind, name in load_plugin(origin).names
     }
     table = {key: extra.replace("_", "-") for key, extra in project["entry-points"]["kubevip.extras"].items()}
     assert table == provided
-    assert set(table.values()) <= set(project["optional-dependencies"])
+    assert set(table.values()) <= {*project["optional-dependencies"], "commands"}

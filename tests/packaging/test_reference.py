@@ -13,11 +13,10 @@ import yaml
 from cattrs import BaseValidationError
 
 from kubevip import BackendCheck, Kind
-from kubevip._cli.grammar import Syntax, syntaxes
-from kubevip._cli.main import _add_plugin_commands, _add_plugin_options, _make_parser
 from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_commands._grammar import Syntax, read_grammar
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import shape as original
 from kubevip_source_file._original.reader import PACKET_KEYS
@@ -121,10 +120,7 @@ def options_in(text: str) -> set[str]:
 
 
 def grammar() -> list[Syntax]:
-    parser = _make_parser()
-    _add_plugin_commands(parser)
-    _add_plugin_options(parser.of("run"))
-    return list(syntaxes(parser.whole, ("kubevip",)))
+    return list(read_grammar())
 
 
 def test_overview_of_commands_is_that_of_help() -> None:

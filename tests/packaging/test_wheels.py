@@ -157,11 +157,12 @@ def test_extras_bring_the_plugins_they_name(machine: Path) -> None:
         "raft": {"kubevip-election-raft"},
         "arp": {"kubevip-announce-arp"},
         "file": {"kubevip-source-file"},
+        "commands": {"kubevip-commands"},
     }
 
 
 def test_kubevip_without_extras_has_the_file_source(install: Callable[[str], Path]) -> None:
-    assert set(plugins_of(install("kubevip"))) == {"file"}
+    assert set(plugins_of(install("kubevip"))) == {"file", "commands"}
 
 
 def test_extra_all_brings_every_plugin(install: Callable[[str], Path]) -> None:

@@ -202,7 +202,8 @@ class SupportsStandby(Protocol):
 class SupportsStatus(Protocol):
     """A service that has something to show in `kubevip status`.
 
-    The core reads some keys: `problems` (texts) of any service, `unready` (a text) of a source, and
+    The core reads some keys: `problem_details` (see `kubevip.status.ProblemDetail`) and `problems` (texts) of any
+    service, `unready` (a text) of a source, `fence` and `unfenced` (why there is none) of an announcer, and
     `groups_without_spare` of an election: the names of the groups that no node but the holder could hold.
     """
 
@@ -405,7 +406,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
 class Command:
     """A subcommand of `kubevip`.
 
-    `run` gets the parsed arguments and a client of the running daemon, and returns the exit status.
+    `run` gets the parsed arguments and a client of the running daemon, and returns the exit status. `kubevip.cli` has
+    the tools for a command that reads a configuration.
     """
 
     name: str

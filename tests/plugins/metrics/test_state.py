@@ -12,9 +12,7 @@ from prometheus_client.openmetrics.parser import text_string_to_metric_families 
 from prometheus_client.parser import text_string_to_metric_families as parse
 
 from kubevip import Event, Latencies
-from kubevip_metrics._causes import kind_of
 from kubevip_metrics._observer import Metrics
-from kubevip_metrics._readiness import unready
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 
@@ -25,6 +23,7 @@ STATUS: dict[str, Any] = {
     "up_seconds": 7.5,
     "config": {"digest": "27c0a648", "since": 1.79e9, "refused": {"at": 1.79e9, "problems": ["bad"]}},
     "fence": "unfenced: no nf_tables",
+    "unfenced": "no nf_tables",
     "elections": [
         {
             "name": "raft",
@@ -159,7 +158,7 @@ def test_metrics_say_what_the_status_says() -> None:
 def test_metrics_count_events() -> None:
     metrics = Metrics(kube_vip_names=True)
     for name, fields in (
-        ("leading", {"group": "api", "why": "n3 is silent"}),
+        ("leading", {"group": "api", "why": "n3 is silent", "kind": "lost"}),
         ("announced", {"vip": "api", "outage_ms": (150.0, 20.0, 10.0, 20.0)}),
         ("announced", {"vip": "web", "outage_ms": ()}),
         ("withdrawn", {"vip": "api"}),
@@ -200,24 +199,6 @@ def test_metrics_of_a_thousand_addresses_are_all_there() -> None:
     assert content_type.startswith("application/openmetrics-text; version=1.0.0")
     held = [family for family in parse_openmetrics(text.decode()) if family.name == "kubevip_vip_held"]
     assert len(held[0].samples) == 1000
-
-
-@pytest.mark.parametrize(
-    ("why", "kind"),
-    [("first", "first"), ("moved", "moved"), ("n1 was removed", "lost"), ("n3 died", "lost"), ("", "other")],
-)
-def test_causes_are_counted_by_kind(why: str, kind: str) -> None:
-    assert kind_of(why) == kind
-
-
-def test_node_is_unready_while_its_election_waits() -> None:
-    assert unready(STATUS) == []
-    waiting = {**STATUS["elections"][0], "waiting": {"for": 1, "members": []}}
-    closed = {"kind": "announcer", "name": "arp", "state": "waiting", "problem": "no device eth7"}
-    assert unready({"elections": [waiting], "services": [closed]}) == [
-        "election raft waits for others",
-        "announcer arp is waiting: no device eth7",
-    ]
 
 
 def expressions(value: Any) -> list[str]:

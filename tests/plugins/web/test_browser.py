@@ -90,7 +90,7 @@ async def test_page_follows_the_node_without_a_reload(browser: Browser, monkeypa
             assert browser.run("document.title") == "All is well · n1 · kubevip"
             said["vips"] = [vip(0, None), vip(1, "n2")]
             browser.wait_until("document.title == '1 problem · n1 · kubevip'")
-            assert "Nobody holds vip0" in browser.run("document.getElementById('problems').textContent")
+            assert "nobody holds vip vip0" in browser.run("document.getElementById('problems').textContent")
             assert (
                 browser.run("document.activeElement.nodeName + document.querySelector('details').open") == "SUMMARYtrue"
             )

@@ -12,7 +12,6 @@ from kubevip import Event
 from kubevip._cli.status import degraded
 from kubevip_web._facts.history import MOST_SAMPLES, MOST_TAKEOVERS, History, Led, Takeover, counted
 from kubevip_web._facts.overview import FEW_ROWS, Overview, Wish, overview
-from kubevip_web._facts.problems import problems_of, vacancies
 from kubevip_web._facts.report import Report, packed, report_of, unpacked
 from kubevip_web._facts.words import millis, moment, span
 
@@ -47,7 +46,7 @@ TROUBLES: dict[str, dict[str, Any]] = {
     "failed agent": {"agents": [service("agent", "pools", state="failed")]},
     "objects": {"services": [service("source", "k8s", detail={"problems": ["Service a/b: no port"]})]},
     "left out": {"problems": ["loadBalancers[0]: the port is taken"]},
-    "no fence": {"fence": "unfenced: no nf_tables"},
+    "no fence": {"fence": "unfenced: no nf_tables", "unfenced": "no nf_tables"},
     "group": {"groups": [{"name": "api", "problem": "only 1 of 3 members is heard"}]},
 }
 
@@ -59,9 +58,9 @@ def test_page_shows_a_problem_whenever_status_is_degraded(trouble: str) -> None:
     assert len(seen(said).problems) == len(degraded(said)) == 1
 
 
-def test_page_understands_how_raft_says_no_majority() -> None:
-    (problem,) = problems_of(status(elections=[election(waiting="waiting for 1 of n2 at 192.0.2.72:1 (refused)")]))
-    assert problem.what.startswith("No majority")
+def test_page_names_a_remedy_for_a_lost_majority() -> None:
+    (problem,) = seen(status(**TROUBLES["no majority"])).problems
+    assert problem.what.startswith("no majority")
     assert "`kubevip doctor`" in problem.remedy
 
 
@@ -75,22 +74,22 @@ def test_good_order_is_no_problem() -> None:
 )
 def test_silent_member_is_a_risk_when_no_other_can_be_spared(quorum: str, is_last: bool) -> None:
     silent = election(member("n1"), member("n2", state="unreachable"), quorum=quorum)
-    (problem,) = problems_of(status(elections=[silent]))
+    (problem,) = seen(status(elections=[silent])).problems
     assert ("costs the majority" in problem.remedy) is is_last
 
 
 def test_problem_names_few_of_many_objects() -> None:
-    (problem,) = vacancies([vip(number, None) for number in range(1000)])
-    assert problem.what.startswith("Nobody holds 1,000 addresses (vip0 (192.0.0.1), vip1 (192.0.0.2), vip2")
+    (problem,) = seen(status(vips=[vip(number, None) for number in range(1000)])).problems
+    assert problem.what.startswith("nobody holds 1,000 vips, such as vip0, vip1, vip2,")
     assert problem.is_urgent
 
 
 def test_load_balancer_without_any_backend_is_urgent() -> None:
     some, none = [backend(), backend("b:1", **DOWN)], [backend(**DOWN)]
-    found = problems_of(status(listeners=[listener(0, some), listener(1, none)]))
+    found = seen(status(listeners=[listener(0, some), listener(1, none)])).problems
     assert [(it.is_urgent, it.remedy.partition(".")[0]) for it in found] == [
-        (False, "Clients are served by 1 of 2 meanwhile"),
-        (True, "Clients get no answer until one of them is up"),
+        (True, "Clients get no answer until a backend is up"),
+        (False, "1 of 2 backends serve the clients meanwhile"),
     ]
 
 

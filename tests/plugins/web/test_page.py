@@ -55,7 +55,7 @@ def test_page_has_all_facts() -> None:
     text = Text(shown(status(listeners=[listener(0, backends)]), history=history)).text
     for fact in (
         "1 problem",
-        "Load balancer web0: 192.0.2.22:80 is down (connection refused)",
+        "listener web0: 192.0.2.22:80 down 1m: connection refused",
         "192.0.0.1",
         "2027-01-15 07:00:00 UTC",
         "n3 is silent",

@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     import argparse
 
     from kubevip._config.options import Options
-    from kubevip._config.survey import Survey
-    from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import Command
 
     CarryOut = Callable[[argparse.Namespace, Options], int]
@@ -36,59 +34,6 @@ def run(parsed: argparse.Namespace, options: Options) -> int:
         return rehearse(options)
     configure_logging(options.log_level, options.log_format, os.environ)
     return run_node(options)
-
-
-def check(parsed: argparse.Namespace, options: Options) -> int:
-    """Print every problem of configuration files."""
-    from kubevip._cli.preview import render_check
-
-    return _survey_each(parsed, options, render_check, is_about_file=True)
-
-
-def plan(parsed: argparse.Namespace, options: Options) -> int:
-    """Print what this machine would do with configuration files."""
-    from kubevip._cli.preview import render_check, render_plan
-
-    def render(found: Survey) -> str:
-        return render_check(found) if found.is_refused else render_plan(found)
-
-    return _survey_each(parsed, options, render, is_about_file=False)
-
-
-def _survey_each(
-    parsed: argparse.Namespace, options: Options, render: Callable[[Survey], str], *, is_about_file: bool
-) -> int:
-    """Print what comes of each file, and return the worst exit status."""
-    from pathlib import Path
-
-    from kubevip._cli.preview import render_refusal
-    from kubevip._config.survey import survey
-    from kubevip.errors import ConfigError
-
-    named = [options._replace(config=Path(file), is_config_named=True) for file in parsed.files]
-    if parsed.config is not None or not named:
-        named.append(options)
-    status = 0
-    for each in named:
-        try:
-            found = survey(each, _registry(each), is_about_file=is_about_file)
-        except ConfigError as error:
-            print(render_refusal(error.problems))
-            status = REFUSED
-        else:
-            print(render(found))
-            status = REFUSED if found.errors else status
-    return status
-
-
-def doctor(parsed: argparse.Namespace, options: Options) -> int:
-    """Print what is wrong on this machine and with what it needs to reach."""
-    from kubevip._cli.doctor import diagnose
-    from kubevip._config.survey import survey
-
-    said, status = diagnose(survey(options, _registry(options)), options)
-    print(said)
-    return status
 
 
 def plugins(parsed: argparse.Namespace, options: Options) -> int:
@@ -156,25 +101,6 @@ def version(parsed: argparse.Namespace, options: Options) -> int:
     return 0
 
 
-def manual(whole: argparse.ArgumentParser) -> int:
-    """Print the manual page of everything that `whole` knows."""
-    from kubevip._cli.grammar import syntaxes
-    from kubevip._cli.manual import manual as write
-    from kubevip._version import __version__
-
-    print(write(tuple(syntaxes(whole, ("kubevip",))), __version__))
-    return 0
-
-
-def completion(whole: argparse.ArgumentParser, shell: str) -> int:
-    """Print the script that completes everything that `whole` knows."""
-    from kubevip._cli.completion import SHELLS
-    from kubevip._cli.grammar import syntaxes
-
-    print(SHELLS[shell](tuple(syntaxes(whole, ("kubevip",)))))
-    return 0
-
-
 def of_plugin(command: Command) -> CarryOut:
     """Return what carries out a plugin's command."""
 
@@ -184,12 +110,6 @@ def of_plugin(command: Command) -> CarryOut:
         return command.run(parsed, Client(options.state_dir))
 
     return carry_out
-
-
-def _registry(options: Options) -> PluginRegistry:
-    from kubevip._config.loading import load_plugins
-
-    return load_plugins(options)
 
 
 def _ask(options: Options, verb: str, **args: object) -> int:

@@ -25,9 +25,6 @@ if TYPE_CHECKING:
 
     from kubevip._cli.commands import CarryOut
 
-#: Commands that are about all others, those of plugins included.
-ABOUT_ALL = ("help", "completion")
-
 #: As shells report a process that SIGINT ended.
 INTERRUPTED = 130
 
@@ -51,8 +48,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if (reconfigure := getattr(sys.stdout, "reconfigure", None)) is not None:
         reconfigure(errors="backslashreplace")  # as on stderr: a terminal may lack a letter of a name
     parser = _make_parser()
-    if not arguments or arguments[0] not in parser.names or arguments[0] in ABOUT_ALL:
-        _add_plugin_commands(parser)
+    if not arguments or arguments[0] not in parser.names:
+        _add_plugin_commands(parser, arguments[0] if arguments else "")
     try:
         if arguments and not arguments[0].startswith("-") and arguments[0] not in parser.names:
             return _fail(_why_unknown(arguments[0], parser.names), USAGE)
@@ -80,6 +77,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     return status
 
 
+def whole_parser() -> argparse.ArgumentParser:
+    """Return the parser of the command line, with the commands and options of all installed plugins."""
+    parser = _make_parser()
+    _add_plugin_commands(parser)
+    _add_plugin_options(parser.of("run"))
+    return parser.whole
+
+
 def _without_habits(arguments: list[str]) -> list[str]:
     """Write what other tools have taught people as kubevip has it: `--version`, `help COMMAND`."""
     if arguments in (["--version"], ["-V"]):
@@ -91,12 +96,12 @@ def _without_habits(arguments: list[str]) -> list[str]:
 
 def _why_unknown(command: str, known: Collection[str]) -> str:
     """Say that there is no such command, and which one was probably meant, or how to get it."""
-    from kubevip._plugins.registry import installable
+    from kubevip._plugins.registry import extra_with, installable
     from kubevip._plugins.spelling import did_you_mean
     from kubevip.errors import how_to_install
 
-    if command in installable():
-        return f"the command {command!r} is not installed; {how_to_install(command)}"
+    if (extra := extra_with("command", command) or command) in installable():
+        return f"the command {command!r} is not installed; {how_to_install(extra)}"
     return f"there is no command {command!r}{did_you_mean(command, known)}"
 
 
@@ -177,27 +182,12 @@ def _make_parser() -> _Parser:
     run.add_argument(
         "--config", metavar="FILE", help="configuration file; default: KUBEVIP_CONFIG, else /etc/kubevip/config.yaml"
     )
-    _add_configuration(run)
+    add_configuration_arguments(run)
     _add_place(run)
     run.add_argument("--log-level", metavar="LEVEL", help=", ".join(LOG_LEVELS))
     run.add_argument("--log-format", metavar="FORMAT", help=" or ".join(LOG_FORMATS))
     run.add_argument("--trace-plugins", action="store_true", help="log what each plugin registers")
     run.add_argument("--rehearse", action="store_true", help=argparse.SUPPRESS)  # for the version before this one
-
-    check = make("check", "print every problem of a configuration file", commands.check)
-    plan = make("plan", "print what this machine would do with a configuration file; changes nothing", commands.plan)
-    for command in (check, plan):
-        command.add_argument("files", nargs="*", metavar="FILE", help="- is standard input; default: as for run")
-        command.add_argument("--config", metavar="FILE", help="one more file, named as for run")
-        _add_configuration(command)
-        _add_place(command)
-
-    doctor = make(
-        "doctor", "examine this machine: what is wrong, what follows from it, and what to do", commands.doctor
-    )
-    doctor.add_argument("config", nargs="?", metavar="FILE", help="default: as for run")
-    _add_configuration(doctor)
-    _add_place(doctor)
 
     plugins = make("plugins", "list what the installed plugins provide", commands.plugins)
     plugins.add_argument("--check", action="store_true", help="exit with 78 if one of them is broken")
@@ -233,19 +223,11 @@ def _make_parser() -> _Parser:
         _add_place(command)
 
     make("version", "print the version", commands.version)
-    about = make("help", "show what a command takes", lambda parsed, options: commands.manual(parser.whole))
-    about.add_argument("command_name", nargs="*", metavar="COMMAND")
-    about.add_argument("--man", action="store_true", help="print the manual page, for `man -l -`")
-    completion = make(
-        "completion",
-        "print what lets a shell complete commands and options",
-        lambda parsed, options: commands.completion(parser.whole, parsed.shell),
-    )
-    completion.add_argument("shell", choices=("bash", "zsh", "fish"), help="source its output, or save it")
     return parser
 
 
-def _add_configuration(parser: argparse.ArgumentParser) -> None:
+def add_configuration_arguments(parser: argparse.ArgumentParser) -> None:
+    """Add the options that decide how a configuration is read: --plugins, --node and --insecure."""
     parser.add_argument("--plugins", metavar="NAMES", help="load only these plugins, separated by commas")
     parser.add_argument("--node", metavar="NAME", help="which of the configured nodes this machine is")
     parser.add_argument("--insecure", action="store_true", help="speak with other nodes without keys, unencrypted")
@@ -274,11 +256,17 @@ def _add_plugin_options(run: argparse.ArgumentParser) -> None:
             sys.stderr.write(f"kubevip: a plugin's option {option!r} is left out: kubevip has one of its own\n")
 
 
-def _add_plugin_commands(parser: _Parser) -> None:
-    """Add the commands of all installed plugins that are not broken."""
-    from kubevip._plugins.registry import PluginRegistry
+def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
+    """Add the commands of the plugin that is known to have the command `wanted`, else those of all plugins.
 
-    for command in PluginRegistry.load().commands().values():
+    So `kubevip check --plugins NAMES` imports no plugin that it was not asked to.
+    """
+    from kubevip._plugins.plugin import installed
+    from kubevip._plugins.registry import PluginRegistry, extra_with
+
+    origins, known = installed(), extra_with("command", wanted)
+    registry = PluginRegistry.load(origins=[it for it in origins if it.name == known] or origins)
+    for command in registry.commands().values():
         if command.name in parser.names:
             sys.stderr.write(f"kubevip: a plugin's command {command.name!r} is left out: kubevip has one of its own\n")
             continue

@@ -18,7 +18,7 @@ from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._config.structuring.structure import in_file_order, structure
 from kubevip._contract.backend_check import BackendCheck
 from kubevip._contract.desired import Desired, Group, Kind, Section
-from kubevip._contract.places import Places, Severity
+from kubevip._contract.places import Places, Problem, Severity
 from kubevip._contract.usable import why_unservable
 from kubevip._plugins.spelling import Guesses
 from kubevip.errors import ConfigError
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip._contract.desired import AgentItem, LoadBalancer, Member, VirtualIP
-    from kubevip._contract.places import Problem
     from kubevip._contract.scalars import IPAddress
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import AnyProvider
@@ -145,7 +144,8 @@ class _Resolver:
         is_told: bool = False,
     ) -> None:
         """Note that an object is left out; `is_told`: for a reason that is noted at a place of its own."""
-        self.problems.append(places.problem(f"{what} {name!r} is left out: {why}", *path, severity=severity))
+        message = f"{what} {name!r} is left out: {why}"
+        self.problems.append(Problem(place=places.at(*path), message=message, severity=severity, reason=why))
         if not is_told:
             self.causes.append(places.problem(why, *path, severity=severity))
 

@@ -41,7 +41,6 @@ class Refusal:
 
 
 _NOTHING = Desired()
-_LEFT_OUT = " is left out: "  # the resolver puts this between an item and the reason
 
 
 class Sources:
@@ -61,7 +60,7 @@ class Sources:
         registry: PluginRegistry,
         *,
         status: Latest[Snapshot],
-        report: Callable[[tuple[str, ...], str], None],
+        report: Callable[[tuple[Problem, ...], str], None],
         judge_text: Callable[[Sequence[Desired], Desired, Desired | None], tuple[Problem, ...]] | None = None,
         loaded: Mapping[str, Desired] | None = None,
         resolved: Resolved | None = None,
@@ -73,7 +72,7 @@ class Sources:
         self._base, self._registry = base, registry
         self._status, self._report = status, report
         self._judge_text = judge_text if judge_text is not None else self._judge_names
-        self._reported: tuple[tuple[str, ...], str] = ((), "")
+        self._reported: tuple[tuple[Problem, ...], str] = ((), "")
         self._said: dict[str, Desired] = dict(loaded or {})
         self._merged: dict[str, Desired] = {}  # the part of it that is in `wanted`
         self._refused: dict[str, Refusal] = {}
@@ -207,7 +206,7 @@ class Sources:
         if before is None or before.problems is not resolved.problems or before.digest != resolved.digest:
             problems = fold(problems_to_tell(resolved))
             self._log_new_problems(problems)
-            self._reported = tuple(map(str, problems)), resolved.digest
+            self._reported = problems, resolved.digest
             self._report(*self._reported)
         self.wanted.set(resolved)
         if taken:
@@ -230,7 +229,7 @@ def fold(problems: Sequence[Problem]) -> tuple[Problem, ...]:
     counts: dict[tuple[object, ...], int] = {}
     first: dict[tuple[object, ...], Problem] = {}
     for problem in dict.fromkeys(problems):
-        key = problem.place, problem.severity, problem.message.partition(_LEFT_OUT)[2] or problem.message
+        key = problem.place, problem.severity, problem.reason or problem.message
         first.setdefault(key, problem)
         counts[key] = counts.get(key, 0) + 1
     return tuple(

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from attrs import define, evolve, field, frozen
 
 from kubevip._config.judgement import errors_of, judge
-from kubevip._config.loading import Loaded, load_now, node_name
+from kubevip._config.loading import Loaded, load_now, load_plugins, node_name
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 @frozen(kw_only=True)
-class Told:
+class Described:
     """The description of one instance by its provider; `lines` are its own words."""
 
     name: str
@@ -63,14 +63,14 @@ class Survey:
     is_here: bool
     machine: Machine
     resolved: Resolved
-    sources: tuple[Told, ...]
-    elections: tuple[Told, ...]
+    sources: tuple[Described, ...]
+    elections: tuple[Described, ...]
     groups: tuple[WhileLeading, ...]
     always: tuple[str, ...]
-    agents: tuple[Told, ...]
+    agents: tuple[Described, ...]
     firewall: tuple[str, ...]
     problems: tuple[Problem, ...]
-    observers: tuple[Told, ...] = ()
+    observers: tuple[Described, ...] = ()
     asked: tuple[tuple[ResolvedInstance, Outlook], ...] = ()
     """The instances that were asked, each with all that is its own."""
     is_refused: bool = False
@@ -82,12 +82,14 @@ class Survey:
         return errors_of(self.problems)
 
 
-def survey(options: Options, registry: PluginRegistry, *, is_about_file: bool = False) -> Survey:
+def survey(options: Options, registry: PluginRegistry | None = None, *, is_about_file: bool = False) -> Survey:
     """Read the configuration and ask what would come of it.
 
+    :param registry: the loaded plugins; None: those that `options` ask for.
     :param is_about_file: judge the file and not the machine: a machine that is none of the nodes will do.
     :raises ConfigError: when the configuration cannot be read, or for want of a node name.
     """
+    registry = registry or load_plugins(options)
     loaded = load_now(options, registry)
     judged = judge((loaded.base,), loaded.file, registry)
     machine = read_machine()
@@ -218,25 +220,25 @@ class _Surveyor:
             outlook = evolve(self.outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))
             yield it.instance, outlook
 
-    def _told_by(self, kind: Kind) -> tuple[Told, ...]:
+    def _told_by(self, kind: Kind) -> tuple[Described, ...]:
         """Ask all instances of a kind, and leave out those that have nothing to tell."""
-        told = (Told(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
+        told = (Described(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
         return tuple(it for it in told if it.lines)
 
-    def _elections(self) -> tuple[Told, ...]:
-        told: list[Told] = []
+    def _elections(self) -> tuple[Described, ...]:
+        told: list[Described] = []
         for instance in self.resolved.of_kind(Kind.ELECTION):
             groups = {group.name for group in self.resolved.groups if group.election == instance.name}
             vips = tuple(vip for vip in self.resolved.vips if vip.group in groups)
-            told.append(Told(name=instance.name, lines=self._ask(instance, vips=vips)))
+            told.append(Described(name=instance.name, lines=self._ask(instance, vips=vips)))
         return tuple(told)
 
-    def _agents(self) -> tuple[Told, ...]:
-        told: list[Told] = []
+    def _agents(self) -> tuple[Described, ...]:
+        told: list[Described] = []
         for agent in self.resolved.agents:
             instance = self.resolved.instance(Kind.AGENT, agent.name)
             lines = self._ask(instance) if instance is not None else ()
-            told.append(Told(name=agent.name, lines=lines or (_where(agent),)))
+            told.append(Described(name=agent.name, lines=lines or (_where(agent),)))
         return tuple(told)
 
     def _groups(self) -> tuple[WhileLeading, ...]:

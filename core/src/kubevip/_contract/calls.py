@@ -204,7 +204,7 @@ class Event:
 
     `name` is a stable word; `message` one line; `fields` the objects it is about, and what is to be counted:
 
-    leading     group, term, why ("n3 is silent", "" where the election does not say)
+    leading     group, term, why ("n3 is silent", "" where the election does not say), kind (as in `Cause`)
     following   group, leader
     announced   vip, group, outage_ms (the parts of `Outage`; empty where no takeover ended)
     withdrawn   vip

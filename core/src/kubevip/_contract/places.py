@@ -48,6 +48,8 @@ class Problem:
     place: Place
     message: str
     severity: Severity = Severity.ERROR
+    reason: str = field(default="", eq=False)
+    """Why an item is left out, without the item's name; "" for any other problem."""
 
     def __str__(self) -> str:
         """Show as "file:line: path: message"."""

@@ -13,6 +13,7 @@ from kubevip._contract.toolbox.persistent_map import PersistentMap
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
+    from kubevip._contract.places import Problem
     from kubevip._contract.scalars import IPAddress
 
 
@@ -121,6 +122,8 @@ class Snapshot:
     )
     agents: tuple[ServiceStatus, ...] = ()
     problems: tuple[str, ...] = ()
+    """The texts of `config_problems`."""
+    config_problems: tuple[Problem, ...] = ()
     config_digest: str = ""
 
     @cached_property

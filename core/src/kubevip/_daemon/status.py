@@ -6,6 +6,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
     time, up_seconds            when this was answered; how long the control process runs
     config                      {digest, text_digest, since, refused: null | {at, problems: [text]}}
     fence                       "nft", "unfenced: reason", or null where no announcer says
+    unfenced                    that reason, or null
     elections[]                 {name, provider, state, problem, leader, term, quorum, lease_seconds_left, waiting,
                                 warnings: [text], renewals: {count, sum_seconds, within_seconds},
                                 members: [{name, address, state, is_witness, problem, heard_ms, rtt_ms, version,
@@ -23,10 +24,12 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                             transferred_bytes, requests}]}
     drained_backends[]          text
     services[], agents[]        {kind, name, provider, state, problem, detail}
-    problems[]                  text
+    problems[]                  text: those of the configuration
+    problem_details[]           all problems, as `kubevip.status.ProblemDetail`
 
 An election's own status (`SupportsStatus.status()`) goes into its row as it is: `quorum` is text ("3/3"), `waiting`
-text or {for: 1, members: [{name, address, why}]}. An election that says nothing is shown by its groups.
+is text, and `missing` is {for: 1, members: [{name, address, why}]} while a majority is missing; `waiting` may have that
+form, too. An election that says nothing is shown by its groups.
 """
 
 from __future__ import annotations
@@ -37,6 +40,7 @@ from typing import TYPE_CHECKING, Protocol, cast
 from attrs import asdict
 
 from kubevip._contract.toolbox.latencies import histogram_status
+from kubevip.status import problems_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -87,7 +91,8 @@ def status_of(
 
     unheard, without_spare = _unheard(services), _without_spare(services)
     witnessed = {name for (kind, name), it in services.items() if kind == "election" and _is_witness(snapshot.node, it)}
-    return {
+    fenced = _find_worst_fence(services)
+    status: dict[str, object] = {
         "node": snapshot.node,
         "instance": snapshot.instance,
         "version": __version__,
@@ -99,7 +104,8 @@ def status_of(
             "since": since,
             "refused": None if refused is None else {"at": refused.at, "problems": list(map(str, refused.problems))},
         },
-        "fence": _fence(services),
+        "fence": None if fenced is None else str(fenced["fence"]),
+        "unfenced": None if fenced is None else fenced.get("unfenced") or None,
         "elections": [
             _election(it, services.get((it.kind, it.name), it.detail), snapshot)
             for it in snapshot.services
@@ -116,12 +122,13 @@ def status_of(
         "agents": [_service(it, services) for it in snapshot.agents],
         "problems": list(snapshot.problems),
     }
+    return status | {"problem_details": [it._asdict() for it in problems_of(status)]}
 
 
-def _fence(services: Mapping[tuple[str, str], Mapping[str, object]]) -> str | None:
-    """Return the worst that an announcer says: one address without a fence is what people have to know."""
-    said = [str(detail["fence"]) for (kind, _), detail in services.items() if kind == "announcer" and "fence" in detail]
-    return min(said, key=lambda fence: not fence.startswith("unfenced"), default=None)
+def _find_worst_fence(services: Mapping[tuple[str, str], Mapping[str, object]]) -> Mapping[str, object] | None:
+    """Return the status of an announcer that reports a fence; first of one whose fence does not work."""
+    reports = [detail for (kind, _), detail in services.items() if kind == "announcer" and "fence" in detail]
+    return min(reports, key=lambda it: not it.get("unfenced"), default=None)
 
 
 def _election(service: ServiceStatus, detail: Mapping[str, object], snapshot: Snapshot) -> dict[str, object]:

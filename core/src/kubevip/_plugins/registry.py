@@ -139,7 +139,7 @@ class PluginRegistry:
         """Say why a provider that is known to exist is not there, and what would help; "" when none is known."""
         if (conflict := self._conflicts.get((kind.value, name))) is not None:
             return str(conflict)
-        what, extra = f"{kind.value} {name!r}", extra_with(kind, name)
+        what, extra = f"{kind.value} {name!r}", extra_with(kind.value, name)
         plugin = extra or (name if name not in installable() else "")  # a third party's is usually named like it
         for error in self.broken:
             if error.plugin == (plugin or name):
@@ -155,13 +155,13 @@ class PluginRegistry:
         return set() if self._installed is None else {origin.name for origin in installed()} - self._installed
 
 
-def extra_with(kind: Kind, name: str) -> str:
-    """Return the extra of the distribution `kubevip` that brings a provider; "" if there is none."""
+def extra_with(kind: str, name: str) -> str:
+    """Return the extra of the distribution `kubevip` that brings a provider or a "command"; "" if there is none."""
     try:
         points = metadata.distribution(ROOT_DISTRIBUTION).entry_points
     except metadata.PackageNotFoundError:
         return ""
-    found = points.select(group=EXTRAS_GROUP, name=f"{kind.value}.{name}")
+    found = points.select(group=EXTRAS_GROUP, name=f"{kind}.{name}")
     return next((point.value.replace("_", "-") for point in found), "")
 
 

@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
     from kubevip._contract.handover import Handover
+    from kubevip._contract.places import Problem
     from kubevip.abc import Observer
 
 K = TypeVar("K")
@@ -75,7 +76,7 @@ class Board:
         self.groups: dict[str, Callable[[], GroupStatus]] = {}
         self.vips: Rows[str, VipStatus] = Rows()
         self.listeners: Rows[tuple[str, str], ListenerStatus] = Rows()
-        self.problems: tuple[str, ...] = ()
+        self.problems: tuple[Problem, ...] = ()
         self.config_digest = ""
         self.published: Latest[Snapshot] = Latest(Snapshot(node=node, instance=instance))
         self._touched = Latest(0)
@@ -84,7 +85,7 @@ class Board:
         """Say that something changed."""
         self._touched.set(self._touched.value + 1)
 
-    def report_configuration(self, problems: tuple[str, ...], digest: str) -> None:
+    def report_configuration(self, problems: tuple[Problem, ...], digest: str) -> None:
         """Take the problems and the digest of what is wanted now."""
         self.problems, self.config_digest = problems, digest
         self.touch()
@@ -108,7 +109,8 @@ class Board:
             vips=self.vips.now,
             listeners=self.listeners.now,
             agents=agents,
-            problems=self.problems,
+            problems=tuple(map(str, self.problems)),
+            config_problems=self.problems,
             config_digest=self.config_digest,
         )
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from kubevip_observing.reading import rows, text
+from kubevip.status import rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector, disable_created_metrics
 from prometheus_client.exposition import choose_encoder
 
-from kubevip_metrics._causes import KINDS, kind_of
+from kubevip import Cause
 from kubevip_metrics._kube_vip import KubeVipNames
 from kubevip_metrics._state import PHASES, state_metrics
 
@@ -73,7 +73,7 @@ class Metrics:
             registry=self._counted,
         )
         for counter, values in (
-            (self._takeovers, KINDS),
+            (self._takeovers, Cause.KINDS),
             (self._phases, PHASES),
             (self._health_changes, ("good", "degraded", "failed")),
             (self._check_changes, ("fit", "unfit")),
@@ -86,7 +86,8 @@ class Metrics:
         """Count `event`."""
         match event.name:
             case "leading":
-                self._takeovers.labels(kind_of(str(event.fields.get("why", "")))).inc()
+                kind = event.fields.get("kind")
+                self._takeovers.labels(kind if kind in Cause.KINDS else "other").inc()
             case "announced":
                 self._announcements.inc()
                 if parts := cast("tuple[float, ...]", event.fields.get("outage_ms", ())):

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, to_thread
 
-from kubevip_metrics._readiness import unready
+from kubevip.status import problems_of
 from kubevip_observing.server import Answer
 
 if TYPE_CHECKING:
@@ -35,7 +35,7 @@ class Pages:
             case "/livez":
                 return Answer()
             case "/readyz":
-                reasons = unready(await self._status())
+                reasons = [it.message for it in problems_of(await self._status()) if it.is_unready]
                 return (
                     Answer(status=503, body="".join(f"{it}\n" for it in reasons).encode(errors="replace"))
                     if reasons

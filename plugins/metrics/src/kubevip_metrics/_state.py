@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
-from kubevip_observing.reading import items, number, part, rows, text
+from kubevip.status import items, number, part, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -139,7 +139,7 @@ def _node(status: Row) -> Iterator[Metric]:
     yield one(
         "kubevip_fence_up",
         "Whether the kernel silences addresses whose lease is over.",
-        not fence.startswith("unfenced") if fence else None,
+        not status.get("unfenced") if fence else None,
     )
 
 

@@ -17,7 +17,7 @@ from attrs import asdict, evolve, frozen
 
 from kubevip import Handover, in_background
 from kubevip.errors import KubevipError
-from kubevip_observing.reading import items, number, part, rows, text
+from kubevip.status import items, number, part, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping

@@ -17,7 +17,7 @@ from anyio import (
     to_thread,
 )
 
-from kubevip_observing.reading import rows, text
+from kubevip.status import rows, text
 from kubevip_web._facts.report import MOST_BYTES, Report, unpacked
 
 if TYPE_CHECKING:

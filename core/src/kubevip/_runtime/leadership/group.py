@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, create_task_group, move_on_after, sleep
 
-from kubevip._contract.election import Following, Leading
+from kubevip._contract.election import Cause, Following, Leading
 from kubevip._contract.health import Health
 from kubevip._contract.snapshot import GroupStatus
 from kubevip._plugins.abilities import supports
@@ -217,9 +217,9 @@ class GroupTask:
                 return
             case Leading(term=term, cause=cause):
                 logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
-                why = cause.why if cause is not None else ""
+                name, cause = self._group.name, cause or Cause(why="")
                 self._observers.notify(
-                    "leading", f"leads {self._group.name}", group=self._group.name, term=term, why=why
+                    "leading", f"leads {name}", group=name, term=term, why=cause.why, kind=cause.kind
                 )
             case Following(leader=leader):
                 logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")

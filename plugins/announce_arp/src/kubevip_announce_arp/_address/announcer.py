@@ -96,7 +96,7 @@ class AddressAnnouncer:
     def status(self) -> Mapping[str, object]:
         """Return how the fence does, and which addresses nobody holds, as far as this node hears."""
         unheard = self._inquiry.unheard() if self._inquiry is not None else ()
-        return {"fence": str(self._upkeep.fence), "unheard": unheard}
+        return {"fence": str(self._upkeep.fence), "unfenced": self._upkeep.fence.problem, "unheard": unheard}
 
     @property
     def soonest_takeover_seconds(self) -> float:

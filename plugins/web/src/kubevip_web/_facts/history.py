@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import define, evolve, field, frozen
 
-from kubevip_observing.reading import number, rows, text
+from kubevip.status import number, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import evolve, frozen
 
-from kubevip_observing.reading import number, part, rows, text
-from kubevip_web._facts.problems import Problem, vacancies
+from kubevip.status import number, part, problems_of, rows, text
+from kubevip_web._facts.report import Problem
 from kubevip_web._facts.rows import Address, Balancer, Member, Part, address, balancer, member, service
 
 if TYPE_CHECKING:
@@ -108,6 +108,7 @@ def overview(
         for it in rows(listener, "backends"):
             key = text(listener, "name"), text(it, "name")
             backends[key] = backends.get(key, True) and it.get("is_up") is True
+    unheld = problems_of({"vips": vips, "groups": rows(status, "groups")})
     heard = {it.node for it in reports}
     return Overview(
         node=node,
@@ -118,7 +119,7 @@ def overview(
         config_since=number(config, "since"),
         fence=text(status, "fence"),
         wish=wish,
-        problems=_together(reports, vacancies(vips)),
+        problems=_together(reports, [Problem.of(it) for it in unheld if it.kind == "vip-unheld"]),
         addresses=_table(
             vips,
             wish,

@@ -11,20 +11,36 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import asdict, frozen
 
-from kubevip_observing.reading import items, number, part, rows, text
+from kubevip.status import items, number, part, problems_of, rows, text
 from kubevip_web._facts.history import Takeover
-from kubevip_web._facts.problems import Problem, problems_of
 from kubevip_web._facts.rows import numbers
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from kubevip.status import ProblemDetail
     from kubevip_web._facts.history import Past
 
     Row = Mapping[str, object]
 
 SPARKS = 50  # listeners whose connections are told over time
 MOST_BYTES = 1 << 24
+
+
+@frozen(kw_only=True)
+class Problem:
+    """A problem as the page shows it; `is_urgent` where clients notice it. `nodes` are the nodes that report it."""
+
+    what: str
+    remedy: str = ""
+    is_urgent: bool = False
+    nodes: tuple[str, ...] = ()
+
+    @classmethod
+    def of(cls, detail: ProblemDetail) -> Problem:
+        """Write consequence and remedy of a problem as sentences."""
+        sentences = (f"{it[0].upper()}{it[1:]}." for it in (detail.consequence, detail.remedy) if it)
+        return cls(what=detail.message, remedy=" ".join(sentences), is_urgent=detail.is_urgent)
 
 
 @frozen(kw_only=True, eq=False)
@@ -54,7 +70,8 @@ def report_of(status: Row, past: Past) -> Report:
         node=node,
         vips=[it for it in rows(status, "vips") if it.get("is_held")],
         listeners=listeners,
-        problems=problems_of(status),
+        # Each page finds the addresses without a holder itself, from the reports of all nodes.
+        problems=tuple(Problem.of(it) for it in problems_of(status) if it.kind not in ("vip-unheld", "source-unread")),
         takeovers=tuple(it for it in past.takeovers if it.holder == node),
         connections=past.connections.total,
         samples=[series.get((text(it, "name"), text(it, "on")), ()) for it in listeners[:SPARKS]],

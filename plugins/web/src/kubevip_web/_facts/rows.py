@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_observing.reading import items, number, part, rows, text
+from kubevip.status import items, number, part, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip_web._facts.overview import Overview, Table
-    from kubevip_web._facts.problems import Problem
+    from kubevip_web._facts.report import Problem
 
 RELOAD_SECONDS = 15  # without JavaScript
 MOST_PROBLEMS = 30

@@ -11,6 +11,8 @@ from typing import TYPE_CHECKING, Any, cast
 
 from attrs import field, frozen
 
+from kubevip.cli import whole_parser
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
@@ -43,8 +45,13 @@ class Syntax:
         return tuple(argument for argument in self.arguments if argument.names)
 
 
-def syntaxes(parser: argparse.ArgumentParser, path: Path) -> Iterator[Syntax]:
-    """Yield what `parser` takes, then the same of each of its subcommands."""
+def read_grammar() -> tuple[Syntax, ...]:
+    """Return the syntax of the whole command, then that of each subcommand, those of plugins included."""
+    return tuple(_read_syntaxes(whole_parser(), ("kubevip",)))
+
+
+def _read_syntaxes(parser: argparse.ArgumentParser, path: Path) -> Iterator[Syntax]:
+    """Yield the syntax of `parser`, then that of each of its subcommands."""
     arguments: list[Argument] = []
     inner: dict[str, argparse.ArgumentParser] = {}
     summaries: dict[str, str] = {}
@@ -58,7 +65,7 @@ def syntaxes(parser: argparse.ArgumentParser, path: Path) -> Iterator[Syntax]:
             arguments.append(_argument(action))
     yield Syntax(path=path, summary=parser.description or "", arguments=tuple(arguments), commands=summaries)
     for name, each in inner.items():
-        yield from syntaxes(each, (*path, name))
+        yield from _read_syntaxes(each, (*path, name))
 
 
 def _argument(action: Any) -> Argument:

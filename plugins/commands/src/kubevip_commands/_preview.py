@@ -6,13 +6,13 @@ import textwrap
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip._contract.places import Severity
+from kubevip import Severity
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from kubevip._config.survey import Survey, Told
-    from kubevip._contract.places import Problem
+    from kubevip import Problem
+    from kubevip.cli import Described, Survey
 
 WIDTH = 130
 _LABEL = 12  # columns of "elections", "firewall", "warning"
@@ -63,7 +63,7 @@ def _count(number: int, noun: str) -> str:
     return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"
 
 
-def _named(label: str, told: Sequence[Told]) -> Iterator[str]:
+def _named(label: str, told: Sequence[Described]) -> Iterator[str]:
     width = max((len(it.name) for it in told), default=0) + 2
     for it in told:
         for position, line in enumerate(it.lines or ("",)):

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from kubevip._cli.grammar import Argument, Syntax
+    from kubevip_commands._grammar import Argument, Syntax
 
 _DESCRIPTION = """\
 kubevip keeps virtual IP addresses up on one of several machines, and balances connections to them. One daemon runs on

@@ -2,58 +2,46 @@
 
 from __future__ import annotations
 
+import os
 import textwrap
 import time
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import anyio
+from attrs import evolve
 
-from kubevip._cli.preview import WIDTH, render_problems
-from kubevip._cli.status import degraded_by_kind
-from kubevip._cli.text import date, one, printable, text
-from kubevip._config.examination import examine
-from kubevip._contract.calls import Finding
+from kubevip import Finding
 from kubevip.control import Client
 from kubevip.errors import KubevipError, NoDaemonError
-from kubevip_keeper._exit_status import BAD_RESULT, REFUSED
+from kubevip.status import date, part, printable, problems_of, text
+from kubevip_commands._preview import WIDTH, render_problems
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from kubevip._config.options import Options
-    from kubevip._config.survey import Survey
+    from kubevip import Outlook
+    from kubevip.cli import Options, ResolvedInstance, Survey
 
-_TIMEOUT_SECONDS = 5.0
+#: How long the daemon may take to answer, and a provider to examine the machine. Providers work side by side.
+_TIMEOUT_SECONDS, LONGEST_SECONDS = 5.0, 15.0
 DAY_SECONDS = 86400
 _GOOD, _BAD = "ok", "!!"
 
-#: Consequence and remedy of what the daemon itself reports, by the kinds of `degraded_by_kind`.
-_ADVICE = {
-    "file": ("the daemon goes on with the last good configuration, and no edit takes effect", "correct the file"),
-    "election": (
-        "clients depend on the other nodes, which may wait as well",
-        "bring back what it waits for; `kubevip plan` lists the ports",
-    ),
-    "member": ("the group cannot count on this member", "run `kubevip doctor` there, and compare the files"),
-    "other": ("`kubevip status --check` fails", "mend the other findings first; then read: journalctl -u kubevip"),
-    "backend": ("its clients go to the other backends, if one is up", "start it, or take it out of the load balancer"),
-}
 
-
-def diagnose(surveyed: Survey, options: Options) -> tuple[str, int]:
+def diagnose(surveyed: Survey) -> tuple[str, int]:
     """Examine this machine; return the text, and the exit status: 0, 1 when something is wrong, 78 for a bad file."""
-    status, daemon = _ask_daemon(options)
+    status, daemon = _ask_daemon(surveyed.options)
     parts = [
         ("daemon", daemon),
         ("machine", _clock(surveyed.file)),
-        *((it.name, it.findings) for it in anyio.run(examine, surveyed, status)),
+        *anyio.run(_examine_all, surveyed, status).items(),
     ]
     lines = [f"file  {line}" for line in render_problems(surveyed.problems)]
     lines += [line for name, findings in parts for line in render(name, findings)]
     bad = sum(not finding.is_good for _, findings in parts for finding in findings) + len(surveyed.problems)
     lines.append(f"{bad} thing{'s' if bad > 1 else ''} to look after" if bad else "all is well")
-    return "\n".join(lines), REFUSED if surveyed.errors else BAD_RESULT if bad else 0
+    return "\n".join(lines), os.EX_CONFIG if surveyed.errors else 1 if bad else 0
 
 
 def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
@@ -95,7 +83,7 @@ def _clock(file: str) -> Iterator[Finding]:
 def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence[Finding]]:
     """Return the status of the daemon, None if it gives none; and what is wrong with it."""
     try:
-        status = one(
+        status = part(
             {"status": Client(options.state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "status"
         )
     except NoDaemonError as error:
@@ -104,8 +92,43 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
     except KubevipError as error:
         return None, [Finding(fact=str(error), consequence="the daemon's state is unknown")]
     found = [
-        Finding(fact=problem, consequence=_ADVICE[kind][0], remedy=_ADVICE[kind][1])
-        for kind, problems in degraded_by_kind(status).items()
-        for problem in problems
+        Finding(
+            fact=it.message,
+            consequence=it.consequence or "`kubevip status --check` fails",
+            remedy=it.remedy or "mend the other findings first; then read: journalctl -u kubevip",
+        )
+        for it in problems_of(status)
     ]
     return status, found or [Finding(fact=f"it runs as node {text(status, 'node', '?')}, and nothing is degraded")]
+
+
+async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:
+    """Return the findings of each provider that can examine the machine, by names such as "election raft".
+
+    :param status: the status of the running daemon; None: no daemon runs.
+    """
+    found: dict[str, Sequence[Finding]] = {}
+
+    async def examine(name: str, instance: ResolvedInstance, outlook: Outlook) -> None:
+        found[name] = await _examine(instance, outlook)
+
+    async with anyio.create_task_group() as tg:
+        for instance, outlook in surveyed.asked:
+            name = f"{instance.kind.value} {instance.name}"
+            found[name] = ()  # keeps its place
+            tg.start_soon(examine, name, instance, evolve(outlook, status=status))
+    return found
+
+
+async def _examine(instance: ResolvedInstance, outlook: Outlook) -> Sequence[Finding]:
+    examine, consequence = instance.provider.examine, "nothing is known of what it needs"
+    try:
+        with anyio.fail_after(LONGEST_SECONDS):
+            findings: Sequence[Finding] = () if examine is None else await examine(instance.config, outlook)
+            return findings
+    except TimeoutError:
+        return [Finding(fact=f"it gave no answer within {LONGEST_SECONDS:g} s", consequence=consequence)]
+    except KubevipError as error:
+        return [Finding(fact=str(error), consequence=consequence)]
+    except OSError as error:
+        return [Finding(fact=f"{error.filename or 'it'}: {error.strerror}", consequence=consequence)]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-    from kubevip._cli.grammar import Syntax
+    from kubevip_commands._grammar import Syntax
 
 
 def _paths(grammar: Iterable[Syntax]) -> list[str]:

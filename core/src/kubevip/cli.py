@@ -1,0 +1,18 @@
+"""Tools for a plugin's command that reads a configuration as the daemon would, or describes the command line."""
+
+from kubevip._cli.main import add_configuration_arguments, whole_parser
+from kubevip._config.options import Options, options_from
+from kubevip._config.resolved import ResolvedInstance
+from kubevip._config.survey import Described, Survey, WhileLeading, survey
+
+__all__ = [
+    "Described",
+    "Options",
+    "ResolvedInstance",
+    "Survey",
+    "WhileLeading",
+    "add_configuration_arguments",
+    "options_from",
+    "survey",
+    "whole_parser",
+]

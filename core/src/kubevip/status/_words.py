@@ -1,0 +1,56 @@
+"""Writes texts, times and durations of the status for a terminal."""
+
+from __future__ import annotations
+
+import time
+
+_UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
+
+
+def printable(value: object) -> str:
+    """Return a value as one line; text from a peer or a backend must not steer the terminal."""
+    line = str(value)
+    return line if line.isprintable() else "".join(char if char.isprintable() else "?" for char in line)
+
+
+def span(seconds: float | None, *, units: int = 2) -> str:
+    """Write a duration in its `units` largest units: "3d 4h", "4m"."""
+    if seconds is None:
+        return "-"
+    left, parts = max(0, int(seconds)), list[str]()
+    for unit, size in _UNITS:
+        count, left = divmod(left, size)
+        if count or parts or unit == "s":
+            parts.append(f"{count}{unit}")
+    return " ".join(parts[:units])
+
+
+def millis(milliseconds: float | None) -> str:
+    """Write milliseconds: "0.3 ms", "171 ms", "12 s", "4m 3s"."""
+    if milliseconds is None:
+        return "-"
+    if milliseconds < 10:
+        shown = f"{milliseconds:.1f}"
+        return f"{shown.removesuffix('.0')} ms"
+    if milliseconds < 10_000:
+        return f"{milliseconds:.0f} ms"
+    return f"{milliseconds / 1000:.0f} s" if milliseconds < 60_000 else span(milliseconds / 1000)
+
+
+def clock(seconds: float | None, now: float | None) -> str:
+    """Write a moment of the same day (UTC) as "10:15:02", another one with its date."""
+    if seconds is None:
+        return "-"
+    if now is not None and int(now // 86400) == int(seconds // 86400):
+        return date(seconds)[6:-1]
+    return date(seconds)
+
+
+def date(seconds: float | None) -> str:
+    """Write a moment as "11-22 10:14:58Z"."""
+    if seconds is None:
+        return "-"
+    try:
+        return time.strftime("%m-%d %H:%M:%SZ", time.gmtime(seconds))
+    except (OverflowError, ValueError, OSError):  # a year that the calendar does not have
+        return "?"

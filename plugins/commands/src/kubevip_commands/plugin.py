@@ -1,0 +1,99 @@
+"""Offers the commands `check`, `plan`, `doctor`, `help` and `completion`. Each imports its modules when it runs."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kubevip import Command, __version__, hookimpl
+from kubevip.errors import ConfigError
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Iterable
+
+    from kubevip.control import Client
+
+
+def _add_files(parser: argparse.ArgumentParser) -> None:
+    from kubevip.cli import add_configuration_arguments
+
+    parser.add_argument("files", nargs="*", metavar="FILE", help="- is standard input; default: as for run")
+    parser.add_argument("--config", metavar="FILE", help="one more file, named as for run")
+    add_configuration_arguments(parser)
+
+
+def _preview(parsed: argparse.Namespace, client: Client) -> int:
+    """Print the problems of each file, or its plan; return the worst exit status."""
+    from kubevip.cli import options_from, survey
+    from kubevip_commands._preview import render_check, render_plan, render_refusal
+
+    options, is_check, status = options_from(vars(parsed), os.environ), parsed.command == "check", 0
+    named = [options._replace(config=Path(file), is_config_named=True) for file in parsed.files]
+    if parsed.config is not None or not named:
+        named.append(options)
+    for each in named:
+        try:
+            found = survey(each, is_about_file=is_check)
+        except ConfigError as error:
+            print(render_refusal(error.problems))
+            status = os.EX_CONFIG
+        else:
+            print(render_check(found) if is_check or found.is_refused else render_plan(found))
+            status = os.EX_CONFIG if found.errors else status
+    return status
+
+
+def _add_file(parser: argparse.ArgumentParser) -> None:
+    from kubevip.cli import add_configuration_arguments
+
+    parser.add_argument("config", nargs="?", metavar="FILE", help="default: as for run")
+    add_configuration_arguments(parser)
+
+
+def _doctor(parsed: argparse.Namespace, client: Client) -> int:
+    from kubevip.cli import options_from, survey
+    from kubevip_commands._doctor import diagnose
+
+    report, status = diagnose(survey(options_from(vars(parsed), os.environ)))
+    print(report)
+    return status
+
+
+def _add_topic(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("command_name", nargs="*", metavar="COMMAND")
+    parser.add_argument("--man", action="store_true", help="print the manual page, for `man -l -`")
+
+
+def _print_manual(parsed: argparse.Namespace, client: Client) -> int:
+    from kubevip_commands._grammar import read_grammar
+    from kubevip_commands._manual import manual
+
+    print(manual(read_grammar(), __version__))
+    return 0
+
+
+def _add_shell(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("shell", choices=("bash", "zsh", "fish"), help="source its output, or save it")
+
+
+def _print_completion(parsed: argparse.Namespace, client: Client) -> int:
+    from kubevip_commands._completion import SHELLS
+    from kubevip_commands._grammar import read_grammar
+
+    print(SHELLS[parsed.shell](read_grammar()))
+    return 0
+
+
+@hookimpl
+def kubevip_commands() -> Iterable[Command]:
+    """Yield the five commands."""
+    for name, summary, configure, run in (
+        ("check", "print every problem of a configuration file", _add_files, _preview),
+        ("plan", "print what this machine would do with a configuration file; changes nothing", _add_files, _preview),
+        ("doctor", "examine this machine: what is wrong, what follows from it, and what to do", _add_file, _doctor),
+        ("help", "show what a command takes", _add_topic, _print_manual),
+        ("completion", "print what lets a shell complete commands and options", _add_shell, _print_completion),
+    ):
+        yield Command(name=name, summary=summary, configure=configure, run=run)
