@@ -29,7 +29,7 @@ from kubevip_lab._network.host import DEVICE, Host
 from kubevip_lab._network.lab import Lab, open_lab, plan
 from kubevip_lab._subjects.api_server import ADDRESS, PORT, ApiServer, open_api_server
 from kubevip_lab._subjects.kubevip import Kubevip
-from kubevip_lab._watch.crowd import Crowd
+from kubevip_lab._watch.pinger import Pinger
 
 FIRST_ADDRESS = IPv4Address("10.78.0.1")
 NAMESPACE = "default"
@@ -198,14 +198,14 @@ def open_cluster(directory: Path, nodes: int) -> Generator[Cluster]:
                 daemon.kill()
 
 
-def wait_for(crowd: Crowd, what: str, is_so: Callable[[], object]) -> None:
+def wait_for(pinger: Pinger, what: str, is_so: Callable[[], object]) -> None:
     """Go on asking the addresses until `is_so`, which may fail meanwhile.
 
     :raises KubevipError: when it takes too long.
     """
     end = time.monotonic() + START_SECONDS
     while time.monotonic() < end:
-        crowd.pump(0.5)
+        pinger.pump(0.5)
         with suppress(KubevipError, OSError):
             if is_so():
                 return

@@ -7,7 +7,7 @@ faults are `kill` (of the control process; its keeper cleans up), `crash` (all p
 keepalived has one instance for all addresses, with an advert every 0.1 s. Needs root and the package keepalived.
 
 The client is right to 4 ms for each address, to 20 ms for the last of 1,000 that move together, to 60 ms for that of
-3,000, and takes a seventh of a processor: `kubevip_lab/_watch/crowd.py` says how it asks. Of groups that a
+3,000, and takes a seventh of a processor: `kubevip_lab/_watch/pinger.py` says how it asks. Of groups that a
 stopping node gives away in parts it measures a sample.
 """
 

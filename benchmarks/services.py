@@ -39,7 +39,7 @@ from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.many import Move, move_addresses
 from kubevip_lab._rounds.show import Lines
 from kubevip_lab._subjects.api_server import HOST
-from kubevip_lab._watch.crowd import SURVEYED, TICK_SECONDS, Crowd, open_crowd
+from kubevip_lab._watch.pinger import SURVEYED, TICK_SECONDS, Pinger, open_pinger
 
 REST_SECONDS = 10.0
 SHOW = Lines()
@@ -56,7 +56,7 @@ def arguments_of(pid: int) -> list[str]:
 
 
 @contextmanager
-def frozen(cluster: Cluster, crowd: Crowd) -> Generator[None]:
+def frozen(cluster: Cluster, pinger: Pinger) -> Generator[None]:
     """Stop the processes of the API server and of etcd where they are."""
     pids = processes("kube-apiserver", "etcd")
     send(pids, signal.SIGSTOP)
@@ -67,24 +67,24 @@ def frozen(cluster: Cluster, crowd: Crowd) -> Generator[None]:
 
 
 @contextmanager
-def stopped(cluster: Cluster, crowd: Crowd) -> Generator[None]:
+def stopped(cluster: Cluster, pinger: Pinger) -> Generator[None]:
     """Kill the API server; afterwards start one that ends with the sandbox."""
     (pid,) = processes("kube-apiserver")
     arguments = arguments_of(pid)
     os.kill(pid, signal.SIGKILL)
     yield
     cluster.lab.network.hosts[HOST].start(arguments, output=subprocess.DEVNULL)
-    wait_for(crowd, "the API server", partial(cluster.api.ask, "GET", "/readyz"))
+    wait_for(pinger, "the API server", partial(cluster.api.ask, "GET", "/readyz"))
 
 
 @contextmanager
-def refusing(cluster: Cluster, crowd: Crowd) -> Generator[None]:
+def refusing(cluster: Cluster, pinger: Pinger) -> Generator[None]:
     """Take all rights from the Pods."""
     bindings = [it for it in cluster.objects if it["kind"].endswith("Binding")]
     for each in bindings:
         cluster.api.ask("DELETE", path_of(each))
-    with stopped(cluster, crowd):  # watches that are open would go on
-        crowd.pause(1)
+    with stopped(cluster, pinger):  # watches that are open would go on
+        pinger.pause(1)
     yield
     cluster.api.apply(bindings)
 
@@ -98,40 +98,40 @@ def holdings(cluster: Cluster) -> set[tuple[str, str, float]]:
     return {(vip["name"], node, vip["held_since"]) for node, vip in found if vip["is_held"]}
 
 
-def wait_until_spread(cluster: Cluster, crowd: Crowd) -> None:
+def wait_until_spread(cluster: Cluster, pinger: Pinger) -> None:
     """Wait until each node has its share: those moves are not the API's doing."""
-    share, nodes = len(crowd.holders) / len(cluster.lab.nodes), len(cluster.lab.nodes)
+    share, nodes = len(pinger.holders) / len(cluster.lab.nodes), len(cluster.lab.nodes)
 
     def is_spread() -> bool:
-        return sum(count >= share / 2 for mac, count in Counter(crowd.holders).items() if mac) == nodes
+        return sum(count >= share / 2 for mac, count in Counter(pinger.holders).items() if mac) == nodes
 
-    wait_for(crowd, "each node to hold its share", lambda: is_spread() and not cluster.pods.trouble())
-    crowd.pump(1)
+    wait_for(pinger, "each node to hold its share", lambda: is_spread() and not cluster.pods.trouble())
+    pinger.pump(1)
 
 
-def find_silent(crowd: Crowd) -> set[str]:
+def find_silent(pinger: Pinger) -> set[str]:
     """Ask all addresses, a thousand a second; return those without an answer after two turns."""
     began = time.monotonic()
-    for _ in range(2 * len(crowd.last) // SURVEYED + 1):  # by questions, not by time: this client may be late itself
-        if crowd.pump(TICK_SECONDS, lambda: min(crowd.last) >= began):
+    for _ in range(2 * len(pinger.last) // SURVEYED + 1):  # by questions, not by time: this client may be late itself
+        if pinger.pump(TICK_SECONDS, lambda: min(pinger.last) >= began):
             break
-    return {str(FIRST_ADDRESS + place) for place, last in enumerate(crowd.last) if last < began}
+    return {str(FIRST_ADDRESS + place) for place, last in enumerate(pinger.last) if last < began}
 
 
-def measure_away(cluster: Cluster, crowd: Crowd, how: str, options: argparse.Namespace) -> list[Row]:
+def measure_away(cluster: Cluster, pinger: Pinger, how: str, options: argparse.Namespace) -> list[Row]:
     title, silent, moves = f"API {how} for {options.seconds:.0f} s", set[str](), list[Move]()
-    wait_until_spread(cluster, crowd)
+    wait_until_spread(cluster, pinger)
     before = holdings(cluster)
-    with AWAY[how](cluster, crowd):
+    with AWAY[how](cluster, pinger):
         end = time.monotonic() + options.seconds
         while (now := time.monotonic()) < end:
-            silent |= find_silent(crowd)
-            crowd.pause(max(now + 1 - time.monotonic(), 0))
+            silent |= find_silent(pinger)
+            pinger.pause(max(now + 1 - time.monotonic(), 0))
         lost = before - holdings(cluster)
         SHOW.report_progress(f"{title}: {len(silent)} addresses missed a round, {len(lost)} were given up")
         for fault in options.rounds * list(FAULTS):
-            wait_until_spread(cluster, crowd)
-            moves.append(move_addresses(cluster.lab, SHOW, crowd, fault, START_SECONDS))
+            wait_until_spread(cluster, pinger)
+            moves.append(move_addresses(cluster.lab, SHOW, pinger, fault, START_SECONDS))
             SHOW.report_progress(f"{title}: {moves[-1]}")
     rows = [
         row(f"{title}: missed a round", [len(silent)], "addresses"),
@@ -151,9 +151,9 @@ def seconds_until_served(cluster: Cluster, number: int) -> float:
     """Make one more Service, and wait until its address answers."""
     began = time.monotonic()
     cluster.api.add_services([number], cluster.lab.nodes)
-    with open_crowd(cluster.lab.client, [FIRST_ADDRESS + number]) as crowd:
-        wait_for(crowd, "the address of a new Service", lambda: not crowd.due)
-        return crowd.came[0] - began
+    with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number]) as pinger:
+        wait_for(pinger, "the address of a new Service", lambda: not pinger.due)
+        return pinger.came[0] - began
 
 
 def with_timing(objects: list[Any], timing: str) -> list[Any]:
@@ -174,16 +174,16 @@ def run(directory: Path, options: argparse.Namespace) -> list[dict[str, Any]]:
         for node in cluster.lab.nodes:
             cluster.start_pod(node)
         become_punctual()
-        with open_crowd(cluster.lab.client, [FIRST_ADDRESS + number for number in range(count)]) as crowd:
-            wait_for(crowd, "all addresses", lambda: not crowd.due and api.leases())
+        with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(count)]) as pinger:
+            wait_for(pinger, "all addresses", lambda: not pinger.due and api.leases())
             SHOW.report_progress(f"{count} addresses are held")
             before, writes = api.leases(), api.lease_writes()
-            crowd.pause(REST_SECONDS)
+            pinger.pause(REST_SECONDS)
             is_quiet = api.leases() == before  # the server renews one of its own
             written = 0.0 if is_quiet else (api.lease_writes() - writes) / REST_SECONDS
             rows = [row(f"{count} Services: writes to Leases", [written], "/s")]
             for number, how in enumerate(options.away, count):
-                rows += measure_away(cluster, crowd, how, options)
+                rows += measure_away(cluster, pinger, how, options)
                 rows.append(row(f"API no longer {how}: a new Service", [seconds_until_served(cluster, number)], "s"))
         return [asdict(each) for each in rows]
 

@@ -30,7 +30,7 @@ from kubevip._daemon.scheduling.garbage import GarbageCollection
 from kubevip.abc import Election, Observer
 from kubevip.testing import ManualElection, running_app
 from kubevip_announce_arp.plugin import ADDRESS, ARP
-from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, wall_clock_ahead, wall_time
+from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, received_at, wall_clock_ahead
 from kubevip_proxy_tcp.plugin import TCP
 
 GROUP = "g"
@@ -96,12 +96,12 @@ class Neighbour:
 
     def read_announcements(self, since: float) -> list[float]:
         """Return for each address how long after `since`, a monotonic time, it was first announced."""
-        first, since = dict[bytes, float](), since + wall_clock_ahead()
+        first, ahead = dict[bytes, float](), wall_clock_ahead()
         with suppress(BlockingIOError):
             while True:
                 frame, ancillary, *_ = self._socket.recvmsg(64, ANCILLARY_BYTES)
-                sender, target, at = frame[28:32], frame[38:42], wall_time(ancillary)
-                if sender == target and at is not None and at >= since:
+                sender, target, at = frame[28:32], frame[38:42], received_at(ancillary, ahead)
+                if sender == target and at >= since:
                     first.setdefault(sender, at - since)
         return list(first.values())
 

@@ -27,7 +27,7 @@ from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import send
 from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.show import Lines
-from kubevip_lab._watch.crowd import Crowd, open_crowd
+from kubevip_lab._watch.pinger import Pinger, open_pinger
 
 EACH = 5
 SHOW = Lines()
@@ -36,12 +36,12 @@ SHOW = Lines()
 PAUSE_SECONDS = 5.0
 
 
-def replace_pod(cluster: Cluster, crowd: Crowd, node: str) -> None:
+def replace_pod(cluster: Cluster, pinger: Pinger, node: str) -> None:
     daemon = cluster.pods.daemons[node]
     send(daemon.tree()[:1], signal.SIGTERM)
-    wait_for(crowd, f"the Pod of {node} to end", lambda: daemon.pid is None)
+    wait_for(pinger, f"the Pod of {node} to end", lambda: daemon.pid is None)
     cluster.start_pod(node)
-    wait_for(crowd, f"the Pod of {node} to be ready", lambda: not unready(cluster.status(node)))
+    wait_for(pinger, f"the Pod of {node} to be ready", lambda: not unready(cluster.status(node)))
 
 
 def run(directory: Path, before: str) -> list[dict[str, Any]]:
@@ -55,22 +55,22 @@ def run(directory: Path, before: str) -> list[dict[str, Any]]:
         for node in nodes:
             cluster.start_pod(node, before)
         become_punctual()
-        with open_crowd(cluster.lab.client, [FIRST_ADDRESS + number for number in range(2 * EACH)]) as crowd:
-            wait_for(crowd, "all addresses", lambda: not crowd.due)
+        with open_pinger(cluster.lab.client, [FIRST_ADDRESS + number for number in range(2 * EACH)]) as pinger:
+            wait_for(pinger, "all addresses", lambda: not pinger.due)
             cluster.apply(new)
-            crowd.begin(time.monotonic())
+            pinger.begin(time.monotonic())
             for node in nodes:
-                crowd.pump(PAUSE_SECONDS)
-                SHOW.report_progress(f"{crowd.unanswered()} addresses are silent; replacing the Pod of {node}")
-                replace_pod(cluster, crowd, node)
-            wait_for(crowd, "all addresses again", lambda: not crowd.unanswered() and not cluster.pods.trouble())
-            crowd.pump(PAUSE_SECONDS)
-            silences = [1000 * gap for gap in crowd.gaps]
+                pinger.pump(PAUSE_SECONDS)
+                SHOW.report_progress(f"{pinger.unanswered()} addresses are silent; replacing the Pod of {node}")
+                replace_pod(cluster, pinger, node)
+            wait_for(pinger, "all addresses again", lambda: not pinger.unanswered() and not cluster.pods.trouble())
+            pinger.pump(PAUSE_SECONDS)
+            silences = [1000 * gap for gap in pinger.gaps]
             rows = [
                 row("policy Cluster: longest silence of an address", silences[:EACH], "ms"),
                 row("policy Local: longest silence of an address", silences[EACH:], "ms"),
-                row("answered by two nodes", [len(crowd.doubles)], "questions"),
-                row("the client itself was late", [1000 * crowd.late_seconds], "ms"),
+                row("answered by two nodes", [len(pinger.doubles)], "questions"),
+                row("the client itself was late", [1000 * pinger.late_seconds], "ms"),
             ]
         return [asdict(each) for each in rows]
 

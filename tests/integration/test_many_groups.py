@@ -11,7 +11,7 @@ from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import open_lab, plan
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._subjects.kubevip import prepare_kubevip
-from kubevip_lab._watch.crowd import open_crowd
+from kubevip_lab._watch.pinger import open_pinger
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a quarter minute is needed
 
@@ -23,19 +23,19 @@ def test_each_of_300_groups_moves_when_the_nodes_stop_in_turn(tmp_path) -> None:
         what, moved, doubles = plan(backends=0, vips=300), set(), 0
         with (
             open_lab(what, partial(prepare_kubevip, directory=tmp_path, form="native")) as lab,
-            open_crowd(lab.client, (what.vip, *what.more_vips)) as crowd,
+            open_pinger(lab.client, (what.vip, *what.more_vips)) as pinger,
         ):
-            assert crowd.pump(60, lambda: not crowd.due)
+            assert pinger.pump(60, lambda: not pinger.due)
             for node in lab.nodes * 3:  # a stall may move groups to a node that has had its turn
-                eventually(lambda: crowd.pump(0.5) or not lab.subject.trouble(), "all nodes to take part")
-                doubles += len(crowd.doubles)
-                crowd.watch_over(next((mac for mac in crowd.holders if lab.node_of(mac.hex()) == node), b""))
+                eventually(lambda: pinger.pump(0.5) or not lab.subject.trouble(), "all nodes to take part")
+                doubles += len(pinger.doubles)
+                pinger.watch_over(next((mac for mac in pinger.holders if lab.node_of(mac.hex()) == node), b""))
                 FAULTS["term"].inject(lab, node)
-                assert crowd.pump(60, lambda: not crowd.due)
-                moved.update(crowd.places)
+                assert pinger.pump(60, lambda: not pinger.due)
+                moved.update(pinger.places)
                 FAULTS["term"].repair(lab, node)
                 if len(moved) == 300:
                     break
-            return [len(moved), doubles + len(crowd.doubles)]
+            return [len(moved), doubles + len(pinger.doubles)]
 
     assert sandbox.call(body) == [300, 0]

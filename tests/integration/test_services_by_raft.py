@@ -35,7 +35,7 @@ from kubevip_k8s.leases import RAFT_HOLDER
 from kubevip_k8s.testing import CLUSTER_ROLES, ROLES
 from kubevip_lab._network import sandbox
 from kubevip_lab._subjects.kubevip import Kubevip
-from kubevip_lab._watch.crowd import Crowd, open_crowd
+from kubevip_lab._watch.pinger import Pinger, open_pinger
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(300)]  # of it, a minute is needed
 
@@ -50,7 +50,7 @@ def pods(directory: Path, network: Any, plan: Any, kubectl: Kubectl) -> Kubevip:
     return run_daemonset(network, plan, directory, kubectl, list(yaml.safe_load_all(RELEASED.read_text())))
 
 
-def update(directory: Path, subject: Kubevip, kubectl: Kubectl, crowd: Crowd) -> None:
+def update(directory: Path, subject: Kubevip, kubectl: Kubectl, pinger: Pinger) -> None:
     """Apply what the command prints now, and replace one Pod after the other."""
     printed = manifests("daemonset", "--services")
     kubectl.apply([each for each in printed if each["kind"] == "Secret"])  # the release had none
@@ -61,10 +61,10 @@ def update(directory: Path, subject: Kubevip, kubectl: Kubectl, crowd: Crowd) ->
     for node, daemon in subject.daemons.items():
         assert daemon.pid is not None
         os.kill(daemon.pid, signal.SIGTERM)
-        assert crowd.pump(20, lambda daemon=daemon: daemon.pid is None)
+        assert pinger.pump(20, lambda daemon=daemon: daemon.pid is None)
         configure(directory, subject, node, printed)
         daemon.start()
-        eventually(lambda node=node: crowd.pump(0.2) or not unready(status(subject, node)), f"{node} to be ready")
+        eventually(lambda node=node: pinger.pump(0.2) or not unready(status(subject, node)), f"{node} to be ready")
 
 
 def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
@@ -87,12 +87,12 @@ def test_services_outlive_an_update_and_the_api(tmp_path: Path) -> None:
 
             kubectl.create(SERVICES, "shop", service("web", ("http", 80), type="LoadBalancer", loadBalancerIP=VIP))
             eventually(holders, "a holder by the Lease")
-            with open_crowd(lab.client, [ip_address(VIP)]) as crowd:
-                crowd.pump(1)
-                crowd.watch_over(crowd.holders[0])
-                update(tmp_path, subject, kubectl, crowd)
-                eventually(lambda: crowd.pump(0.2) or holders(), "a holder by raft")
-                seen["two holders"] = crowd.doubles
+            with open_pinger(lab.client, [ip_address(VIP)]) as pinger:
+                pinger.pump(1)
+                pinger.watch_over(pinger.holders[0])
+                update(tmp_path, subject, kubectl, pinger)
+                eventually(lambda: pinger.pump(0.2) or holders(), "a holder by raft")
+                seen["two holders"] = pinger.doubles
             eventually(lambda: voters() == 3, "three that vote")
             lines = [line for daemon in subject.daemons.values() for line in daemon.last_lines(1000)]
             seen["warnings of those that join"] = [it for it in lines if " WARNING " in it and "not a member" in it]

@@ -15,7 +15,7 @@ from kubevip_lab._chaos.schedule import Step, schedule
 from kubevip_lab._network.lab import VIP, open_lab, plan
 from kubevip_lab._network.sandbox import call
 from kubevip_lab._rounds.show import Quiet
-from kubevip_lab._watch.holding import Overlap, Stretch
+from kubevip_lab._watch.measure import Overlap, Stretch
 
 if TYPE_CHECKING:
     from collections.abc import Callable

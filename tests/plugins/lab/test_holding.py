@@ -6,8 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_lab._watch.holding import Overlap, Stretch, Tracker, longest_gap, overlaps, without_blind_moments
-from kubevip_lab._watch.measure import Answer
+from kubevip_lab._watch.measure import Answer, Overlap, Stretch, Tracker, longest_gap, overlaps, without_blind_moments
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

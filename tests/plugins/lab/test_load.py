@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 from kubevip_lab._commands.load import UnderLoad, breaks, signs
-from kubevip_lab._watch.holding import Stretch
+from kubevip_lab._watch.measure import Stretch
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -20,7 +20,7 @@ from kubevip_lab._network.sandbox import call
 from kubevip_lab._rounds.many import Case, Many, Move
 from kubevip_lab._subjects.keepalived import keepalived_file
 from kubevip_lab._subjects.kubevip import native_file
-from kubevip_lab._watch.crowd import open_crowd
+from kubevip_lab._watch.pinger import open_pinger
 from kubevip_lab._watch.watch import packet_socket
 
 if TYPE_CHECKING:
@@ -74,25 +74,25 @@ def test_client_measures_the_silence_of_each_moved_address(addresses: Sequence[I
             client, old, new = (network.add_host(name, SUBNET[place]) for place, name in enumerate("cab", 11))
             for name in network.hosts:
                 network.add_ipv6(name)
-            with open_crowd(client, addresses) as crowd:
+            with open_pinger(client, addresses) as pinger:
                 change("add", old, addresses)
-                assert crowd.pump(20.0, lambda: not crowd.due)  # it finds them without an announcement
-                crowd.watch_over(crowd.holders[0])
-                crowd.pump(0.1)
-                crowd.begin(monotonic())
+                assert pinger.pump(20.0, lambda: not pinger.due)  # it finds them without an announcement
+                pinger.watch_over(pinger.holders[0])
+                pinger.pump(0.1)
+                pinger.begin(monotonic())
                 network.cut("a")
                 began = monotonic()
-                crowd.pump(0.2)
+                pinger.pump(0.2)
                 known: list[float] = []
                 for part in (addresses[:30], addresses[30:]):
                     change("add", new, part)
                     announce(new, part)
-                    crowd.pump(0.1)
+                    pinger.pump(0.1)
                     known += [monotonic() - began] * len(part)
-                moved, doubles = crowd.silences(), list(crowd.doubles)
+                moved, doubles = pinger.silences(), list(pinger.doubles)
                 network.restore("a")
-                crowd.pump(5.0, lambda: bool(crowd.doubles))
-                return {"known": known, "moved": moved, "doubles before": doubles, "doubles": crowd.doubles}
+                pinger.pump(5.0, lambda: bool(pinger.doubles))
+                return {"known": known, "moved": moved, "doubles before": doubles, "doubles": pinger.doubles}
 
     seen = call(body)
     assert len(seen["moved"]) == 40
@@ -109,21 +109,21 @@ def test_client_takes_no_silence_from_another_part() -> None:
     def body() -> tuple[list[float], float]:
         with open_network() as network:
             client, old, new = (network.add_host(name, SUBNET[place]) for place, name in enumerate("cab", 11))
-            with open_crowd(client, ADDRESSES) as crowd:
+            with open_pinger(client, ADDRESSES) as pinger:
                 change("add", old, ADDRESSES)
-                assert crowd.pump(20.0, lambda: not crowd.due)
-                crowd.watch_over(crowd.holders[0], may_be_in_parts=True)
+                assert pinger.pump(20.0, lambda: not pinger.due)
+                pinger.watch_over(pinger.holders[0], may_be_in_parts=True)
                 for part in (ADDRESSES[::2], ADDRESSES[1::2]):
-                    crowd.pump(0.5)
+                    pinger.pump(0.5)
                     change("del", old, part)
-                    crowd.pump(0.05)
+                    pinger.pump(0.05)
                     change("add", new, punctual := [address for address in part if address != ADDRESSES[-1]])
                     announce(new, punctual)
-                crowd.pump(0.5)
+                pinger.pump(0.5)
                 change("add", new, ADDRESSES[-1:])
                 announce(new, ADDRESSES[-1:])
-                assert crowd.pump(20.0, lambda: not crowd.due)
-                return crowd.silences(), max(crowd.gaps[place] for place in crowd.sample)
+                assert pinger.pump(20.0, lambda: not pinger.due)
+                return pinger.silences(), max(pinger.gaps[place] for place in pinger.sample)
 
     (*silences, last), longest_measured = call(body)
     assert last >= 0.5

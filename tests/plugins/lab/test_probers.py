@@ -3,19 +3,16 @@
 from __future__ import annotations
 
 import socket
-from types import SimpleNamespace
 
 import pytest
 
-from kubevip_lab._programs import http_probe, probes
+from kubevip_lab._programs import probes
 
 INTERVAL, QUESTIONS = 0.01, 50
 
 
 class Nobody:
     """An asker that gets no answer, its records, and a clock that moves only while the prober waits."""
-
-    epoll = None
 
     def __init__(self):
         self.now, self.asked_at, self.records = 0.0, [], []
@@ -27,7 +24,7 @@ class Nobody:
         self.wait(seconds)
         return [], [], []
 
-    def ask(self, number, now=None):
+    def ask(self, number):
         self.asked_at.append(self.now)
 
     def read_answers(self, ahead):
@@ -41,26 +38,25 @@ class Nobody:
             raise BrokenPipeError
 
 
-@pytest.mark.parametrize("program", [probes, http_probe])
-def test_prober_asks_at_every_tick_without_answers(program, monkeypatch) -> None:
+def test_prober_asks_at_every_tick_without_answers(monkeypatch) -> None:
     nobody = Nobody()
-    monkeypatch.setattr(program, "monotonic", lambda: nobody.now)
-    monkeypatch.setattr(probes, "time", SimpleNamespace(sleep=nobody.wait))
-    monkeypatch.setattr(http_probe, "select", nobody)
+    monkeypatch.setattr(probes, "monotonic", lambda: nobody.now)
+    monkeypatch.setattr(probes, "select", nobody)
     with pytest.raises(BrokenPipeError):
-        program.run([(nobody, 1)] if program is probes else nobody, nobody, INTERVAL)
+        probes.run([(nobody, 1)], nobody, INTERVAL)
     assert nobody.asked_at == pytest.approx([INTERVAL * (1 + tick) for tick in range(QUESTIONS)])
     assert nobody.records == []
 
 
 @pytest.mark.timeout(30)
-def test_http_prober_waits_for_no_handshake() -> None:
+def test_http_prober_waits_for_no_handshake(monkeypatch) -> None:
     """A server whose queue is full drops the first packet of a connection."""
+    monkeypatch.setattr(probes, "monotonic", lambda: 0.0)
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server:
-        asker = http_probe.HttpAsker(*server.getsockname(), Nobody())
+        asker = probes.HttpAsker(*server.getsockname(), Nobody())
         try:
             for number in range(QUESTIONS):
-                asker.ask(number, 0.0)
+                asker.ask(number)
             assert asker._connecting
             assert len(asker._connecting) + len(asker._asked) == QUESTIONS
         finally:

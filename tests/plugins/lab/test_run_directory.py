@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kubevip_lab._commands.run_directory import KEEP, run_directory
+from kubevip_lab._commands.run import KEEP, run_directory
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +46,7 @@ def test_kept_run_directory_stays_until_the_next_run() -> None:
 
 def test_run_directory_of_a_crash_is_removed_by_the_next_run() -> None:
     script = (
-        "import os; from kubevip_lab._commands.run_directory import run_directory as d\n"
+        "import os; from kubevip_lab._commands.run import run_directory as d\n"
         "with d() as path: print(path, flush=True); os._exit(1)"
     )
     environment = {**os.environ, "TMPDIR": tempfile.gettempdir()}

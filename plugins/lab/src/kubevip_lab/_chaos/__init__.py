@@ -1,1 +1,1 @@
-"""Random faults at random times, and what became of each address."""
+"""Random faults at random times, and the holders of each address meanwhile."""

@@ -34,7 +34,7 @@ _STOP_SECONDS = 15.0
 def run_chaos(
     lab: Lab, show: Show, vips: Sequence[IPv4Address], *, seed: int, seconds: float, timeout: float
 ) -> ChaosReport:
-    """Let the faults of a seed happen, repair all damage, wait until the nodes are ready, and return what was seen.
+    """Inject the faults of a seed, repair all damage, wait until the nodes are ready, and return the report.
 
     :raises KubevipError: when the nodes are not ready within `timeout` seconds at the beginning.
     """
@@ -82,7 +82,7 @@ class _Timetable:
     _order: count[int] = field(factory=count)
 
     def carry_out(self, steps: Sequence[Step], seconds: float) -> None:
-        """Let everything happen at its time, for `seconds` or as long as the last repair takes."""
+        """Inject and repair each fault at its time, for `seconds` or as long as the last repair takes."""
         for step in steps:
             self._plan(step.at, step, is_repair=False)
         start = monotonic()

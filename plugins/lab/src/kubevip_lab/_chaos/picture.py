@@ -36,7 +36,7 @@ class Row:
 
 @frozen(kw_only=True)
 class Panel:
-    """Rows under a title, beside which `legend` says what colours mean: (colour, what)."""
+    """Rows under a title, with a `legend` of (colour, meaning) pairs."""
 
     title: str
     rows: tuple[Row, ...]

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 from attrs import asdict, frozen
 
 from kubevip_lab._chaos.picture import Bar, Panel, Row, picture
-from kubevip_lab._watch.holding import longest_gap
+from kubevip_lab._watch.measure import longest_gap
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kubevip_lab._chaos.schedule import Step
-    from kubevip_lab._watch.holding import Overlap, Stretch
+    from kubevip_lab._watch.measure import Overlap, Stretch
 
 _COLOURS = ("#4477aa", "#228833", "#ccbb44", "#66ccee", "#aa3377", "#ee9944", "#777777", "#44aa99", "#882255")
 _FAULT_COLOURS = {
@@ -33,7 +33,7 @@ _RED = "#ff0000"
 
 @frozen(kw_only=True)
 class ChaosReport:
-    """All that was seen between `start` and `end`, readings of one clock in seconds.
+    """The observations between `start` and `end`, readings of one clock in seconds.
 
     `trouble` is what was still missing at the end, "" when all nodes were ready again, `recovery_seconds` after the
     last repair; `ended` names daemons that ended by themselves, or did not when told to.
@@ -60,7 +60,7 @@ class ChaosReport:
 
     @property
     def seconds(self) -> float:
-        """How long it was watched."""
+        """The length of the run."""
         return self.end - self.start
 
     def report(self) -> dict[str, object]:
@@ -84,7 +84,7 @@ class ChaosReport:
         }
 
     def summary(self) -> Iterator[str]:
-        """Yield what a person wants to know, a line each."""
+        """Yield the lines of a summary for people."""
         yield f"{len(self.steps)} faults in {self.seconds:.0f} s, seed {self.seed}"
         for address in self.addresses:
             about = self._about(address)

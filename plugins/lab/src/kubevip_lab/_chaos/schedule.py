@@ -1,4 +1,4 @@
-"""A timetable of random faults, the same for the same seed: which, when, whom, for how long. Pure.
+"""A timetable of random faults with their nodes and lengths, the same for the same seed. Pure.
 
 Faults overlap as they will: several nodes at once, a majority too; a node's processes and its link independently of
 each other; a new one while the damage of another is being repaired. Only what cannot be done twice is not: a node whose

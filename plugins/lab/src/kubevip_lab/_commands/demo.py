@@ -44,7 +44,7 @@ class Demonstration:
 
     @property
     def verdict(self) -> str:
-        """The last line: that all went well, or what did not."""
+        """The last line of the output: success, or the problem."""
         if self.is_good:
             return "every takeover worked, and two nodes never answered at the same time"
         if not self.backends:

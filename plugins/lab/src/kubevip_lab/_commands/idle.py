@@ -103,7 +103,7 @@ def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, tim
 
 
 def processes_of(lab: Lab, node: str) -> dict[int, str]:
-    """Return the node's processes and what each is."""
+    """Return the role of each process of the node, by its pid."""
     daemon = lab.subject.daemons[node]
     known = {lab.subject.control_process(node): "control", daemon.pid: "keeper"}
     return {pid: known.get(pid, "worker") for pid in daemon.tree()}

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import subprocess
 import sys
 from contextlib import ExitStack, contextmanager
 from time import monotonic
@@ -15,7 +14,7 @@ from attrs import asdict, frozen
 from kubevip.errors import KubevipError
 from kubevip_lab._network.lab import VIP, VIP_PORT
 from kubevip_lab._programs.record import ANSWERED
-from kubevip_lab._watch.holding import longest_gap, without_blind_moments
+from kubevip_lab._watch.measure import longest_gap, without_blind_moments
 from kubevip_lab._watch.watch import Prober
 from kubevip_lab._watch.witness import open_witness
 
@@ -25,12 +24,12 @@ if TYPE_CHECKING:
 
     from kubevip_lab._network.lab import Lab
     from kubevip_lab._rounds.show import Show
-    from kubevip_lab._watch.holding import Stretch
+    from kubevip_lab._watch.measure import Stretch
     from kubevip_lab._watch.witness import Witness
 
 CONNECTIONS = 50
 _STORMS = 2
-_WORD_SECONDS = 30.0
+_PROGRESS_SECONDS = 30.0
 _EDGE_SECONDS = 0.05
 SIGNS = {
     "elections": re.compile(r" INFO raft leading "),
@@ -65,7 +64,7 @@ class UnderLoad:
 
     @property
     def is_good(self) -> bool:
-        """Whether no node lost an address, while the proxy had something to do."""
+        """Whether no node lost an address while the proxy served requests."""
         return not (self.elections or self.lapses or self.breaks) and self.requests_per_second > 0
 
     def report(self) -> dict[str, object]:
@@ -73,7 +72,7 @@ class UnderLoad:
         return {"is_good": self.is_good, **asdict(self)}
 
     def summary(self) -> Iterator[str]:
-        """Yield what a person wants to know, a line each."""
+        """Yield the lines of a summary for people."""
         yield (
             f"{self.seconds:.0f} s, {self.processors} busy processors, {self.requests_per_second:.0f} requests/s:"
             f" {self.elections} elections, {self.lapses} lapsed leases, {self.breaks} times no node answered"
@@ -98,7 +97,7 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
             witness.begin()
             start, begun = monotonic(), _answered(storms)
             while (left := start + seconds - monotonic()) > 0:
-                witness.watch_holders(min(left, _WORD_SECONDS))
+                witness.watch_holders(min(left, _PROGRESS_SECONDS))
                 rate = (_answered(storms) - begun) / (monotonic() - start)
                 show.report_progress(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
             end, total = monotonic(), _answered(storms) - begun
@@ -123,21 +122,12 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
 
 @contextmanager
 def _loaded(lab: Lab, witness: Witness, processors: int) -> Generator[list[Prober]]:
-    """Keep all processors and the proxy busy inside the block; yields what the load puts on record."""
+    """Keep all processors and the proxy busy inside the block; yield the probers that count the requests."""
     storms = [Prober(interval=1.0) for _ in range(_STORMS)]
     with ExitStack() as stack:
         for number, storm in enumerate(storms):
-            command = [
-                sys.executable,
-                "-P",
-                "-m",
-                "kubevip_lab._programs.storm",
-                str(VIP),
-                str(VIP_PORT),
-                str(CONNECTIONS),
-            ]
-            process = lab.client.start(command, output=subprocess.PIPE, errors=sys.stderr.buffer)
-            stack.enter_context(witness.watch.fed(process, {f"storm {number}": storm}))
+            arguments = (VIP, VIP_PORT, CONNECTIONS)
+            stack.enter_context(witness.watch.running("storm", arguments, {f"storm {number}": storm}))
         for _ in range(processors):
             busy = lab.client.start([sys.executable, "-I", "-c", "while True: pass"])
             stack.callback(busy.wait)
@@ -150,7 +140,7 @@ def _answered(storms: Iterable[Prober]) -> int:
 
 
 def signs(logs: Mapping[str, Path], written: Mapping[str, int]) -> dict[str, list[str]]:
-    """Return the lines that tell of an election or a lapse, in what logs say after their first `written` bytes."""
+    """Return the log lines about an election or a lapse that follow the first `written` bytes of each log."""
     found: dict[str, list[str]] = {what: [] for what in SIGNS}
     for node, log in logs.items():
         with log.open("rb") as file:

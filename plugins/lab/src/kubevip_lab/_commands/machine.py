@@ -32,7 +32,7 @@ class Machine:
     sync_p99_ms: float
 
     def describe(self) -> str:
-        """Say it in one line."""
+        """Describe the machine in one line."""
         return (
             f"Linux {self.kernel}, {self.processors} processors, tick {self.tick_ms:g} ms;"
             f" fdatasync of the state directory: p99 {self.sync_p99_ms:g} ms"

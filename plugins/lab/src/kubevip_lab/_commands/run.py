@@ -1,16 +1,19 @@
-"""Carries out `kubevip lab ...`: a run directory, a sandbox, the lab in it, and what is left to say afterwards."""
+"""Runs `kubevip lab ...`: makes a run directory, a sandbox and the lab, and prints the result."""
 
 from __future__ import annotations
 
+import fcntl
 import json
+import os
 import shutil
 import sys
+import tempfile
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_lab._commands.run_directory import KEEP, run_directory
 from kubevip_lab._commands.subcommands import COMMANDS, keep_up
 from kubevip_lab._network.sandbox import INTERRUPTED, Interrupted, call
 from kubevip_lab._rounds.show import open_show
@@ -19,8 +22,46 @@ from kubevip_lab._subjects.peers import PEERS
 
 if TYPE_CHECKING:
     import argparse
+    from collections.abc import Generator
+
+KEEP = "keep"
+"""A file of this name in a run's directory keeps it for reading until the next run."""
+
+_PREFIX = "kubevip-lab-"
 
 _LOG_LINES = 15
+
+
+@contextmanager
+def run_directory() -> Generator[Path]:
+    """Make a directory below the temporary one, mode 0700; remove it when left, unless it holds a file `KEEP`.
+
+    A directory that was kept, or left behind by a crash, goes when the next run starts: that removes the directories
+    of all runs of this user that have ended, known by a lock that the kernel lets go with the last process of a run.
+    """
+    for path in Path(tempfile.gettempdir()).glob(f"{_PREFIX}*"):
+        _remove_if_ended(path)
+    path = Path(tempfile.mkdtemp(prefix=_PREFIX))
+    lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+    try:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield path
+    finally:
+        if not (path / KEEP).exists():
+            shutil.rmtree(path)
+        os.close(lock)
+
+
+def _remove_if_ended(path: Path) -> None:
+    with suppress(OSError):
+        if path.is_symlink() or path.stat().st_uid != os.geteuid():
+            return
+        lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            shutil.rmtree(path)
+        finally:
+            os.close(lock)
 
 
 def run_command(args: argparse.Namespace) -> int:
@@ -58,7 +99,7 @@ def run_command(args: argparse.Namespace) -> int:
 
 
 def _in_sandbox(args: argparse.Namespace, directory: Path) -> dict[str, Any]:
-    """Build the lab and do what was asked for; returns `is_good` and perhaps a `report`."""
+    """Build the lab and run the subcommand; return `is_good` and perhaps a `report`."""
     if args.lab_command == "up":
         keep_up(args, directory)
         return {"is_good": True}

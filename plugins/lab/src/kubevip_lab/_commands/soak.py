@@ -112,7 +112,7 @@ class Soaked:
         return {"is_good": self.is_good, **asdict(self)}
 
     def summary(self) -> Iterator[str]:
-        """Yield what a person wants to know, a line each."""
+        """Yield the lines of a summary for people."""
         yield (
             f"{self.seconds:.0f} s, {self.takeovers} takeovers (the worst took {self.worst_outage_ms:.0f} ms),"
             f" {self.answers} answers read ({self.longest_answer_ms:.0f} ms at most), {self.wrong} wrong"
@@ -157,7 +157,7 @@ def run_soak(lab: Lab, show: Show, *, seconds: float, every: float, timeout: flo
                 show.report_progress(f"{monotonic() - began:.0f} s, {len(outages)} takeovers, {len(troubles)} troubles")
             holder = _rest(lab, watch, next_at, timeout)
         took = monotonic() - began
-        pages = [_last_word(folder / f"{node}.pages") for node in lab.nodes]
+        pages = [_last_totals(folder / f"{node}.pages") for node in lab.nodes]
     count = max((len(it.memory) for it in samples.values()), default=0)
     ended = [
         f"{node} {kind} {pid} ran for a part of the time only"
@@ -208,8 +208,8 @@ def _compare(node: str, kind: str, samples: Samples) -> Grown:
     )
 
 
-def _last_word(path: Path) -> dict[str, Any]:
-    """Return what a reader said last.
+def _last_totals(path: Path) -> dict[str, Any]:
+    """Return the last totals that a reader of pages printed.
 
     :raises KubevipError: when it said nothing.
     """

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -10,13 +11,14 @@ from typing import TYPE_CHECKING, Protocol
 
 from attrs import evolve
 
+from kubevip.errors import KubevipError
 from kubevip_lab._chaos.chaos import run_chaos
 from kubevip_lab._commands.demo import demonstrate
 from kubevip_lab._commands.idle import measure_at_rest
 from kubevip_lab._commands.load import run_load
 from kubevip_lab._commands.machine import look_at_machine
 from kubevip_lab._commands.soak import OBSERVERS, run_soak
-from kubevip_lab._commands.up import open_shell
+from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import IPV6_VIP, VIP, VIP_PORT, open_lab, plan
 from kubevip_lab._rounds.comparison import Comparison
 from kubevip_lab._rounds.failover import measure
@@ -44,6 +46,44 @@ _DEMO_NODES = 3
 _ADVERT_SECONDS = 0.1  # of keepalived beside many addresses: the quick setting that people use
 
 
+def open_shell(lab: Lab, host: str, directory: Path) -> int:
+    """Run the user's shell on `host` until it ends; returns its exit status.
+
+    In it `on HOST COMMAND` runs a command on another host and KUBEVIP_LAB names the directory of the nodes' files.
+
+    :raises KubevipError: when there is no such host.
+    """
+    if host not in lab.network.hosts:
+        raise KubevipError(f"--host: there is no host {host!r}; the hosts are {', '.join(lab.network.hosts)}")
+    programs = directory / "bin"
+    programs.mkdir()
+    _write_on(programs / "on", lab.network)
+    node = lab.nodes[0]
+    print(f"This is a shell on {host}; leave it to end the lab. $KUBEVIP_LAB has the nodes' files and logs. Try:")
+    print(f"  on {node} ip address show {DEVICE}")
+    print(f"  kubevip status --state-dir $KUBEVIP_LAB/{node}", flush=True)
+    # Ctrl-C is for what runs in the shell. A handler, unlike SIG_IGN, does not pass to the shell.
+    signal.signal(signal.SIGINT, lambda number, frame: None)
+    environment = {
+        **os.environ,
+        "KUBEVIP_LAB": str(directory),
+        "PATH": f"{programs}:{os.environ.get('PATH', os.defpath)}",
+    }
+    return lab.network.hosts[host].run_interactively([os.environ.get("SHELL", "/bin/sh")], environment)
+
+
+def _write_on(path: Path, network: Network) -> None:
+    """Write the program `on`: namespaces have no names here, but the first process has them open."""
+    cases = "".join(f"{host.name}) fd={host.namespace} ;;\n" for host in network.hosts.values())
+    names = " ".join(network.hosts)
+    path.write_text(
+        "#!/bin/sh\n"
+        f'case "$1" in\n{cases}*) echo "usage: on HOST COMMAND...; hosts: {names}" >&2; exit 2 ;;\nesac\n'
+        'shift\nexec nsenter --net="/proc/1/fd/$fd" "$@"\n'
+    )
+    path.chmod(0o755)
+
+
 class Result(Protocol):
     """The result of a subcommand."""
 
@@ -69,7 +109,7 @@ def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Measure fault after fault, each in a lab of its own, so that none inherits anything; peers by turns."""
+    """Measure fault after fault, each in a fresh lab; kubevip and its peers take turns."""
     machine = look_at_machine(directory)
     show.report_progress(machine.describe())
     peers = [None] if args.against is None else [None, args.against]
@@ -144,7 +184,7 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 
 
 def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    """Measure what a cluster costs at rest."""
+    """Measure the processor time and memory of a cluster at rest."""
     show.report_progress(look_at_machine(directory).describe())
     what = evolve(plan(args.nodes), services=args.services)
     with _lab(args, what, directory, show.report_progress) as lab:
@@ -180,7 +220,7 @@ def soak(args: argparse.Namespace, directory: Path, show: Show) -> Result:
 def _lab(
     args: argparse.Namespace, what: Plan, directory: Path, say: Callable[[str], None] = print, peer: str | None = None
 ) -> Generator[Lab]:
-    """Build a lab of kubevip, or of a peer, and say what it is."""
+    """Build a lab of kubevip or of a peer, and print its description."""
     stack = ExitStack()
     servers: list[ApiServer | EtcdServer] = []
     what = evolve(what, is_filtered=args.br_netfilter)

@@ -1,1 +1,1 @@
-"""Hosts in network namespaces, the switch between them, and what runs on them."""
+"""Hosts in network namespaces, the switch between the hosts, and their daemons."""

@@ -34,7 +34,7 @@ class Daemon:
 
     @property
     def pid(self) -> int | None:
-        """The number of its first process while that runs."""
+        """The pid of the daemon's first process while that runs."""
         if self._process is None or self._process.poll() is not None:
             return None
         return self._process.pid
@@ -45,13 +45,13 @@ class Daemon:
         return None if self._process is None else self._process.poll()
 
     def start(self) -> None:
-        """Start it, unless it runs."""
+        """Start the daemon, unless it runs."""
         if self.pid is None:
             with self.log.open("ab") as log:
                 self._process = self.host.start(self.arguments, output=log, environment=self.environment)
 
     def tree(self) -> tuple[int, ...]:
-        """Return all its processes, parents before children; empty when it does not run."""
+        """Return the daemon's processes, parents before children; empty when it does not run."""
         return () if (pid := self.pid) is None else (pid, *descendants(pid))
 
     def children(self) -> tuple[int, ...]:
@@ -69,7 +69,7 @@ class Daemon:
             return self._process.wait()
 
     def kill(self) -> None:
-        """Kill all its processes and reap them: as the sandbox's first process this one inherits their children."""
+        """Kill and reap the daemon's processes: the sandbox's first process inherits their children."""
         tree = self.tree()
         send(tree, signal.SIGKILL)
         self.reap(tree)
@@ -90,7 +90,7 @@ class Daemon:
 
 
 def descendants(pid: int) -> tuple[int, ...]:
-    """Return children, their children and so on, parents first, without those that have ended."""
+    """Return the living descendants of a process, parents first."""
     children = _children()
     found: list[int] = []
     level = children.get(pid, ())
@@ -109,7 +109,7 @@ def command_line(pid: int) -> bytes:
 
 
 def send(pids: Iterable[int], number: signal.Signals) -> None:
-    """Send a signal to each; those that have ended meanwhile are passed over."""
+    """Send a signal to each process that still runs."""
     for pid in pids:
         with suppress(ProcessLookupError):
             os.kill(pid, number)

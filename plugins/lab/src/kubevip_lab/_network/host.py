@@ -34,7 +34,7 @@ class Host:
 
     @property
     def ipv6_address(self) -> IPv6Address:
-        """Its address in a lab of IPv6: fd77::a4d:b for 10.77.0.11."""
+        """The host's address in a lab of IPv6: fd77::a4d:b for 10.77.0.11."""
         return IPV6_SUBNET[int(self.address)]
 
     @contextmanager

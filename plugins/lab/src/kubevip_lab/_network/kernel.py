@@ -41,7 +41,7 @@ def setns(fd: int, kind: int) -> None:
 
 
 def make_mounts_private() -> None:
-    """Keep what is mounted from now on in this mount namespace."""
+    """Keep future mounts private to this mount namespace."""
     _check(_libc().mount(b"none", b"/", None, ctypes.c_ulong(_MS_REC | _MS_PRIVATE), None))
 
 
@@ -52,5 +52,5 @@ def mount(kind: str, target: str) -> None:
 
 
 def die_with_parent() -> None:
-    """Have the kernel send SIGKILL to this process when its parent ends, however it ends."""
+    """Ask the kernel to send SIGKILL to this process when its parent ends, however it ends."""
     _check(_libc().prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL), 0, 0, 0))

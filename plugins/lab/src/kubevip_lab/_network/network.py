@@ -1,4 +1,4 @@
-"""The lab's network: hosts on one switch, and what can go wrong with their links.
+"""The lab's network: hosts on one switch, and the faults of their links.
 
 The switch is a bridge in the namespace of the process that builds it, which must be the first process of a sandbox
 (`_sandbox.call`): there is then no device of the machine in sight. Each host is a namespace without a name, held by
@@ -115,17 +115,17 @@ class Network:
         return packets
 
     def cut(self, name: str) -> None:
-        """Take the host's link down at the switch; the host sees that its carrier is lost."""
+        """Set the host's link down at the switch; the host sees that its carrier is lost."""
         with _translated(f"cut the link of {name}"):
             self._route.link("set", index=self._port(name), state="down")
 
     def restore(self, name: str) -> None:
-        """Take the host's link up again."""
+        """Set the host's link up again."""
         with _translated(f"restore the link of {name}"):
             self._route.link("set", index=self._port(name), state="up")
 
     def forget_addresses(self, name: str) -> None:
-        """Take off the host every address that it was not built with, as a reboot would."""
+        """Remove every address that the host was not built with, as a reboot would."""
         host = self.hosts[name]
         with _translated(f"take addresses off {name}"), host.entered(), IPRoute() as route:
             inside: Any = route
@@ -136,7 +136,7 @@ class Network:
                     inside.addr("del", index=device, address=str(address), prefixlen=message["prefixlen"])
 
     def partition(self, name: str, others: Iterable[str], *, is_one_way: bool = False) -> None:
-        """Drop every frame between the host and `others`; everybody else still reaches all of them.
+        """Drop every frame between the host and `others`; the remaining hosts still reach both sides.
 
         With `is_one_way` what they send to it arrives. Replaces an earlier partition.
         """
@@ -200,7 +200,7 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
 
 
 def _set_filter(is_on: bool) -> None:
-    """Say whether the packet filter of this namespace is asked about bridged frames (per namespace since Linux 5.3).
+    """Set whether the packet filter of this namespace sees bridged frames (per namespace since Linux 5.3).
 
     :raises NotPermittedError: it is to be asked, and this kernel cannot do that.
     """
@@ -230,7 +230,7 @@ def _apply(settings: dict[str, str]) -> None:
 
 
 def _read(settings: Iterable[str]) -> dict[str, str]:
-    """Return sysctls of the namespace this process is in, without those that the kernel lacks."""
+    """Return the sysctls that this kernel has, as set in the current namespace."""
     paths = {name: Path("/proc/sys/net", name) for name in settings}
     return {name: path.read_text().strip() for name, path in paths.items() if path.exists()}
 

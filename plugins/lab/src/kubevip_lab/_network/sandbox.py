@@ -42,7 +42,7 @@ class Interrupted(KubevipError):
 
 
 def call(body: Callable[[], ResultT]) -> ResultT:
-    """Run `body` in a sandbox and return what it returns, which must be JSON-compatible.
+    """Run `body` in a sandbox and return its result, which must be JSON-compatible.
 
     The process must have one thread. Signals: SIGINT goes on to the body as KeyboardInterrupt, SIGTERM and SIGHUP end
     the sandbox at once and then this process with status 128 + number. When this returns or raises, no process of the
@@ -216,7 +216,7 @@ def _refused(what: str, error: OSError) -> NotPermittedError:
 
 
 def remedies() -> tuple[str, ...]:
-    """Return what would help on this machine to be allowed namespaces, one suggestion a line, the likeliest first."""
+    """Return the remedies for refused namespaces on this machine, one a line, the likeliest first."""
     found: list[str] = []
     if _setting("kernel/apparmor_restrict_unprivileged_userns") == "1":
         found.append("sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0")

@@ -20,7 +20,7 @@ class Subject(Protocol):
 
     @property
     def daemons(self) -> Mapping[str, Daemon]:
-        """Its daemon on each node, by the node's name."""
+        """The product's daemon on each node, by the node's name."""
         ...
 
     def control_process(self, node: str) -> int | None:
@@ -31,7 +31,7 @@ class Subject(Protocol):
         ...
 
     def move(self, node: str, to: str) -> None:
-        """Have `node`, which holds the address, hand it over to the node `to`; returns when that is done.
+        """Move the address from its holder `node` to the node `to`; return when that is done.
 
         :raises KubevipError: it cannot be told that, or did not.
         """

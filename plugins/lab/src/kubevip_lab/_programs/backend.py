@@ -45,7 +45,7 @@ class Connection:
         return is_open
 
     def close(self) -> None:
-        """Close it."""
+        """Close the connection."""
         self._socket.close()
 
 

@@ -21,7 +21,7 @@ _STAMP = struct.Struct("qq")
 
 
 def ask_for_stamps(receiver: socket.socket) -> None:
-    """Have the kernel stamp what `receiver` receives from now on."""
+    """Ask the kernel to stamp the packets that `receiver` receives from now on."""
     receiver.setsockopt(_SOL_SOCKET, _SO_TIMESTAMPNS, 1)
 
 
@@ -30,10 +30,10 @@ def wall_clock_ahead() -> float:
     return clock_gettime(CLOCK_REALTIME) - monotonic()
 
 
-def wall_time(ancillary: list[tuple[int, int, bytes]]) -> float | None:
-    """Return the wall-clock time of a packet from what `recvmsg` gave beside it; None when it bears no stamp."""
+def received_at(ancillary: list[tuple[int, int, bytes]], ahead: float) -> float:
+    """Return the monotonic time of the stamp in a packet's ancillary data; now, when the packet bears none."""
     for level, kind, data in ancillary:
         if level == _SOL_SOCKET and kind == _SO_TIMESTAMPNS:
             seconds, nanoseconds = _STAMP.unpack(data[: _STAMP.size])
-            return float(seconds + nanoseconds / 1e9)
-    return None
+            return float(seconds + nanoseconds / 1e9) - ahead
+    return monotonic()

@@ -4,30 +4,35 @@ One process asks from several hosts: each asker is given as an open socket of it
 with how (`icmp`, `arp`), at every which tick and about which address it asks. Asking happens at fixed times whatever
 became of earlier questions (an open loop: a prober that waits for answers would ask least while nothing answers, and
 hide the outage). Answers are read at the next tick and bear the time at which the kernel received them
-(`_kernel_time`): so the process wakes once a tick, which at 1 ms costs a few per cent of a processor, and reading late
+(`kernel_time`): so the process wakes once a tick, which at 1 ms costs a few per cent of a processor, and reading late
 falsifies nothing. Asking late does; so it runs at real-time priority where that is permitted, and says when it was late
 all the same.
 
-Each answer is a record on standard output (`_record`). The process ends when that pipe is closed.
+An asker of the kind `http` has a port in the place of the socket, and a process of its own on the client's host.
+
+Each answer is a record on standard output (`record`). The process ends when that pipe is closed.
 """
 
 from __future__ import annotations
 
+import errno
 import math
 import os
+import resource
+import select
 import socket
 import struct
 import sys
-import time
 from time import monotonic
 from typing import Protocol
 
-from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, wall_clock_ahead, wall_time
+from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, received_at, wall_clock_ahead
 from kubevip_lab._programs.priority import become_punctual
-from kubevip_lab._programs.record import ANSWERED, LATE, Records
+from kubevip_lab._programs.record import ANSWERED, LATE, REFUSED, Records
 
 _SOL_RAW, _ICMP_FILTER = 255, 1  # linux/icmp.h; not in the socket module
 _ECHO_REPLY, _ECHO_REQUEST = 0, 8
+_GIVE_UP_SECONDS = 1.0
 
 
 class Asker(Protocol):
@@ -69,7 +74,7 @@ class IcmpAsker:
             pass  # not sent is not answered
 
     def read_answers(self, ahead: float) -> None:
-        """Take echo replies."""
+        """Record the echo replies."""
         while True:
             try:
                 packet, ancillary, _, _ = self._socket.recvmsg(128, ANCILLARY_BYTES)
@@ -83,8 +88,7 @@ class IcmpAsker:
             identifier, index = struct.unpack_from("!HH", packet, start + 4)
             if identifier == self._id and index < self.COUNT and (sent := self._sent[index]):
                 self._sent[index] = 0.0  # a duplicate is not a second answer
-                stamp = wall_time(ancillary)
-                received = monotonic() if stamp is None else stamp - ahead
+                received = received_at(ancillary, ahead)
                 self._records.add(ANSWERED, self._asker, self._number[index], sent, received)
 
 
@@ -116,7 +120,7 @@ class ArpAsker:
             pass  # not sent is not answered
 
     def read_answers(self, ahead: float) -> None:
-        """Take replies of all hosts that claim the address."""
+        """Record the replies of all hosts that claim the address."""
         while True:
             try:
                 frame, ancillary, _, _ = self._socket.recvmsg(64, ANCILLARY_BYTES)
@@ -128,20 +132,94 @@ class ArpAsker:
                 continue
             index = frame[41] - self._FIRST
             if 0 <= index < self._COUNT and (sent := self._sent[index]):
-                stamp = wall_time(ancillary)
-                received = monotonic() if stamp is None else stamp - ahead
+                received = received_at(ancillary, ahead)
                 by = frame[22:28].hex().encode()
                 self._records.add(ANSWERED, self._asker, self._number[index], sent, received, by)
+
+
+class HttpAsker:
+    """A new connection and one request each time; the answer's body names the backend. `epoll` watches them."""
+
+    def __init__(self, address: str, port: int, records: Records) -> None:
+        self._records = records
+        self._target = (address, port)
+        self._request = f"GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode()
+        self._connecting: dict[int, tuple[int, float, socket.socket]] = {}  # in the order of their questions
+        self._asked: dict[int, tuple[int, float, socket.socket]] = {}
+        self.epoll = select.epoll()
+
+    def ask(self, number: int) -> None:
+        """Open one connection, and close the connections that waited too long."""
+        now = monotonic()
+        for waiting in (self._connecting, self._asked):
+            while waiting:
+                fd, (_, sent, connection) = next(iter(waiting.items()))
+                if now - sent < _GIVE_UP_SECONDS:
+                    break
+                del waiting[fd]
+                connection.close()
+        connection = socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        ask_for_stamps(connection)
+        if connection.connect_ex(self._target) not in (0, errno.EINPROGRESS):
+            connection.close()  # not sent is not answered
+            return
+        question = (number, now, connection)
+        fd = connection.fileno()
+        try:
+            connection.send(self._request)  # on one machine the handshake is often over by now
+        except BlockingIOError:
+            self._connecting[fd] = question
+            self.epoll.register(fd, select.EPOLLOUT)
+        except OSError as error:
+            self._end(question, error, now)
+        else:
+            self._asked[fd] = question
+            self.epoll.register(fd, select.EPOLLIN)
+
+    def read_answers(self, ahead: float) -> None:
+        """Send the request of each connection that has opened, and record the answers."""
+        for fd, _ in self.epoll.poll(0):
+            self._advance(fd, monotonic(), ahead)
+
+    def _advance(self, fd: int, now: float, ahead: float) -> None:
+        if (question := self._connecting.pop(fd, None)) is not None:
+            try:
+                question[2].send(self._request)
+            except OSError as error:
+                self._end(question, error, now)
+            else:
+                self._asked[fd] = question
+                self.epoll.modify(fd, select.EPOLLIN)
+        elif (question := self._asked.pop(fd, None)) is not None:
+            number, sent, connection = question
+            try:
+                answer, ancillary, _, _ = connection.recvmsg(1024, ANCILLARY_BYTES)
+            except OSError as error:
+                self._end(question, error, now)
+                return
+            if body := answer.partition(b"\r\n\r\n")[2].strip():
+                self._records.add(ANSWERED, 0, number, sent, received_at(ancillary, ahead), body[:16])
+            connection.close()
+
+    def _end(self, question: tuple[int, float, socket.socket], error: OSError, now: float) -> None:
+        number, sent, connection = question
+        if error.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE):
+            by = b"refused" if error.errno == errno.ECONNREFUSED else b"reset"
+            self._records.add(REFUSED, 0, number, sent, now, by)
+        connection.close()
 
 
 def run(askers: list[tuple[Asker, int]], records: Records, interval: float) -> None:
     """Let each asker ask at every so many-th tick until the reader of the records has gone."""
     start, tick = monotonic() + interval, 0
     asked = [0] * len(askers)
+    connecting = [asker for asker, _ in askers if isinstance(asker, HttpAsker)]
     while True:
         due = start + tick * interval
-        if (wait := due - monotonic()) > 0:
-            time.sleep(wait)  # noqa: TID251 - a program of its own, without a loop
+        # select() waits with the clock's resolution; epoll_wait() would round up to whole milliseconds.
+        while (wait := due - monotonic()) > 0 and select.select([it.epoll for it in connecting], (), (), wait)[0]:
+            for each in connecting:
+                each.read_answers(wall_clock_ahead())
         now = monotonic()
         ahead = wall_clock_ahead()
         for asker, _ in askers:
@@ -164,6 +242,11 @@ def main() -> None:
     askers: list[tuple[Asker, int]] = []
     for number, argument in enumerate(arguments):
         kind, descriptor, every, address = argument.split(":")
+        if kind == "http":
+            _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
+            resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
+            askers.append((HttpAsker(address, int(descriptor), records), int(every)))
+            continue
         sender = socket.socket(fileno=int(descriptor))
         sender.setblocking(False)
         ask_for_stamps(sender)

@@ -17,7 +17,7 @@ MOST_WRONG = 20  # are told with their reasons
 
 
 def find_fault(url: str, word: str) -> str:
-    """Read a page; return what is wrong with the answer, "" if nothing is."""
+    """Read a page; return the fault of the answer, or ""."""
     try:
         with urllib.request.urlopen(url, timeout=ANSWER_SECONDS) as answer:
             text = answer.read().decode()

@@ -32,7 +32,7 @@ LATE = b"l"
 
 
 class Records:
-    """Records on their way to standard output, a few at a time."""
+    """A buffer of records for standard output."""
 
     def __init__(self) -> None:
         self._waiting = bytearray()
@@ -43,7 +43,7 @@ class Records:
         self._waiting += RECORD.pack(kind, asker, number, sent, received, by)
 
     def flush(self, now: float) -> None:
-        """Write what waits, at most every 20 ms: a reader is woken less often.
+        """Write the buffered records, at most every 20 ms: a reader is woken less often.
 
         :raises BrokenPipeError: the reader has gone.
         """

@@ -43,7 +43,7 @@ class Storm:
         self._poll.register(connection, select.EPOLLIN)
 
     def serve(self, seconds: float, count: int) -> None:
-        """Take answers and ask again for some time; keeps `count` connections."""
+        """Read answers and send new requests for some time, on `count` connections."""
         end = monotonic() + seconds
         while (left := end - monotonic()) > 0:
             for fd, _ in self._poll.poll(left):

@@ -1,4 +1,4 @@
-"""Whether this machine has more to do than it can: then what comes late says little about what was asked."""
+"""Detects an overloaded machine, on which a late result says little about the product."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ BUSY_LOAD = 1.5
 
 
 def busy_note() -> str:
-    """Return what to add to a message about something that came too late; "" when the machine is not to blame."""
+    """Return a note on this machine's load for a message about a timeout; "" when the load is low."""
     load, processors = os.getloadavg()[0], len(os.sched_getaffinity(0))
     if load <= BUSY_LOAD * processors:
         return ""

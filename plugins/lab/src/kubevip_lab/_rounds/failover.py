@@ -1,4 +1,4 @@
-"""`kubevip lab failover`: the same fault again and again, and what a client noticed of it."""
+"""`kubevip lab failover`: the same fault again and again, and the outages that a client saw."""
 
 from __future__ import annotations
 
@@ -131,6 +131,6 @@ def _silences(result: Round, at: float) -> Iterator[tuple[float, str, str]]:
 def _claims(lab: Lab, watch: Watch) -> Iterator[tuple[float, str, str]]:
     """Yield when a host began and ceased to answer ARP for the address, in wall-clock seconds."""
     offset = datetime.now(UTC).timestamp() - monotonic()
-    for mac, first, last in stretches(watch.probers["arp"].since(0), watch.interval):
-        yield first.received + offset, WATCHER, f"{lab.node_of(mac)} answers ARP for {VIP}: first answer"
-        yield last.received + offset, WATCHER, f"{lab.node_of(mac)} answers ARP for {VIP}: last answer"
+    for held in stretches(watch.probers["arp"].since(0), watch.interval):
+        yield held.start + offset, WATCHER, f"{lab.node_of(held.host)} answers ARP for {VIP}: first answer"
+        yield held.end + offset, WATCHER, f"{lab.node_of(held.host)} answers ARP for {VIP}: last answer"

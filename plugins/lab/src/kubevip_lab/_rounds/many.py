@@ -19,7 +19,7 @@ from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.stress import Stress, run_stress
 from kubevip_lab._subjects.kubevip import Kubevip
-from kubevip_lab._watch.crowd import WIDE_SAMPLE, Crowd, open_crowd
+from kubevip_lab._watch.pinger import WIDE_SAMPLE, Pinger, open_pinger
 from kubevip_lab._watch.usage import usage
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from kubevip_lab._rounds.show import Show
 
 DONE = {"kill": "control process killed", "crash": "all processes killed, link cut", "term": "stopped (SIGTERM)"}
-"""The faults, as in `plugin.MANY_FAULTS`, and what is said of the node."""
+"""The description of each fault of `plugin.MANY_FAULTS`."""
 
 _BEFORE_SECONDS = 0.3  # so long the client asks for the addresses that will move before they do
 _AFTER_SECONDS = 0.5
@@ -119,25 +119,25 @@ def measure_many(
     """
     started, name = monotonic(), lab.subject.name
     become_punctual()
-    with open_crowd(lab.client, addresses) as crowd:
+    with open_pinger(lab.client, addresses) as pinger:
         show.report_progress(f"{name}: waiting until {len(addresses)} addresses are held")
-        crowd.pump(timeout, lambda: not crowd.due or bool(_ended(lab)))
-        held, seconds = len(addresses) - len(crowd.due), max(max(crowd.came) - started, 0.0)
+        pinger.pump(timeout, lambda: not pinger.due or bool(_ended(lab)))
+        held, seconds = len(addresses) - len(pinger.due), max(max(pinger.came) - started, 0.0)
         show.report_progress(f"{name}: {held} of {len(addresses)} addresses held after {seconds:.1f} s")
         case = Case(subject=name, held=held, held_seconds=round(seconds, 2))
         try:
-            if problem := _ended(lab) or (f"{len(crowd.due)} addresses are held by no node" if crowd.due else ""):
+            if problem := _ended(lab) or (f"{len(pinger.due)} addresses are held by no node" if pinger.due else ""):
                 raise KubevipError(f"{problem}{busy_note()}")
-            _wait_until_ready(lab, show, crowd, timeout)
+            _wait_until_ready(lab, show, pinger, timeout)
             case = evolve(case, terms=_terms(lab), log_lines=_log_lines(lab))
             if rest_seconds:
-                case = evolve(case, cpu_percent=_at_rest(lab, crowd, rest_seconds))
+                case = evolve(case, cpu_percent=_at_rest(lab, pinger, rest_seconds))
                 show.report_progress(f"{name}: at rest all nodes together use {case.cpu_percent} % of a processor")
             if stress_seconds and isinstance(lab.subject, Kubevip):
-                case = evolve(case, stress=run_stress(lab.subject, lab.client, show, crowd, stress_seconds))
+                case = evolve(case, stress=run_stress(lab.subject, lab.client, show, pinger, stress_seconds))
                 show.report_progress(f"{name}: {case.stress}")
             for fault in faults:
-                case = evolve(case, moves=(*case.moves, move_addresses(lab, show, crowd, fault, timeout)))
+                case = evolve(case, moves=(*case.moves, move_addresses(lab, show, pinger, fault, timeout)))
                 show.report_progress(f"{name}: {_sentence(case.moves[-1])}")
         except KubevipError as error:
             case = evolve(case, problem=str(error), log_lines=case.log_lines or _log_lines(lab))
@@ -145,37 +145,37 @@ def measure_many(
         return case
 
 
-def move_addresses(lab: Lab, show: Show, crowd: Crowd, fault: str, timeout: float) -> Move:
+def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: float) -> Move:
     """Let the node go that holds most addresses, wait until others hold them, bring it back."""
-    (mac, _), *_ = Counter(crowd.holders).most_common(1)
+    (mac, _), *_ = Counter(pinger.holders).most_common(1)
     node = lab.node_of(mac.hex())
     if node is None:
         raise KubevipError(f"{mac.hex(':')} answers for most addresses, and is not a node")
     daemon, terms, log_lines = lab.subject.daemons[node], _terms(lab), _log_lines(lab)
     tree, control = daemon.tree(), lab.subject.control_process(node)
     is_relieved = fault == "term" and isinstance(lab.subject, Kubevip) and lab.subject.count_led(node) > WIDE_SAMPLE
-    crowd.watch_over(mac, may_be_in_parts=is_relieved)
-    crowd.pump(_BEFORE_SECONDS)
-    crowd.begin(monotonic())
+    pinger.watch_over(mac, may_be_in_parts=is_relieved)
+    pinger.pump(_BEFORE_SECONDS)
+    pinger.begin(monotonic())
     if fault == "crash":
-        _crash(lab, crowd, node, tree)
+        _crash(lab, pinger, node, tree)
     elif fault == "kill" and control is not None:
         os.kill(control, signal.SIGKILL)
     else:
         os.kill(tree[0], signal.SIGTERM)
-    crowd.pump(_MOVE_SECONDS, lambda: not crowd.due)
-    crowd.pump(_AFTER_SECONDS)
-    silences, missing, late_seconds = crowd.silences(), len(crowd.due), crowd.late_seconds
+    pinger.pump(_MOVE_SECONDS, lambda: not pinger.due)
+    pinger.pump(_AFTER_SECONDS)
+    silences, missing, late_seconds = pinger.silences(), len(pinger.due), pinger.late_seconds
     log_lines = _log_lines(lab) - log_lines
     if fault == "crash":
         daemon.reap(tree)
     FAULTS["poweroff" if fault == "crash" else fault].repair(lab, node)
-    _wait_until_ready(lab, show, crowd, timeout)
-    crowd.pause(_SETTLE_SECONDS)  # a node that has just started learns whose the addresses are
-    doubles = crowd.doubles
+    _wait_until_ready(lab, show, pinger, timeout)
+    pinger.pause(_SETTLE_SECONDS)  # a node that has just started learns whose the addresses are
+    doubles = pinger.doubles
     return Move(
         fault=fault,
-        moved=len(crowd.places) - missing,
+        moved=len(pinger.places) - missing,
         missing=missing,
         median_ms=round(median(silences) * 1000, 1),
         worst_ms=round(max(silences) * 1000, 1),
@@ -186,7 +186,7 @@ def move_addresses(lab: Lab, show: Show, crowd: Crowd, fault: str, timeout: floa
     )
 
 
-def _crash(lab: Lab, crowd: Crowd, node: str, tree: Sequence[int]) -> None:
+def _crash(lab: Lab, pinger: Pinger, node: str, tree: Sequence[int]) -> None:
     """Kill all processes, and cut the link once they are gone: a kernel that lives on would answer for the addresses.
 
     Unlike a loss of power this lets their connections end, as a crash of the program does.
@@ -195,7 +195,7 @@ def _crash(lab: Lab, crowd: Crowd, node: str, tree: Sequence[int]) -> None:
     try:
         send(tree, signal.SIGSTOP)  # else one that outlives another by a moment might act on its death
         send(tree, signal.SIGKILL)
-        crowd.pump(_EXIT_SECONDS, lambda: len(select.select(ends, (), (), 0)[0]) == len(ends))
+        pinger.pump(_EXIT_SECONDS, lambda: len(select.select(ends, (), (), 0)[0]) == len(ends))
         lab.network.cut(node)
     finally:
         for end in ends:
@@ -211,15 +211,15 @@ def _sentence(move: Move) -> str:
     )
 
 
-def _wait_until_ready(lab: Lab, show: Show, crowd: Crowd, seconds: float) -> None:
-    """Return when every address answers and every node takes part; say now and then what is missing.
+def _wait_until_ready(lab: Lab, show: Show, pinger: Pinger, seconds: float) -> None:
+    """Return when every address answers and every node takes part; report the obstacle now and then.
 
     :raises KubevipError: not so within `seconds`.
     """
     start, trouble, said = monotonic(), "?", 0
     while trouble and monotonic() < start + seconds:
-        crowd.pump(_PAUSE_SECONDS)
-        silent = crowd.unanswered()
+        pinger.pump(_PAUSE_SECONDS)
+        silent = pinger.unanswered()
         trouble = f"{silent} addresses do not answer" if silent else lab.subject.trouble()
         if trouble and (periods := int((monotonic() - start) / _SAY_SECONDS)) > said:
             show.report_progress(f"{lab.subject.name}: still waiting: {trouble}")
@@ -228,12 +228,12 @@ def _wait_until_ready(lab: Lab, show: Show, crowd: Crowd, seconds: float) -> Non
         raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {trouble}{busy_note()}")
 
 
-def _at_rest(lab: Lab, crowd: Crowd, seconds: float) -> float:
-    """Return the part of a processor that all nodes use, in per cent, while nobody asks them anything."""
-    crowd.pause(_SETTLE_SECONDS)
+def _at_rest(lab: Lab, pinger: Pinger, seconds: float) -> float:
+    """Return the part of a processor that all nodes use without any request, in per cent."""
+    pinger.pause(_SETTLE_SECONDS)
     processes = [pid for daemon in lab.subject.daemons.values() for pid in daemon.tree()]
     began, before = monotonic(), [usage(pid).cpu_seconds for pid in processes]
-    crowd.pause(seconds)
+    pinger.pause(seconds)
     used = sum(usage(pid).cpu_seconds for pid in processes) - sum(before)
     return round(100 * used / (monotonic() - began), 2)
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.watch import Watch
 
 HOLD_SECONDS = 0.5
-"""How long a fault lasts at least after the address was taken over, unless told otherwise."""
+"""The default for the shortest time that a fault lasts after the address was taken over."""
 
 #: A first start on a busy machine takes longer than any takeover: a Lease that was never there is waited for.
 START_SECONDS = 30.0
@@ -73,7 +73,7 @@ class Round:
 
     @property
     def is_good(self) -> bool:
-        """Whether the address was taken over, for everybody, and never answered for by two."""
+        """Whether the address was taken over, answers every client, and never had two holders."""
         return not self.trouble
 
     @property

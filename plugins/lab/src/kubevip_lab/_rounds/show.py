@@ -22,7 +22,7 @@ class Show(Protocol):
     """Where progress goes."""
 
     def report_progress(self, text: str) -> None:
-        """Tell what is going on, one line."""
+        """Show one line of progress."""
 
     def add(self, result: Round) -> None:
         """Show the figures of a round that is over."""
@@ -32,14 +32,14 @@ class Quiet:
     """Shows nothing."""
 
     def report_progress(self, text: str) -> None:
-        """Ignore it."""
+        """Ignore the line."""
 
     def add(self, result: Round) -> None:
-        """Ignore it."""
+        """Ignore the result."""
 
 
 class Lines:
-    """Writes a line for everything that happens, with the seconds since the start."""
+    """Writes a line for each event, with the seconds since the start."""
 
     def __init__(self) -> None:
         self._start = monotonic()
@@ -58,7 +58,7 @@ class Lines:
 
 
 class Live:
-    """A table that grows on a terminal, under it what is going on."""
+    """A table that grows on a terminal, with a line of progress below."""
 
     def __init__(self) -> None:
         from rich.console import Group

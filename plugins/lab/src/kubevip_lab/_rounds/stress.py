@@ -22,10 +22,10 @@ if TYPE_CHECKING:
     from kubevip_lab._network.host import Host
     from kubevip_lab._rounds.show import Show
     from kubevip_lab._subjects.kubevip import Kubevip
-    from kubevip_lab._watch.crowd import Crowd
+    from kubevip_lab._watch.pinger import Pinger
 
 CHANGE_SECONDS, STATUS_SECONDS = 15.0, 2.0
-"""So often the files of all nodes change, and one node after the other is asked for `status --json`."""
+"""The intervals between changes of all nodes' files, and between calls of `status --json`."""
 
 _SAY_SECONDS = 60.0
 _ANSWER_SECONDS = 30.0
@@ -67,16 +67,16 @@ class Stress:
         )
 
 
-def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: float) -> Stress:
+def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds: float) -> Stress:
     """Put nodes that hold all their addresses under stress for `seconds`.
 
     :raises KubevipError: a daemon does not answer before or afterwards.
     """
-    term, holders = nodes.term(), list(crowd.holders)
+    term, holders = nodes.term(), list(pinger.holders)
     changes, lapses = _count_lines(nodes, _CHANGE), _count_lines(nodes, _LAPSE)
     asked, answers = cycle(nodes.state.values()), list[bool]()
     change_at = said_at = began = monotonic()
-    crowd.begin(began)
+    pinger.begin(began)
     with ExitStack() as stack:
         for _ in os.sched_getaffinity(0):
             busy = stack.enter_context(client.start([sys.executable, "-I", "-c", "while True: pass"]))
@@ -86,8 +86,8 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: 
                 change_at += CHANGE_SECONDS
                 for file in nodes.files:
                     _toggle_spare_address(file)
-            answers.append(_read_status(client, crowd, next(asked)))
-            crowd.pump(now + STATUS_SECONDS - monotonic())
+            answers.append(_read_status(client, pinger, next(asked)))
+            pinger.pump(now + STATUS_SECONDS - monotonic())
             if now >= said_at + _SAY_SECONDS:
                 said_at = now
                 show.report_progress(
@@ -100,9 +100,9 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, crowd: Crowd, seconds: 
         failed_statuses=answers.count(False),
         terms=nodes.term() - term,
         lapses=_count_lines(nodes, _LAPSE) - lapses,
-        moved=sum(before != after for before, after in zip(holders, crowd.holders, strict=True)),
-        doubles=len(crowd.doubles),
-        lost_pings=max(crowd.open_questions, 0),
+        moved=sum(before != after for before, after in zip(holders, pinger.holders, strict=True)),
+        doubles=len(pinger.doubles),
+        lost_pings=max(pinger.open_questions, 0),
     )
 
 
@@ -113,10 +113,10 @@ def _toggle_spare_address(file: Path) -> None:
     new.replace(file)
 
 
-def _read_status(client: Host, crowd: Crowd, state: Path) -> bool:
+def _read_status(client: Host, pinger: Pinger, state: Path) -> bool:
     """Run `kubevip status --json` while the client goes on asking; return whether it succeeded."""
     with client.start([sys.executable, "-P", "-m", "kubevip", "status", "--json", "--state-dir", str(state)]) as reader:
-        crowd.pump(_ANSWER_SECONDS, lambda: reader.poll() is not None)
+        pinger.pump(_ANSWER_SECONDS, lambda: reader.poll() is not None)
         reader.kill()
     return reader.returncode == 0
 

@@ -49,7 +49,7 @@ class Wire:
         return self._socket.fileno()
 
     def read_frames(self) -> None:
-        """Take the frames that wait."""
+        """Read the frames that have arrived."""
         while True:
             try:
                 frame, ancillary, _, address = self._socket.recvmsg(2048, 64)
@@ -67,7 +67,7 @@ class Wire:
 
 
 def describe(frame: bytes, vip: IPv4Address) -> str:
-    """Say what a frame is, in one line; "" for what is left out of a timeline."""
+    """Describe a frame in one line; "" for a frame that a timeline leaves out."""
     (kind,) = struct.unpack_from("!H", frame, 12)
     if kind == _ETH_P_ARP and len(frame) >= 42:
         (operation,) = struct.unpack_from("!H", frame, 20)

@@ -36,7 +36,7 @@ _STOP_SECONDS = 30.0
 
 @frozen(kw_only=True)
 class ApiServer:
-    """A server that runs: the `kubeconfig` that leads to it, and what it is, for people."""
+    """A running API server: its `kubeconfig`, and a description for people."""
 
     kubeconfig: Path
     description: str

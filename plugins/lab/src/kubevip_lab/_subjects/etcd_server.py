@@ -33,7 +33,7 @@ _START_SECONDS, _LOOK_SECONDS = 30.0, 0.05
 
 @frozen(kw_only=True)
 class EtcdServer:
-    """A server that runs: its `url`, and what it is, for people."""
+    """A running etcd: its `url`, and a description for people."""
 
     url: str
     description: str

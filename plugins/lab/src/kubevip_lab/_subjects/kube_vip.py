@@ -30,7 +30,7 @@ class KubeVip:
     name: str = "kube-vip"
 
     def control_process(self, node: str) -> int | None:
-        """Return its one process."""
+        """Return the pid of kube-vip's only process."""
         return self.daemons[node].pid
 
     def move(self, node: str, to: str) -> None:
@@ -45,7 +45,7 @@ class KubeVip:
         return ()
 
     def revive(self) -> None:
-        """Start again what ended, as the kubelet does: kube-vip ends when it finds that it leads no more."""
+        """Restart the daemons that ended, as the kubelet does: kube-vip ends when it finds that it leads no more."""
         for daemon in self.daemons.values():
             daemon.start()
 

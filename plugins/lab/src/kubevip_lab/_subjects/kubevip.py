@@ -45,7 +45,7 @@ class Kubevip:
         return next((pid for pid in self.daemons[node].children() if b"kubevip\0run\0" in command_line(pid)), None)
 
     def move(self, node: str, to: str) -> None:
-        """Have the node's daemon move the first group to another node, as `kubevip move` does.
+        """Ask the node's daemon to move the first group to another node, as `kubevip move` does.
 
         :raises KubevipError: it does not answer, or refuses.
         """

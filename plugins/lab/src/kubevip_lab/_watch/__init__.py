@@ -1,1 +1,1 @@
-"""Observes from outside: which host answers for an address, how long an outage is, what a process uses."""
+"""Observes from outside: the holder of an address, the length of an outage, the resources of a process."""

@@ -1,6 +1,8 @@
-"""Figures from answers: how long no host answered, how long two did. Pure functions.
+"""Figures from answers: the holders of an address, the silences between them, and their overlaps. Pure.
 
-All times are readings of one clock in seconds, when the asker had received an answer.
+Times are readings of one clock in seconds at which the kernel received an answer. A host holds from the first answer of
+an unbroken row of them to the last: every question in between was answered. So a stretch is never longer than the host
+held, and two stretches of an address that overlap are two holders at one instant, without any allowance.
 """
 
 from __future__ import annotations
@@ -8,10 +10,13 @@ from __future__ import annotations
 from itertools import pairwise
 from typing import TYPE_CHECKING
 
-from attrs import frozen
+from attrs import define, evolve, field, frozen
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Iterator
+
+
+_AT_ONCE_SECONDS = 0.01  # two questions on one way within so much are lost, or not, together
 
 
 @frozen(kw_only=True)
@@ -33,8 +38,126 @@ class Silence:
 
     @property
     def seconds(self) -> float:
-        """Its length."""
+        """The silence's length."""
         return self.end - self.start
+
+
+@frozen(kw_only=True)
+class Stretch:
+    """`host` answered every question about `address` from `start` to `end`."""
+
+    address: str
+    host: str
+    start: float
+    end: float
+
+
+@frozen(kw_only=True)
+class Overlap:
+    """Two hosts held `address` at once from `start` to `end`."""
+
+    address: str
+    hosts: tuple[str, str]
+    start: float
+    end: float
+
+    @property
+    def seconds(self) -> float:
+        """The overlap's length; 0.0 is an instant, and counts."""
+        return self.end - self.start
+
+
+@define
+class Tracker:
+    """Makes stretches of answers, which come in the order of their questions for each address and host.
+
+    A stretch goes on while the numbers of two answers differ by `widest_step` at most.
+    """
+
+    widest_step: float = 1
+    _done: list[Stretch] = field(factory=list[Stretch])
+    _open: dict[tuple[str, str], tuple[int, float, float]] = field(
+        factory=dict[tuple[str, str], tuple[int, float, float]]
+    )
+
+    def add(self, address: str, host: str, answer: Answer) -> None:
+        """Record one answer of `host` about `address`."""
+        before = self._open.get((address, host))
+        if before is not None and answer.number - before[0] <= self.widest_step:
+            self._open[address, host] = answer.number, before[1], answer.received
+            return
+        if before is not None:
+            self._done.append(Stretch(address=address, host=host, start=before[1], end=before[2]))
+        self._open[address, host] = answer.number, answer.received, answer.received
+
+    def stretches(self) -> list[Stretch]:
+        """Return the finished and the open stretches, by their beginning."""
+        going_on = (
+            Stretch(address=address, host=host, start=start, end=end)
+            for (address, host), (_, start, end) in self._open.items()
+        )
+        return sorted((*self._done, *going_on), key=lambda each: (each.start, each.end))
+
+
+def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overlap]:
+    """Return where two hosts held one address at once, for longer than `tolerance` seconds where that is above 0."""
+    found: list[Overlap] = []
+    going_on: dict[str, list[Stretch]] = {}
+    for each in sorted(stretches, key=lambda stretch: stretch.start):
+        others = [other for other in going_on.get(each.address, []) if other.end >= each.start]
+        for other in others:
+            end = min(each.end, other.end)
+            if other.host != each.host and (not tolerance or end - each.start > tolerance):
+                hosts = (other.host, each.host)
+                found.append(Overlap(address=each.address, hosts=hosts, start=each.start, end=end))
+        going_on[each.address] = [*others, each]
+    return found
+
+
+def without_blind_moments(stretches: Iterable[Stretch], references: Iterable[Stretch]) -> tuple[list[Stretch], int]:
+    """Join two stretches of a host between which it did not answer for an address that it surely had, either.
+
+    Then the network or the asker lost the questions or the answers. Returns how often that was so, too.
+
+    :param references: when each host answered for such an address.
+    """
+    answered, found = sorted(references, key=lambda it: it.start), list(stretches)
+    silences = [
+        evolve(one, start=one.end, end=other.start)
+        for host in {each.host for each in answered}
+        for one, other in pairwise(each for each in answered if each.host == host)
+    ]
+    joined: list[Stretch] = []
+    for each in sorted(found, key=lambda it: (it.address, it.start)):
+        before = joined[-1] if joined else None
+        if before is None or (before.address, before.host) != (each.address, each.host):
+            joined.append(each)
+        elif any(
+            it.host == each.host
+            and it.start <= before.end + _AT_ONCE_SECONDS
+            and it.end >= each.start - _AT_ONCE_SECONDS
+            for it in silences
+        ):
+            joined[-1] = evolve(before, end=each.end)
+        else:
+            joined.append(each)
+    return joined, len(found) - len(joined)
+
+
+def longest_gap(stretches: Iterable[Stretch], address: str, start: float, end: float) -> tuple[float, float]:
+    """Return for how long no host held `address` between two moments: the longest time, and the sum."""
+    held = ((it.start, it.end) for it in stretches if it.address == address)
+    gaps = [silence.seconds for silence in _silences(held, start, end)]
+    return max(gaps), sum(gaps)
+
+
+def _silences(answered: Iterable[tuple[float, float]], start: float, end: float) -> Iterator[Silence]:
+    """Yield the parts of `start`..`end` that no span of `answered` covers; the last part may be empty."""
+    for first, last in sorted(answered):
+        if start < min(first, end):
+            yield Silence(start=start, end=min(first, end))
+        start = max(start, last)
+    yield Silence(start=min(start, end), end=end)
 
 
 def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Silence:
@@ -46,16 +169,10 @@ def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Sile
     beginning. Without an answer before, it counts from `start`; without one after, to `end`: so ask only when the
     answers of some time after `end` are in.
     """
-    receipts = sorted(answer.received for answer in answers)
-    before = [moment for moment in receipts if moment <= start]
-    after = [moment for moment in receipts if moment > end]
-    moments = [
-        before[-1] if before else start,
-        *(moment for moment in receipts if start < moment <= end),
-        after[0] if after else end,
-    ]
-    silences = (Silence(start=a, end=b) for a, b in pairwise(moments))
-    return max(silences, key=lambda silence: silence.seconds)
+    receipts = [answer.received for answer in answers]
+    first = max((at for at in receipts if at <= start), default=start)
+    last = min((at for at in receipts if at > end), default=end)
+    return max(_silences(((at, at) for at in receipts), first, last), key=lambda silence: silence.seconds)
 
 
 def two_holders_seconds(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> float:
@@ -68,27 +185,14 @@ def two_holders_seconds(answers: Iterable[Answer], interval: float, quiet: float
     so one question that two answered counts, and so does B's answer between two answers of A; a hand-over, where all
     of B's answers are to later questions than all of A's, does not. 0.0 means that nothing of the kind was seen.
     """
-    held = stretches(answers, interval, quiet)
-    edges = sorted(edge for _, first, last in held for edge in ((first.number, 1), (last.number + 1, -1)))
-    questions = holders = since = 0
-    for number, change in edges:
-        if holders >= 2:
-            questions += number - since
-        holders, since = holders + change, number
-    return questions * interval
+    by_question = (Answer(number=it.number, sent=0.0, received=it.number, by=it.by) for it in answers)
+    found = overlaps(stretches(by_question, interval, quiet))
+    return len({number for it in found for number in range(int(it.start), int(it.end) + 1)}) * interval
 
 
-def stretches(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> list[tuple[str, Answer, Answer]]:
-    """Return which host answered when: (host, first answer, last answer).
-
-    A silence of more than `quiet` seconds parts two stretches of the same one.
-    """
-    found: list[tuple[str, Answer, Answer]] = []
-    latest: dict[str, tuple[Answer, Answer]] = {}
+def stretches(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> list[Stretch]:
+    """Return the stretches in which each host answered for one address; a silence of `quiet` seconds ends none."""
+    tracker = Tracker(widest_step=quiet / interval)
     for answer in sorted(answers, key=lambda each: each.number):
-        first, last = latest.get(answer.by, (answer, answer))
-        if answer.number - last.number > quiet / interval:
-            found.append((answer.by, first, last))
-            first = answer
-        latest[answer.by] = first, answer
-    return found + [(by, first, last) for by, (first, last) in latest.items()]
+        tracker.add("", answer.by, answer)
+    return tracker.stretches()

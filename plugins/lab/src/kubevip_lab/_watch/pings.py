@@ -42,11 +42,11 @@ class Pings(Protocol):
         ...
 
     def question(self, identifier: int, number: int, base: int) -> bytes:
-        """Return an echo request; `base` is what its head adds to the sum of its words."""
+        """Return an echo request; `base` is the sum of the head's words that the checksum covers."""
         ...
 
     def read(self, frame: bytes) -> Heard | None:
-        """Return what a frame says; None for others."""
+        """Return the answer or announcement in a frame; None for other frames."""
         ...
 
 

@@ -27,7 +27,7 @@ class Usage:
 
 
 def usage(pid: int) -> Usage:
-    """Read what a process has used.
+    """Read the resources that a process has used.
 
     :raises OSError: when it has ended.
     """

@@ -1,4 +1,4 @@
-"""Watches the address from outside: starts the probers on their hosts and collects what they put on record."""
+"""Watches the address from outside: starts the probers on their hosts and collects their records."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import socket
 import subprocess
 import sys
 import termios
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING
 
@@ -61,14 +61,14 @@ class Prober:
 
 @define
 class Feed:
-    """One process and the probers that it is."""
+    """A prober process and the probers that run in it."""
 
     process: subprocess.Popen[bytes]
     probers: tuple[Prober, ...]
     _rest: bytes = b""
 
     def read_records(self) -> None:
-        """Take what came through the pipe.
+        """Read the records in the pipe.
 
         :raises KubevipError: when the process has ended.
         """
@@ -84,7 +84,7 @@ class Feed:
 
     @property
     def pipe(self) -> int:
-        """The descriptor of its pipe."""
+        """The descriptor of the process's pipe."""
         if self.process.stdout is None:
             raise ValueError("a prober has its output piped")
         return self.process.stdout.fileno()
@@ -153,19 +153,23 @@ class Watch:
 
     @contextmanager
     def held(self, count: int) -> Generator[Prober]:
-        """Have the client hold `count` connections open inside the block; they are open when it begins."""
-        arguments = (str(self.address), str(self.port), str(count))
-        command = [sys.executable, "-P", "-m", "kubevip_lab._programs.hold", *arguments]
-        process = self.client.start(command, output=subprocess.PIPE, errors=sys.stderr.buffer)
+        """Keep `count` connections of the client open inside the block; they are open when it begins."""
         prober = Prober(interval=self.interval)
-        with self.fed(process, {"held": prober}):
+        with self.running("hold", (self.address, self.port, count), {"held": prober}):
             if not self.pump(_OPEN_SECONDS, lambda: len(prober.records[OPENED]) == count):
                 raise KubevipError(f"{len(prober.records[OPENED])} of {count} connections opened in {_OPEN_SECONDS} s")
             yield prober
 
+    def running(
+        self, program: str, arguments: Iterable[object], probers: dict[str, Prober]
+    ) -> AbstractContextManager[None]:
+        """Run a program of `_programs` on the client inside the block, and collect its records for `probers`."""
+        command = [sys.executable, "-P", "-m", f"kubevip_lab._programs.{program}", *map(str, arguments)]
+        return self.fed(self.client.start(command, output=subprocess.PIPE, errors=sys.stderr.buffer), probers)
+
     @contextmanager
     def fed(self, process: subprocess.Popen[bytes], probers: dict[str, Prober]) -> Generator[None]:
-        """Collect what a process puts on record for `probers`, in their order, inside the block; then kill it."""
+        """Collect the records of a process for `probers`, in their order, inside the block; then kill the process."""
         feed = Feed(process, tuple(probers.values()))
         fcntl.fcntl(feed.pipe, fcntl.F_SETPIPE_SZ, _PIPE_BYTES)
         with process:
@@ -181,9 +185,9 @@ class Watch:
                 process.kill()
 
     @contextmanager
-    def reading(self, fd: int, take: Callable[[], None]) -> Generator[None]:
-        """Call `take` whenever `fd` can be read, inside the block."""
-        self._readers[fd] = take
+    def reading(self, fd: int, read: Callable[[], None]) -> Generator[None]:
+        """Call `read` whenever `fd` can be read, inside the block."""
+        self._readers[fd] = read
         self._poll.register(fd, select.EPOLLIN)
         try:
             yield
@@ -194,7 +198,7 @@ class Watch:
 
 @define
 class Asking:
-    """One asker to be: its name, how it asks ("icmp", "arp"), its socket, at every which tick, about which address."""
+    """The settings of one asker: name, kind ("icmp", "arp"), socket, ticks between two questions, and address."""
 
     name: str
     kind: str
@@ -214,16 +218,14 @@ def open_watch(lab: Lab, interval: float) -> Generator[Watch]:
     ]
     for node in lab.nodes:
         asking.append(Asking(f"icmp {node}", "icmp", icmp_socket(lab.network.hosts[node]), seldom, VIP))
-    command = [sys.executable, "-P", "-m", "kubevip_lab._programs.http_probe", str(VIP), str(VIP_PORT), str(interval)]
-    with start_askers(watch, asking):
-        process = lab.client.start(command, output=subprocess.PIPE, errors=sys.stderr.buffer)
-        with watch.fed(process, {"http": Prober(interval=interval)}):
-            yield watch
+    http = (interval, f"http:{VIP_PORT}:1:{VIP}")
+    with start_askers(watch, asking), watch.running("probes", http, {"http": Prober(interval=interval)}):
+        yield watch
 
 
 @contextmanager
 def start_askers(watch: Watch, asking: Sequence[Asking]) -> Generator[None]:
-    """Have one process ask for all, at the watch's interval; it is killed when left. Their sockets become its own."""
+    """Run the askers in one process inside the block, at the watch's interval; the process takes over their sockets."""
     descriptors = [each.socket.fileno() for each in asking]
     arguments = [f"{each.kind}:{each.socket.fileno()}:{each.every}:{each.address}" for each in asking]
     process = subprocess.Popen(

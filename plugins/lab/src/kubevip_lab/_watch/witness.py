@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from kubevip_lab._programs.record import ANSWERED, LATE
-from kubevip_lab._watch.holding import Overlap, Stretch, Tracker, overlaps
+from kubevip_lab._watch.measure import Overlap, Stretch, Tracker, overlaps
 from kubevip_lab._watch.watch import Asking, Watch, arp_socket, start_askers
 
 if TYPE_CHECKING:
@@ -31,12 +31,13 @@ class Witness:
 
     `held` is what the nodes themselves answered, `own` what they answered for an address of their own, which no fence
     guards; `wire` what arrived on the wire; `late_seconds` the longest time for which this watcher was kept from
-    asking.
+    asking. `askers` gives the kind ("wire", "spy", "own"), node and address of each prober, by its name.
     """
 
     lab: Lab
     vips: tuple[IPv4Address, ...]
     watch: Watch
+    askers: dict[str, tuple[str, str, str]]
     held: Tracker = field(factory=Tracker)
     own: Tracker = field(factory=Tracker)
     wire: Tracker = field(factory=Tracker)
@@ -53,12 +54,12 @@ class Witness:
                 return is_done
 
     def begin(self) -> None:
-        """Forget what was seen."""
+        """Forget all answers so far."""
         self._collect()
         self.held, self.own, self.wire, self.late_seconds = Tracker(), Tracker(), Tracker(), 0.0
 
     def missing(self) -> str:
-        """Return what is missing, "" when one node answers for every address on the wire and all nodes take part."""
+        """Return the obstacle, or "" when one node answers for every address on the wire and all nodes take part."""
         for vip in self.vips:
             start = monotonic() - _STEADY_SECONDS
             holders = [host for (about, host), at in self._latest.items() if about == str(vip) and at > start]
@@ -75,11 +76,8 @@ class Witness:
         return self.held.stretches()
 
     def _collect(self) -> None:
-        for name, prober in self.watch.probers.items():
-            kind, _, rest = name.partition(" ")
-            if kind not in ("wire", "spy", "own"):
-                continue
-            node, _, about = rest.partition(" ")
+        for name, (kind, node, about) in self.askers.items():
+            prober = self.watch.probers[name]
             for answer in prober.records[ANSWERED]:
                 host = self.lab.node_of(answer.by) or answer.by if kind == "wire" else node
                 {"spy": self.held, "own": self.own, "wire": self.wire}[kind].add(about, host, answer)
@@ -98,15 +96,20 @@ def open_witness(lab: Lab, vips: Sequence[IPv4Address], *, asks_own: bool = Fals
     :param asks_own: ask each node for its own address as well, on the same way at the same time.
     """
     watch = Watch(client=lab.client, address=vips[0], port=0, interval=INTERVAL_SECONDS)
-    asking = [Asking(f"wire - {vip}", "arp", arp_socket(lab.watcher), 1, vip) for vip in vips]
+    asking, askers = list[Asking](), dict[str, tuple[str, str, str]]()
+
+    def ask(kind: str, node: str, address: IPv4Address) -> None:
+        sender, every = (lab.network.spy_socket(node), _SPY_EVERY) if node else (arp_socket(lab.watcher), 1)
+        asking.append(Asking(f"{kind} {node} {address}", "arp", sender, every, address))
+        askers[asking[-1].name] = kind, node, str(address)
+
+    for vip in vips:
+        ask("wire", "", vip)
     for node in lab.nodes:
         lab.network.add_spy(node)
-        sockets = [lab.network.spy_socket(node) for _ in vips]
-        asking += [
-            Asking(f"spy {node} {vip}", "arp", own, _SPY_EVERY, vip) for vip, own in zip(vips, sockets, strict=True)
-        ]
+        for vip in vips:
+            ask("spy", node, vip)
         if asks_own:
-            address = lab.network.hosts[node].address
-            asking.append(Asking(f"own {node} {address}", "arp", lab.network.spy_socket(node), _SPY_EVERY, address))
+            ask("own", node, lab.network.hosts[node].address)
     with start_askers(watch, asking):
-        yield Witness(lab=lab, vips=tuple(vips), watch=watch)
+        yield Witness(lab=lab, vips=tuple(vips), watch=watch, askers=askers)

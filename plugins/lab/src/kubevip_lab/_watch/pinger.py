@@ -30,7 +30,7 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from kubevip_lab._network.host import DEVICE
-from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, wall_clock_ahead, wall_time
+from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, received_at, wall_clock_ahead
 from kubevip_lab._watch.pings import pings_of
 
 if TYPE_CHECKING:
@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 
 TICK_SECONDS = 0.002
 SAMPLE, WIDE_SAMPLE = 10, 25
-"""So many addresses are asked all the time."""
+"""The number of addresses that are pinged all the time."""
 
 SAMPLED, SURVEYED = 5, 2
-"""How many of them are asked in a tick, and how many of all."""
+"""The pings of one tick: to the sample, and to all addresses in turn."""
 
 FORGET_SECONDS = 1.0
 """An address that has not answered for so long is looked for, as a kernel does whose neighbour has failed."""
@@ -58,8 +58,8 @@ _NOWHERE = b""
 _SURVEY = 1  # the identifier of a question to all nodes; others have 0
 
 
-class Crowd:
-    """Made by `open_crowd`. Addresses go by their place in the list; a holder is known by its hardware address."""
+class Pinger:
+    """Made by `open_pinger`. Addresses go by their place in the list; a holder is known by its hardware address."""
 
     def __init__(self, host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> None:
         count = len(addresses)
@@ -91,7 +91,7 @@ class Crowd:
         """The addresses that this is about."""
         count = min(len(self.places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
         self.sample = [self.places[number * len(self.places) // count] for number in range(count)]
-        """Those among them that are asked all the time."""
+        """The watched addresses that are pinged all the time."""
         self._sampled = cycle(self.sample)
         self.begin(monotonic())
 
@@ -102,9 +102,9 @@ class Crowd:
         self.due = set(self.places)
         """Addresses that have not come to another holder."""
         self.came = [0.0] * count
-        """When each of them first answered from there."""
+        """The time of each address's first answer from a new holder."""
         self.left = list(self.last)
-        """When each of them last answered from its old holder."""
+        """The time of each address's last answer from its old holder."""
         self.gaps = [0.0] * count
         """The longest time between two answers of each address; of use for the sample."""
         self.doubles: list[float] = []
@@ -188,7 +188,7 @@ class Crowd:
                 self._sockets[0].send(self.holders[place] + self._questions[place])
 
     def _listen(self, sockets: Iterable[socket.socket]) -> None:
-        """Take answers and announcements."""
+        """Read answers and announcements."""
         ahead = wall_clock_ahead()
         for frame, ancillary, *_ in (each for packets in sockets for each in _received(packets)):
             heard = self._pings.read(frame)
@@ -198,8 +198,7 @@ class Crowd:
             if heard.is_announcement:
                 self._learn(place, heard.holder)
                 continue
-            stamp = wall_time(ancillary)
-            at = monotonic() if stamp is None else stamp - ahead
+            at = received_at(ancillary, ahead)
             if heard.identifier == _SURVEY:
                 key = place, heard.number
                 self.open_questions -= key not in self._answered_by
@@ -238,13 +237,13 @@ class Crowd:
 
 
 @contextmanager
-def open_crowd(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> Generator[Crowd]:
+def open_pinger(host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> Generator[Pinger]:
     """Make a client of `addresses` on a host; it asks while it is pumped."""
-    crowd = Crowd(host, addresses)
+    pinger = Pinger(host, addresses)
     try:
-        yield crowd
+        yield pinger
     finally:
-        crowd.close()
+        pinger.close()
 
 
 def _packets(kind: int) -> socket.socket:
@@ -259,7 +258,7 @@ def _packets(kind: int) -> socket.socket:
 
 
 def _received(packets: socket.socket) -> deque[tuple[bytes, list[tuple[int, int, bytes]], int, object]]:
-    """Take all that has arrived, without a step of Python for each."""
+    """Return the frames that have arrived, without a step of Python for each."""
     inbox: deque[tuple[bytes, list[tuple[int, int, bytes]], int, object]] = deque()
     with suppress(BlockingIOError):
         inbox.extend(map(packets.recvmsg, repeat(_FRAME_BYTES), repeat(ANCILLARY_BYTES)))
