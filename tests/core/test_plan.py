@@ -8,7 +8,7 @@ from attrs import evolve
 
 from kubevip import Backend, Group, LoadBalancer, NodeCheck, Place, Places, VirtualIP
 from kubevip._config.resolved import Resolved
-from kubevip._runtime.plan import Plan, plan, units
+from kubevip._runtime.plan import Plan, Units, plan, units
 
 VIP = VirtualIP(name="api4", address=IPv4Address("192.0.2.1"), group="api")
 WEB = VirtualIP(name="web", address=IPv4Address("192.0.2.2"), group="web")
@@ -99,3 +99,11 @@ def test_plan_keeps_a_candidacy_when_its_check_changes() -> None:
     assert change(checked(slow)) == Plan(start=(("check", "api", "1"),))
     assert plan(dict(units(checked(fast))), dict(units(checked(slow)))) == Plan(restart=(("check", "api", "1"),))
     assert plan(dict(units(RESOLVED)), dict(units(checked(slow)))) == Plan(stop=(("check", "api", "1"),))
+
+
+def test_units_know_the_virtual_ips_of_each_group() -> None:
+    known, moved = Units(), evolve(WEB, group="api")
+    list(known.apply_resolved(RESOLVED))
+    assert [*known.vips_of("api"), *known.vips_of("web")] == [VIP, WEB]
+    list(known.apply_resolved(Resolved(groups=RESOLVED.groups, vips=(moved,))))
+    assert (list(known.vips_of("api")), list(known.vips_of("web"))) == ([moved], [])

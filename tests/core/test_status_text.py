@@ -515,3 +515,10 @@ def test_thousand_addresses_with_one_problem_are_one_line() -> None:
     (problem,) = problems_of(status_of(Snapshot(node="n2", vips=vips), {}))
     assert problem.message == "this node cannot hold 1,000 vips, such as v0, v1, v2: no carrier"
     assert len(problem.objects) == 1000
+
+
+def test_status_notes_an_election_that_is_not_exclusive() -> None:
+    services = (ServiceStatus(kind="election", name="pair", provider="vrrp", state="open"),)
+    status = status_of(Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}})
+    assert "note: election pair is not exclusive: a partition can leave two holders" in render(status)
+    assert degraded(status) == []

@@ -54,7 +54,8 @@ class Election(Protocol):
         1. reports each change and each renewal, from the event-loop thread;
         2. never repeats a term for a group within this process, also when its record was deleted and made again;
         3. gives `valid_until` in `anyio.current_time()`, measured from BEFORE the request that renewed it was sent,
-           and before the moment at which anybody else may take over by at least the time that a withdrawal takes;
+           and before the moment at which anybody else may take over by at least the time that a withdrawal takes
+           (or says by `Provider.is_exclusive` that it cannot know that moment);
         4. retries transient faults itself;
         5. releases only when cancelled, within `candidacy.grace_seconds` (the core cannot cut through its shield); on
            an error of its own it raises WITHOUT releasing, because the address is still up;
@@ -372,6 +373,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """Where it listens itself, on whatever node: a load balancer that would be in the way is refused beforehand."""
     stays_open: Callable[[ConfigT], bool] | None = None
     """Elections: whether an instance is open even while this node stands for nothing, because its peers count on it."""
+    is_exclusive: bool = True
+    """Elections: False if a partition can leave two nodes leading one group; `plan` and `status` then say so."""
     has_many_holders: bool = False
     """Elections: whether every fit node leads a group at the same time, and knows nothing of the others (anycast)."""
     needs_one_holder: bool = False

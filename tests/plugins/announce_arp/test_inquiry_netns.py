@@ -15,7 +15,7 @@ from anyio import create_task_group, fail_after, sleep
 from anyio.to_thread import run_sync
 from tests.event_loops import on_asyncio
 
-from kubevip import Duration, VirtualIP
+from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._arp.frames import announcement, mark_of
@@ -26,7 +26,7 @@ from kubevip_announce_arp.plugin import ADDRESS
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from kubevip import Health, Host
+    from kubevip import Host
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
@@ -118,6 +118,30 @@ async def test_node_asks_at_length_before_the_first_claim_only(wire: Wire, tmp_p
             assert probes(wire, vip) == expected
             await claim(announcer, vip, term + 10)
             assert probes(wire, vip) == 0
+
+
+@BOTH
+async def test_node_waits_for_a_neighbour_when_probes_are_needed(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
+    """The node has held the address itself, which spares any other tenure the probes."""
+    health, is_held = Latest(Health()), Latest(False)
+
+    async def hold() -> None:
+        async with announcer.announce(vip, make_tenure(group="api", term=2, needs_probes=True), health.set):
+            is_held.set(True)
+
+    async with ADDRESS.open(SHORT, make_host(tmp_path)) as announcer:
+        await claim(announcer, vip)
+        with fail_after(30):
+            async with announcer.prepare(vip), create_task_group() as holding:
+                async with create_task_group() as squatting:
+                    squatting.start_soon(squat, wire, vip)
+                    holding.start_soon(hold)
+                    await health.wait_until(lambda now: now.is_in_use or is_held.value)
+                    assert not is_held.value
+                    assert "firewall" in health.value.reason
+                    squatting.cancel_scope.cancel()
+        assert is_held.value
+        assert not health.value.is_in_use
 
 
 def host_of(directory: Path, *marks: str) -> Host:

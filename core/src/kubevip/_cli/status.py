@@ -14,7 +14,7 @@ from kubevip.control import Client
 from kubevip.errors import KubevipError
 from kubevip.status import date, items, number, part, printable, problems_of, rows, text
 from kubevip.status._problems import DIGEST_LENGTH, describe_down_backends, find_groups_with_many_holders
-from kubevip.status._words import clock, millis, span
+from kubevip.status._words import NOT_EXCLUSIVE, clock, millis, span
 from kubevip_keeper._exit_status import BAD_RESULT
 
 if TYPE_CHECKING:
@@ -74,6 +74,8 @@ def render(status: Mapping[str, object], *, check: bool = False) -> str:
     for table in (_elections(status), _members(status), _vips(status), _listeners(status), _agents(status)):
         if len(table) > 1:  # more than the column names
             lines += _aligned(table)
+    weak = [text(it, "name", "?") for it in rows(status, "elections") if it.get("is_exclusive") is False]
+    lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in weak]
     shown = (*_ABOVE, "source-unread", *(() if check else _IN_TABLES))
     lines += [f"degraded: {it.message}" for it in problems if it.kind not in shown]
     return "\n".join(map(printable, lines))

@@ -18,6 +18,7 @@ from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Severity
 from kubevip.errors import ConfigError
+from kubevip.status._words import NOT_EXCLUSIVE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -230,7 +231,8 @@ class _Surveyor:
         for instance in self.resolved.of_kind(Kind.ELECTION):
             groups = {group.name for group in self.resolved.groups if group.election == instance.name}
             vips = tuple(vip for vip in self.resolved.vips if vip.group in groups)
-            told.append(Described(name=instance.name, lines=self._ask(instance, vips=vips)))
+            caveat = () if instance.provider.is_exclusive else (NOT_EXCLUSIVE,)
+            told.append(Described(name=instance.name, lines=(*self._ask(instance, vips=vips), *caveat)))
         return tuple(told)
 
     def _agents(self) -> tuple[Described, ...]:

@@ -10,9 +10,9 @@ from attrs import field, frozen
 from kubevip._contract.toolbox.latest import Latest
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Collection
 
-    from kubevip._contract.desired import Placement
+    from kubevip._contract.desired import Placement, VirtualIP
     from kubevip._contract.tenure import Lease
 
 
@@ -57,12 +57,16 @@ class Leading:
     `rank` and `is_draining` are for announcers of routes, and may change within a term. Routers prefer the holder with
     the higher rank, so each holder of a group has a higher one than the holder before, on any node. 0 is the last
     resort; None: the election has no ranks. A holder that `is_draining` still answers, but attracts no clients.
+
+    `needs_probes`: the election cannot rule out another holder, so announcers ask the network for each address first,
+    and wait while another machine answers. It is read when a term begins.
     """
 
     term: int
     valid_until: float
     cause: Cause | None = None
     lease: Lease | None = field(default=None, eq=False)
+    needs_probes: bool = False
     rank: int | None = field(default=None, eq=False)
     is_draining: bool = field(default=False, eq=False)
 
@@ -101,6 +105,8 @@ class Candidacy:
     may change; an election that cannot keep it says so in its status.
 
     `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
+
+    `vips()` returns the group's virtual IPs of now; they may change while standing.
     `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
     """
 
@@ -112,4 +118,5 @@ class Candidacy:
     withdrawn: Callable[[], Awaitable[None]] | None = None
     soonest_takeover: Callable[[], float] = _at_any_time
     shares_lease: bool = False
+    vips: Callable[[], Collection[VirtualIP]] = tuple
     is_drained: Latest[bool] = field(factory=lambda: Latest(False))

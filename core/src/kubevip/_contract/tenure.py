@@ -96,9 +96,16 @@ class Tenure:
     """
 
     def __init__(
-        self, group: str, term: int, valid_until: float, cause: Cause | None = None, *, lease: Lease | None = None
+        self,
+        group: str,
+        term: int,
+        valid_until: float,
+        cause: Cause | None = None,
+        *,
+        lease: Lease | None = None,
+        needs_probes: bool = False,
     ) -> None:
-        self._group, self._term, self._cause = group, term, cause
+        self._group, self._term, self._cause, self._needs_probes = group, term, cause, needs_probes
         self._lease, self._has_own_lease = lease or Lease(valid_until), lease is None
         self._ends_at = math.inf  # when it ends although its lease goes on
         self._began_at = current_time()
@@ -136,6 +143,11 @@ class Tenure:
     def is_draining(self) -> bool:
         """Whether routes to this holder are to be withdrawn while its addresses still answer."""
         return self._is_draining
+
+    @property
+    def needs_probes(self) -> bool:
+        """Whether another machine may still hold the group's addresses; see `Leading.needs_probes`."""
+        return self._needs_probes
 
     @property
     def lease(self) -> Lease:

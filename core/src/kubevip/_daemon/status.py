@@ -8,7 +8,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
     fence                       "nft", "unfenced: reason", or null where no announcer says
     unfenced                    that reason, or null
     elections[]                 {name, provider, state, problem, leader, term, quorum, lease_seconds_left, waiting,
-                                warnings: [text], renewals: {count, sum_seconds, within_seconds},
+                                is_exclusive, warnings: [text], renewals: {count, sum_seconds, within_seconds},
                                 members: [{name, address, state, is_witness, problem, heard_ms, rtt_ms, version,
                                            config}]}
     groups[]                    {name, election, is_leading, leader, term, lease_seconds_left, fitness, problem,
@@ -140,6 +140,7 @@ def _election(service: ServiceStatus, detail: Mapping[str, object], snapshot: Sn
         **dict.fromkeys(_ELECTION_KEYS),
         "members": [],
         "warnings": [],
+        "is_exclusive": True,
     }
     groups = [it for it in snapshot.groups if it.election == service.name]
     if "leader" not in detail and groups:

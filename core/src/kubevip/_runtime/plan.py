@@ -20,7 +20,7 @@ from kubevip._contract.desired import AgentItem, Backend, Group, Kind, LoadBalan
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
     from kubevip._config.resolved import PartName, ResolvedInstance
 
@@ -193,6 +193,11 @@ class Units:
         """The units that each part needs; under None, those outside all parts."""
         self._needed: Counter[Key] = Counter()
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
+        self._vips: dict[str, dict[Key, VirtualIP]] = {}  # by group
+
+    def vips_of(self, group: str) -> Collection[VirtualIP]:
+        """Return the wanted virtual IPs of a group."""
+        return self._vips.get(group, {}).values()
 
     def apply_resolved(self, resolved: Resolved) -> Iterator[Key]:
         """Make `wanted` what `resolved` needs; yield the keys that this touches, some perhaps for nothing.
@@ -220,6 +225,10 @@ class Units:
 
     def _exchange(self, key: Key, old: Unit | None, new: Unit | None) -> None:
         """Take note that one part needs `new` in the place of `old`."""
+        if isinstance(before := self.wanted.get(key), VipUnit):
+            del self._vips[before.vip.group][key]
+            if not self._vips[before.vip.group]:
+                del self._vips[before.vip.group]
         self._needed[key] += (new is not None) - (old is not None)
         if not self._needed[key]:
             del self._needed[key], self.wanted[key]
@@ -232,6 +241,8 @@ class Units:
                 for name in each.announcers if isinstance(each, GroupUnit) else ():
                     counts[name] += step
             unit = GroupUnit(group=unit.group, announcers=frozenset(name for name in counts if counts[name]))
+        elif isinstance(unit, VipUnit):
+            self._vips.setdefault(unit.vip.group, {})[key] = unit.vip
         self.wanted[key] = unit
 
 

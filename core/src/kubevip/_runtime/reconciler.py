@@ -380,7 +380,9 @@ class Reconciler:
                 election = self._slots[service_key(Kind.ELECTION, group.election)]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in sorted(unit.announcers)]
                 standing = self._standings[group.name]
-                return GroupTask(group, standing, election, announcers, self._context)
+                return GroupTask(
+                    group, standing, election, announcers, self._context, partial(self._units.vips_of, group.name)
+                )
             case CheckUnit(group=group, check=check, number=number):
                 slot = self._slots[service_key(Kind.CHECK, check.check)]
                 return NodeCheckTask(group, check, slot, self._standings[group].fitness, self._context, number)

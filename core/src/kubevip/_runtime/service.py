@@ -145,7 +145,7 @@ class ServiceTask:
         if not isinstance(service, SupportsStatus):
             return {}
         try:
-            return dict(service.status())
+            return dict(service.status()) | ({} if self._instance.provider.is_exclusive else {"is_exclusive": False})
         except Exception as error:  # a failure stays with its service: it is asked on a signal, too
             logger.exception("%s cannot say how it does", self._what)
             return {"problem": describe_error(error)}

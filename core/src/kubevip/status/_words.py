@@ -6,6 +6,9 @@ import time
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
+#: Said of an election whose provider is not `is_exclusive`.
+NOT_EXCLUSIVE = "not exclusive: a partition can leave two holders. The safe way is raft, for a pair with a witness"
+
 
 def printable(value: object) -> str:
     """Return a value as one line; text from a peer or a backend must not steer the terminal."""

@@ -12,8 +12,10 @@ from kubevip._contract.tenure import Tenure
 class ManualTenure(Tenure):
     """A leadership that lasts for as long as the test says; announcers and proxies cannot tell it from a real one."""
 
-    def __init__(self, *, group: str = "check", term: int = 1, seconds: float = 60.0) -> None:
-        super().__init__(group, term, current_time() + seconds)
+    def __init__(
+        self, *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
+    ) -> None:
+        super().__init__(group, term, current_time() + seconds, needs_probes=needs_probes)
 
     def renew(self, seconds: float) -> None:
         """Move the end to `seconds` from now, as a renewal does."""
@@ -28,6 +30,8 @@ class ManualTenure(Tenure):
         self._move(-math.inf)
 
 
-def make_tenure(*, group: str = "check", term: int = 1, seconds: float = 60.0) -> ManualTenure:
+def make_tenure(
+    *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
+) -> ManualTenure:
     """Return a tenure of `group` that lasts `seconds` from now unless it is moved; call it while a loop runs."""
-    return ManualTenure(group=group, term=term, seconds=seconds)
+    return ManualTenure(group=group, term=term, seconds=seconds, needs_probes=needs_probes)

@@ -25,11 +25,11 @@ from kubevip._runtime.takeovers import RESET_SECONDS, Takeovers
 from kubevip.errors import ElectionError
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Awaitable, Callable, Collection
 
     from anyio.abc import TaskGroup
 
-    from kubevip._contract.desired import Placement
+    from kubevip._contract.desired import Placement, VirtualIP
     from kubevip._contract.election import Leadership
 
 
@@ -86,6 +86,7 @@ class Campaign:
         placement: Placement,
         grace_seconds: float,
         soonest_takeover: Callable[[], float] = lambda: 0.0,
+        vips: Callable[[], Collection[VirtualIP]] = tuple,
         is_drained: Latest[bool] | None = None,
     ) -> None:
         """Stand until cancelled; unwind all guarded work, then let the election release. One at a time.
@@ -93,7 +94,7 @@ class Campaign:
         :param stand: `Election.campaign`.
         :param fitness: how fit this node is for the group, 0 (unfit) to 100; followed by the election.
         :param grace_seconds: how long the election may take to release.
-        :param soonest_takeover: as in `Candidacy`; so is `is_drained`.
+        :param soonest_takeover: as in `Candidacy`; so are `vips` and `is_drained`.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope, standing = CancelScope(shield=True), True
@@ -111,6 +112,7 @@ class Campaign:
             withdrawn=self._wait_until_silent,
             soonest_takeover=soonest_takeover,
             shares_lease=True,
+            vips=vips,
             is_drained=is_drained or Latest(False),
         )
 
@@ -168,7 +170,9 @@ class Campaign:
             return  # an expired tenure is over even before its timer rings: its users have given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
-            begun = MovableTenure(self._group, now.term, now.valid_until, now.cause, lease=now.lease)
+            begun = MovableTenure(
+                self._group, now.term, now.valid_until, now.cause, lease=now.lease, needs_probes=now.needs_probes
+            )
             begun.copy_rank(now)
             self._put(begun)
             if not self._silencing:

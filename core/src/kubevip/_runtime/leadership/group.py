@@ -20,9 +20,9 @@ from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsFitness, SupportsReasons
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Collection, Iterable
 
-    from kubevip._contract.desired import Group
+    from kubevip._contract.desired import Group, VirtualIP
     from kubevip._contract.election import Leadership
     from kubevip._runtime.board import Context
     from kubevip._runtime.slot import Slot
@@ -88,10 +88,11 @@ class GroupTask:
         election: Slot[Election],
         announcers: Iterable[Slot[Announcer]],
         context: Context,
+        vips: Callable[[], Collection[VirtualIP]] = tuple,
     ) -> None:
         self._group, self._standing, self._election, self._announcers = group, standing, election, tuple(announcers)
         self._board, self._observers, self._rng = context.board, context.observers, context.rng
-        self._vacancies, self._takeovers = context.vacancies, context.takeovers
+        self._vacancies, self._takeovers, self._vips = context.vacancies, context.takeovers, vips
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
@@ -147,6 +148,7 @@ class GroupTask:
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
             soonest_takeover=self._soonest_takeover,
+            vips=self._vips,
             is_drained=self._standing.fitness.is_drained,
         )
         if supports(election, SupportsFitness):

@@ -9,8 +9,8 @@ from weakref import WeakSet
 
 from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep
 
-from kubevip import Handover
-from kubevip.errors import AnnounceError
+from kubevip import Backoff, Handover, Health, Level
+from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._address.occupants import Occupants
 from kubevip_announce_arp._address.parked import ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
@@ -24,7 +24,7 @@ from kubevip_announce_arp._upkeep.upkeep import Upkeep
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 
-    from kubevip import Health, Host, IPAddress, Latest, Tenure, VirtualIP
+    from kubevip import Host, IPAddress, Latest, Tenure, VirtualIP
     from kubevip_announce_arp._address.inquiry import Inquiry
     from kubevip_announce_arp._address.occupants import OtherInstances
     from kubevip_announce_arp._netlink.devices import Device, Devices
@@ -45,6 +45,7 @@ _logger = logging.getLogger("kubevip.address")
 
 _LOWER_SECONDS, _FIRST_PAUSE_SECONDS = 1.0, 0.01  # how long to try to take an address off; pauses double
 _RAISE_SECONDS = 1.0  # how long to try to put an address up that came too late each time
+_ASK_AGAIN_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
 _ADOPTION_SECONDS = 30.0  # after which an address of the process before this one goes that is not held here
 _EXPIRY_SECONDS = 2.0  # by how much the kernel may be late to remove an address: it looks about once a second
 
@@ -87,7 +88,7 @@ class AddressAnnouncer:
         self._parked = ParkedAddresses(devices, self._upkeep.guards, self._belongings.owns)
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
-        self._inquiry, self._raising = inquiry, Lock(fast_acquire=True)
+        self._inquiry, self._raising, self._rng = inquiry, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, Place] = {}
         self._left_out: dict[IPAddress, Tenure] = {}  # in which tenure `raise_all` left each to be asked for later
         self._refused: dict[IPAddress, tuple[Tenure, AnnounceError]] = {}  # its errors, until `announce` raises them
@@ -193,8 +194,7 @@ class AddressAnnouncer:
             device = await self._devices.find(vip)
             vip = placed(vip, device)
             self._occupants.refuse_on_devices(vip)
-            if refusal := await self._refusal(vip, tenure, device):
-                raise refusal
+            await self._ask_network(vip, tenure, device, report)
             if tenure in self._silenced:
                 raise AnnounceError(f"virtual IP {vip.name}: {OVER}")
             held = self._upkeep.hold(vip, tenure, device, report)
@@ -231,7 +231,7 @@ class AddressAnnouncer:
             place = self._prepared.get(vip.address)
             if place is None or (device := self._devices.device(place.index)) is None or device.trouble:
                 continue
-            if self._inquiry is None or not self._inquiry.has_to_ask(vip, device):
+            if self._inquiry is None or not self._inquiry.has_to_ask(vip, tenure, device):
                 free.append((vip, tenure, device, place))
             elif self._left_out.get(vip.address) is not tenure:
                 self._left_out[vip.address] = tenure
@@ -296,6 +296,28 @@ class AddressAnnouncer:
         self._upkeep.lowering.update(dict.fromkeys(leaving))
         await self._upkeep.have_done()
         return not any(held.problem for held in leaving)
+
+    async def _ask_network(
+        self, vip: VirtualIP, tenure: Tenure, device: Device, report: Callable[[Health], None]
+    ) -> None:
+        """Return when no other machine has the address; a tenure that `needs_probes` waits for that.
+
+        :raises AnnounceError: when the network cannot be asked, or refuses the address in any other tenure.
+        """
+        pauses, is_reported = Backoff(_FIRST_PAUSE_SECONDS, _ASK_AGAIN_SECONDS), False
+        while refusal := await self._refusal(vip, tenure, device):
+            if not (tenure.needs_probes and isinstance(refusal, AddressInUse)):
+                raise refusal
+            if not is_reported and pauses.next_seconds >= _ASK_AGAIN_SECONDS:  # a preempted holder has let go by now
+                is_reported, reason = (
+                    True,
+                    f"{refusal}. If that is a peer: a firewall or its settings keep it from this election",
+                )
+                _logger.warning("%s", reason)
+                report(Health(level=Level.FAILED, reason=reason, is_in_use=True))
+            await sleep(pauses.next(self._rng.random()))
+        if is_reported:
+            report(Health())
 
     async def _refusal(self, vip: VirtualIP, tenure: Tenure, device: Device) -> AnnounceError | None:
         """Return why the network does not let this node have an address; None: it is free."""

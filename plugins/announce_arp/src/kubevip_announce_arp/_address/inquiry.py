@@ -10,6 +10,8 @@ marks of announcements, who holds the address:
 | another cluster, after a member did | two quick probes |
 | nobody, or never a member | all probes that are configured |
 
+A tenure that `needs_probes` always has the two quick probes, whoever announced the address last.
+
 A node that begins to stand by sends one question with its mark, and a holder that runs kubevip announces the address
 again. Which node leads, and in which term, says nothing: the one that led before may have been refused.
 """
@@ -129,9 +131,10 @@ class Inquiry:
             if address not in self._certain and Sender.MEMBER in map(self._holders.get, groups)
         )
 
-    def has_to_ask(self, vip: VirtualIP, device: Device) -> bool:
+    def has_to_ask(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
         """Return whether `ask` would ask."""
-        return not (self._count == 0 or vip.address in self._certain or device.trouble or device.unfit_for_arp)
+        is_certain = vip.address in self._certain and not tenure.needs_probes
+        return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
         """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
@@ -139,13 +142,14 @@ class Inquiry:
         However many there are, it takes (probes + 1) x probeInterval where no member ever announced one, and less than
         a tenth of a second where one may have.
         """
-        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, device)]
+        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, tenure, device)]
         if not wanted:
             return {}
         new, known = list[Question](), list[Question]()
         async for vip, tenure, device in in_turns(wanted, _BUILT_PER_TURN):
             frame = question(vip.address, device.hardware_address)
-            (known if str(vip.address) in self._announced else new).append(Question(vip, tenure, device, frame))
+            is_known = tenure.needs_probes or str(vip.address) in self._announced
+            (known if is_known else new).append(Question(vip, tenure, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
         asked = {each.vip.address: each for each in (*new, *known)}
         self._asked |= asked
