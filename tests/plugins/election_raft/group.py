@@ -121,7 +121,7 @@ class Group:
     @property
     def leaders(self) -> list[str]:
         """Who leads now."""
-        return [name for name, member in self.members.items() if member.is_up and member.node._leader is not None]
+        return [name for name, member in self.members.items() if member.is_up and member.node.raft.leader is not None]
 
     @property
     def holders(self) -> list[str]:
@@ -205,7 +205,7 @@ class Group:
 
     def meet(self, one: str, other: str) -> None:
         """Let two nodes introduce themselves to each other, as they are now."""
-        introductions = {name: self[name].introduction for name in (one, other)}
+        introductions = {name: self[name].roster.introduce_to() for name in (one, other)}
         for name, peer in ((one, other), (other, one)):
             process, introduction = self[peer].process, introductions[peer]
             self.do(name, partial(_meet, process, introduction))
@@ -268,7 +268,7 @@ def _meet(process: Process, introduction: Introduction, node: Node, now: float) 
 
 
 def _add_guests(node: Node, guests: list[MemberRecord], now: float) -> Ready:
-    assert node.add_guests(guests, now) == ""
+    assert node.member_changes.add_guests(guests, now) == ""
     return node.tick(now)
 
 

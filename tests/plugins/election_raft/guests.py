@@ -98,10 +98,10 @@ class WithGuests(World):
         if not self.weather.is_reckless and (wrong := self._find_wrong_members()):
             self._fail(wrong)
 
-    def _play(self, until: float) -> None:
+    def play(self, until: float) -> None:
         """Play on; when the network is good again, only until all is well."""
         while self.now < until:
-            super()._play(min(self.now + STEP_SECONDS, until))
+            super().play(min(self.now + STEP_SECONDS, until))
             are_held = all(any(self._holds(it, group) for it in self.machines.values()) for group in self.groups)
             if self.now > self.weather.seconds + LEAST_SECONDS and are_held and not self._find_wrong_members():
                 return
@@ -127,7 +127,7 @@ class WithGuests(World):
 
     def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
         assert machine.node is not None
-        self.held_by_guests += machine.node.is_guest and not self._holds(machine, group)
+        self.held_by_guests += machine.node.roster.is_guest and not self._holds(machine, group)
         super()._check_only_holder(machine, group, until)
 
     # Faults
@@ -140,8 +140,8 @@ class WithGuests(World):
         """Tell most members that a machine was deleted from the cluster, until the faults end."""
         for other in self.machines.values():
             if other.node is not None and self.rng.random() < 0.8:
-                other.node.deleted |= {machine.name}
-                self.at(max(self.now, self.weather.seconds), partial(setattr, other.node, "deleted", frozenset()))
+                other.node.roster.deleted |= {machine.name}
+                self.at(max(self.now, self.weather.seconds), partial(setattr, other.node.roster, "deleted", frozenset()))
 
     def _appoint(self, machine: Machine) -> None:
         """Have a stranger be a guest, a guest vote, and a voter be a guest."""
@@ -155,13 +155,13 @@ class WithGuests(World):
 
     def _wipe(self, machine: Machine) -> None:
         """Lose the disk of a machine, unless it gets a vote in the moment in which it goes down."""
-        self._crash(machine)
+        self.crash(machine)
         self.at(self.now + 0.2, partial(self._lose_disk, machine))
 
     def _lose_disk(self, machine: Machine) -> None:
         """Start a machine without its disk, if nobody knows it as a voter."""
         nodes = [other.node for other in self.machines.values() if other.node is not None]
-        logs = [node._log.members()[1] for node in nodes]
+        logs = [node.raft.log.members()[1] for node in nodes]
         for other in self.machines.values():
             logs.append(other.disk.snapshot.state.members)
             logs.append(other.disk.snapshot.state.after(other.disk.entries).members)
@@ -171,7 +171,7 @@ class WithGuests(World):
         self._note(machine, "loses its disk")
         machine.disk = Saved()
         self._founders.discard(machine.name)
-        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self._start, machine))
+        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
 
 
 def _remove(name: str, node: Node, now: float) -> Ready:
@@ -185,8 +185,8 @@ def _appoint(name: str, node: Node, now: float) -> Ready:
         node.change_members(MemberRecord(name=name), is_removal=False, now=now)
     elif name in node.members:
         node.change_members(MemberRecord(name=name), is_removal=True, stays=True, now=now)
-    else:
-        node.add_guests([MemberRecord(name=name)], now)
+    elif node.member_changes is not None:
+        node.member_changes.add_guests([MemberRecord(name=name)], now)
     return node.tick(now)
 
 

@@ -93,21 +93,21 @@ class Recovery(World):
     # The operator
 
     def _lose(self, machine: Machine) -> None:
-        self._crash(machine)
+        self.crash(machine)
         machine.is_lost = True
 
     def _return(self, machine: Machine) -> None:
         machine.is_lost = False
-        self._start(machine)
+        self.start(machine)
 
     def _recover(self, left: list[Machine]) -> None:
         """Stop the daemon of the machine that knows most, begin an epoch there, and start it again."""
         own = max(left, key=lambda machine: machine.disk.hard_state.term)
         keep = [machine.name for machine in left] if self.rng.random() < 0.5 else [own.name]
-        self._crash(own)
+        self.crash(own)
         own.disk = recovered(own.disk, own=own.name, keep=keep, rng=self.rng)
         self._note(own, "is recovered with %s", keep)
-        self.at(self.now + self.rng.uniform(0.0, 0.2), partial(self._start, own))
+        self.at(self.now + self.rng.uniform(0.0, 0.2), partial(self.start, own))
 
     def _add_one(self) -> None:
         """Have whoever leads in the newest epoch add somebody who waits for it."""
@@ -115,7 +115,7 @@ class Recovery(World):
         strangers = [
             machine.name
             for machine in self.machines.values()
-            if machine.node is not None and machine.node.membership is Membership.STRANGER
+            if machine.node is not None and machine.node.roster.membership is Membership.STRANGER
         ]
 
         def add(node: Node, now: float) -> Ready:
@@ -125,7 +125,7 @@ class Recovery(World):
 
         for leader in self.machines.values():
             if leader.node is not None and leader.node.epoch == newest and leader.node.state.role is Role.LEADER:
-                self._do(leader, add)
+                self.do(leader, add)
 
     def _resign_all(self) -> None:
         for machine in self.machines.values():
@@ -133,9 +133,9 @@ class Recovery(World):
 
     # Epochs
 
-    def _start(self, machine: Machine) -> None:
+    def start(self, machine: Machine) -> None:
         self._epochs[machine.name, machine.incarnation + 1] = machine.disk.hard_state.epoch
-        super()._start(machine)
+        super().start(machine)
 
     def _epoch_of(self, machine: Machine) -> int:
         return self._epochs.get((machine.name, machine.incarnation), 0)
@@ -153,10 +153,10 @@ class Recovery(World):
         if machine.node is None:
             return
         known = tuple(machine.node.records)
-        self._crash(machine)
+        self.crash(machine)
         self._note(machine, "begins anew in epoch %d", epoch)
         machine.disk = joining(machine.disk, own=machine.name, epoch=epoch, known=known)
-        self.at(self.now + self.rng.uniform(0.0, 0.3), partial(self._start, machine))
+        self.at(self.now + self.rng.uniform(0.0, 0.3), partial(self.start, machine))
 
     def _introduce(self, machine: Machine, other: Machine) -> None:
         if machine.node is None or other.node is None:  # it has just begun anew
@@ -187,9 +187,9 @@ class Recovery(World):
         book = self._books.setdefault(self._epoch_of(machine), new)
         self._leaders, self._entries, self._committed, self._agreed_to, self._given_up = book
 
-    def _do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
+    def do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
         self._open(machine)
-        super()._do(machine, action)
+        super().do(machine, action)
 
     def _drain(self, machine: Machine) -> None:
         self._open(machine)

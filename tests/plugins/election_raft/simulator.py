@@ -41,7 +41,6 @@ from typing import Any
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import Command, MemberRecord, Process, Saved, SetMembers
 from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.messages import (
@@ -141,21 +140,8 @@ class RecklessNode(Node):
 
     def __init__(self, **options: Any) -> None:  # Any: those of Node
         super().__init__(**options)
-        self._voter = _RecklessVoter(
-            hard_state=options["saved"].hard_state,
-            log=self._log,
-            promise_seconds=self.timing.promise_seconds,
-            now=options["now"],
-        )
-        self._configure()  # whether the voter is entitled to vote
-
-    def _stand(self, now: float) -> None:
-        self._start_election(now)
-
-
-class _RecklessVoter(Voter):
-    def free_at(self, name: str) -> float:
-        return -math.inf
+        self.voter.free_at = lambda name: -math.inf
+        self.raft._stand = self.raft._start_election
 
 
 @define(kw_only=True, eq=False)
@@ -263,13 +249,13 @@ class World:
     def _play_all(self, until: float) -> None:
         """Start all machines, do harm for a while, heal everything, and see in the end that every group is held."""
         for machine in self.machines.values():
-            self.at(self.rng.uniform(0.0, self.weather.latest_start), partial(self._start, machine))
+            self.at(self.rng.uniform(0.0, self.weather.latest_start), partial(self.start, machine))
         moment = 0.0
         while (moment := moment + self.rng.expovariate(self.weather.faults_per_second)) < self.weather.seconds:
             self.at(moment, self._do_harm)
         self.at(self.weather.seconds, self.heal)
-        self._play(until)
-        self._play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
+        self.play(until)
+        self.play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
         for group in self.groups if not self.weather.is_reckless else ():
             if not any(self._holds(machine, group) for machine in self.machines.values()):
                 self._fail(f"nobody holds {group} although the network is good")
@@ -279,7 +265,7 @@ class World:
         self._count += 1
         heapq.heappush(self._events, (moment, self._count, action))
 
-    def _play(self, until: float) -> None:
+    def play(self, until: float) -> None:
         at_once = 0
         while self._events and self._events[0][0] <= until:
             before = self.now
@@ -292,7 +278,7 @@ class World:
 
     # Processes
 
-    def _start(self, machine: Machine) -> None:
+    def start(self, machine: Machine) -> None:
         if machine.node is not None or machine.is_lost:
             return
         machine.incarnation += 1
@@ -316,7 +302,7 @@ class World:
         if self._prepare is not None:
             self._prepare(machine.node)
         self._note(machine, "starts with %s", machine.disk.hard_state)
-        self._do(machine, self._become(machine))
+        self.do(machine, self._become(machine))
         for name in self.machines:
             if name != machine.name:
                 self.at(self.now + self._delay(), partial(self._greet, machine, machine.incarnation, name, 0))
@@ -329,14 +315,14 @@ class World:
         offers = tuple(Offer(group=group, fitness=machine.fitness) for group in self.groups if not machine.is_bystander)
         return lambda node, now: node.offer(offers, now, promise_seconds=machine.promise_seconds)
 
-    def _crash(self, machine: Machine) -> None:
+    def crash(self, machine: Machine) -> None:
         if machine.node is None:
             return
         self._note(machine, "crashes")
         machine.node, machine.tick_at, machine.frozen_until = None, math.inf, 0.0
         for other in self.machines.values():  # its kernel ends its connections
             if other is not machine and (machine.name, other.name) not in self._blocked and self.rng.random() < 0.8:
-                self.at(self.now + self._delay(), partial(self._do, other, _hint(machine.name)))
+                self.at(self.now + self._delay(), partial(self.do, other, _hint(machine.name)))
 
     def _freeze(self, machine: Machine, seconds: float) -> None:
         if machine.node is not None:
@@ -344,7 +330,7 @@ class World:
             machine.frozen_until = max(machine.frozen_until, self.now + seconds)
             self.at(machine.frozen_until, partial(self._drain, machine))
 
-    def _do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
+    def do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
         """Let the process of `machine` do something, as soon as it runs; also while its disk is at work."""
         if machine.node is not None:
             machine.queue.append(action)
@@ -413,7 +399,7 @@ class World:
             return
         machine.tick_at = math.inf
         if machine.local(self.now) + ROUNDING_SECONDS >= machine.node.deadline:
-            self._do(machine, _tick)
+            self.do(machine, _tick)
         else:
             self._schedule(machine)
 
@@ -442,7 +428,7 @@ class World:
                 self._agreed_to[to, message.asked].add(sender.name)
             if isinstance(message, AppendResponse):
                 self._answered_at[to][sender.name] = self.now
-            self._do(machine, partial(receive, sender, message))
+            self.do(machine, partial(receive, sender, message))
 
     def _greet(self, machine: Machine, incarnation: int, name: str, connected: int) -> None:
         """Let a machine and another one introduce themselves when it connects: again and again until it is welcome.
@@ -452,11 +438,11 @@ class World:
         if machine.incarnation != incarnation or machine.node is None:
             return
         other, pause = self.machines[name], self.rng.uniform(0.03, 0.12)
-        is_welcome = other.node is not None and machine.name in other.node.peers
+        is_welcome = other.node is not None and machine.name in other.node.roster.peers
         if not is_welcome or connected != other.incarnation:
             connected = 0
         is_cut = bool({(machine.name, name), (name, machine.name)} & self._blocked)
-        if other.node is None or is_cut or name not in machine.node.peers or other.frozen_until > self.now:
+        if other.node is None or is_cut or name not in machine.node.roster.peers or other.frozen_until > self.now:
             pass
         elif connected:
             pause = 0.3
@@ -470,12 +456,12 @@ class World:
         """Let one machine hear how another one introduces itself now, a little later."""
         assert machine.node is not None
         process, incarnation = machine.node.process, other.incarnation
-        introduction = machine.node.introduce_to(other.name)
+        introduction = machine.node.roster.introduce_to(other.name)
 
         def meet() -> None:
             if other.incarnation == incarnation:
                 self._note(other, "meets %s: %s", process, introduction)
-                self._do(other, lambda node, now: node.meet(process, introduction, now))
+                self.do(other, lambda node, now: node.meet(process, introduction, now))
 
         self.at(self.now + self._delay(), meet)
 
@@ -495,7 +481,8 @@ class World:
         leaders = [other for other in self.machines.values() if other.node and other.node.state.role is Role.LEADER]
         if leaders and self.rng.random() < 0.5:  # what happens to a leader tells most
             machine = self.rng.choice(leaders)
-        harm: Callable[[Machine], None] = getattr(self, f"_{self.rng.choice(self.weather.harms)}")
+        name = self.rng.choice(self.weather.harms)
+        harm: Callable[[Machine], None] = getattr(self, "crash" if name == "crash" else f"_{name}")
         harm(machine)
 
     def heal(self) -> None:
@@ -503,14 +490,14 @@ class World:
         self.has_good_network = True
         lost = self.rng.choice([machine for machine in self.machines.values() if not machine.is_bystander])
         if self.weather.loses_one and self._can_spare(lost):
-            self._crash(lost)
+            self.crash(lost)
             lost.is_lost = True
         self._blocked.clear()
         for machine in self.machines.values():
             machine.frozen_until = min(machine.frozen_until, self.now)
             machine.fitness = max(machine.fitness, 0)
-            self._start(machine)
-            self._do(machine, self._become(machine))
+            self.start(machine)
+            self.do(machine, self._become(machine))
 
     def _pause(self, machine: Machine) -> None:
         self._freeze(machine, self.rng.choice((0.02, 0.1, 0.16, 0.2, 0.5)) * self.rng.uniform(0.5, 1.5))
@@ -520,8 +507,8 @@ class World:
         self._note(machine, "saves nothing until %.3f s", machine.stalls_until)
 
     def _crash_quickly(self, machine: Machine) -> None:
-        self._crash(machine)
-        self.at(self.now + self.rng.uniform(0.0, 0.05), partial(self._start, machine))
+        self.crash(machine)
+        self.at(self.now + self.rng.uniform(0.0, 0.05), partial(self.start, machine))
 
     def _cut(self, machine: Machine) -> None:
         """Cut one direction of one link."""
@@ -559,7 +546,7 @@ class World:
     def _mend(self, machine: Machine) -> None:
         self._blocked.clear()
         for other in self.machines.values():
-            self._start(other)
+            self.start(other)
         self._note(machine, "and all others run, and all links work")
 
     def _can_spare(self, machine: Machine) -> bool:
@@ -572,10 +559,10 @@ class World:
         if not self._can_spare(machine) or self._has_wiped:
             return
         self._has_wiped = True
-        self._crash(machine)
+        self.crash(machine)
         self._note(machine, "loses its disk")
         machine.disk = Saved()
-        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self._start, machine))
+        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
         began = self.now + self.rng.uniform(0.2, 1.0)
         for turn in range(12):
             self.at(began + turn * 0.25, partial(self._replace, machine))
@@ -594,18 +581,18 @@ class World:
 
         for leader in self.machines.values():
             if leader.node is not None and leader.node.state.role is Role.LEADER and machine.node is not None:
-                self._do(leader, change)
+                self.do(leader, change)
 
     def _stop(self, machine: Machine) -> None:
         """Stop gracefully: be relieved, withdraw what is left, release, give leadership away, end; come back."""
         offers = () if machine.is_bystander else tuple(Offer(group=group) for group in self.groups)
         self._note(machine, "stops gracefully")
         seconds = machine.promise_seconds
-        self._do(machine, lambda node, now: node.offer(offers, now, is_leaving=True, promise_seconds=seconds))
+        self.do(machine, lambda node, now: node.offer(offers, now, is_leaving=True, promise_seconds=seconds))
         leave_at = self.now + self.rng.choice((0.0, 0.02, 0.05))
-        self.at(leave_at, partial(self._do, machine, partial(self._leave, machine)))
-        self.at(leave_at + 0.1, partial(self._crash, machine))
-        self.at(leave_at + self.rng.uniform(0.1, 0.5), partial(self._start, machine))
+        self.at(leave_at, partial(self.do, machine, partial(self._leave, machine)))
+        self.at(leave_at + 0.1, partial(self.crash, machine))
+        self.at(leave_at + self.rng.uniform(0.1, 0.5), partial(self.start, machine))
 
     def _leave(self, machine: Machine, node: Node, now: float) -> Ready:
         machine.holds_until.clear()  # withdrawn before the release
@@ -618,9 +605,9 @@ class World:
         if machine.node is None:
             return
         process = machine.node.process
-        self._crash(machine)
+        self.crash(machine)
         self.at(self.now + self.rng.uniform(0.001, 0.02), partial(self._say_goodbye, machine, process))
-        self.at(self.now + self.rng.uniform(0.0, 0.5), partial(self._start, machine))
+        self.at(self.now + self.rng.uniform(0.0, 0.5), partial(self.start, machine))
 
     def _say_goodbye(self, machine: Machine, process: Process) -> None:
         if machine.incarnation == process.incarnation:  # a keeper starts the next one only after that
@@ -643,7 +630,7 @@ class World:
             self._note(machine, "is to move %s to %s: %s", group, to, refusal or "yes")
             return node.tick(now)
 
-        self._do(machine, move)
+        self.do(machine, move)
 
     def _reshape(self, machine: Machine) -> None:
         """Add or remove a member, as the leader is asked to again and again until it is done."""
@@ -663,37 +650,37 @@ class World:
 
     def _do_as_leader(self, machine: Machine, change: Callable[[Node, float], Ready], name: str) -> None:
         if machine.node is not None and machine.node.state.role is Role.LEADER and not self.has_good_network:
-            self._do(machine, change)
+            self.do(machine, change)
 
     def _resign(self, machine: Machine) -> None:
-        self._do(machine, lambda node, now: node.resign(now))
+        self.do(machine, lambda node, now: node.resign(now))
 
     def _hint(self, machine: Machine) -> None:
         for other in self.machines.values():
             if other is not machine:
-                self._do(other, _hint(machine.name))
+                self.do(other, _hint(machine.name))
 
     def _change_fitness(self, machine: Machine) -> None:
         machine.fitness = self.rng.choice((0, 50, 100))
-        self._do(machine, self._become(machine))
+        self.do(machine, self._become(machine))
 
     def _stand(self, machine: Machine) -> None:
         """Let a member stand out of turn."""
 
         def stand(node: Node, now: float) -> Ready:
             if node.state.role is Role.FOLLOWER:
-                node._election_timer.at = now
+                node.raft.timer.at = now
             return node.tick(now)
 
-        self._do(machine, stand)
+        self.do(machine, stand)
 
     def _retime(self, machine: Machine) -> None:
         """Give a running member other time spans, at once."""
         timing = machine.timing = self.rng.choice((Timing(), FAST, Timing(promise_seconds=0.6)))
-        self._do(machine, lambda node, now: node.set_timing(timing, now))
+        self.do(machine, lambda node, now: node.set_timing(timing, now))
 
     def _suspend(self, machine: Machine) -> None:
-        self._do(machine, lambda node, now: node.suspended(now))
+        self.do(machine, lambda node, now: node.suspended(now))
 
     # What must hold
 
@@ -703,7 +690,7 @@ class World:
     def _check_entries(self, machine: Machine, ready: Ready) -> None:
         """Log matching, for what a member is about to write."""
         assert machine.node is not None
-        log = machine.node._log
+        log = machine.node.raft.log
         for entry in ready.entries:
             if isinstance(entry.command, SetMembers):
                 self._split()
@@ -734,7 +721,7 @@ class World:
             self._given_up.add(message.term)
         if not isinstance(message, VoteRequest) or self.weather.is_reckless:
             return
-        quorum = machine.node._quorum if machine.node is not None else 1
+        quorum = machine.node.roster.quorum if machine.node is not None else 1
         if message.is_succession:
             if message.term - 1 not in self._given_up:
                 self._fail(f"{machine.name} succeeds a leader of term {message.term - 1} that is not gone")
@@ -745,8 +732,8 @@ class World:
         """Nobody leads on without a majority; one that has just been added is given time to answer."""
         assert machine.node is not None
         answered_at = self._answered_at[machine.name]
-        answered = sorted((answered_at.get(name, -math.inf) for name in machine.node.other_voters), reverse=True)
-        needed = machine.node._quorum - 1
+        answered = sorted((answered_at.get(name, -math.inf) for name in machine.node.roster.other_voters), reverse=True)
+        needed = machine.node.roster.quorum - 1
         newest = self.now if not needed else answered[needed - 1] if len(answered) >= needed else -math.inf
         run, members = (machine.name, machine.incarnation), machine.node.members
         if self._led_since.get(run, ((), 0.0))[0] != members:
@@ -758,8 +745,8 @@ class World:
     def _check(self, machine: Machine) -> None:
         assert machine.node is not None
         node = machine.node
-        state, process, log = node.state, node.process, node._log
-        if node.is_alone:
+        state, process, log = node.state, node.process, node.raft.log
+        if node.leases.is_alone:
             self._alone_at = min(self.now, self.weather.seconds + LIVENESS_SECONDS)
         for entry in log.between(max(log.commit - 40, 0), log.commit):
             agreed = self._committed.setdefault(entry.index, (entry.term, entry.command, state.term))
@@ -782,9 +769,9 @@ class World:
     def _check_complete(self, machine: Machine) -> None:
         """Leader completeness: whoever comes to lead has all that was committed in earlier terms (3.6.3)."""
         assert machine.node is not None
-        log = machine.node._log
+        log = machine.node.raft.log
         for index, (term, _, committed_in) in self._committed.items():
-            if index > log.snapshot.index and log.term_at(index) != term and committed_in < machine.node.term:
+            if index > log.snapshot.index and log.term_at(index) != term and committed_in < machine.node.raft.term:
                 self._fail(f"{machine.name} leads without the committed entry {term}.{index}")
 
     def _check_holders(self, machine: Machine, state: SoftState) -> None:
@@ -827,7 +814,7 @@ class World:
             return node.release((group,), now)
 
         if machine.incarnation == incarnation:
-            self._do(machine, release)
+            self.do(machine, release)
 
     def _fail(self, message: str) -> None:
         raise ViolationError(f"seed {self.seed}, {self.now:.4f} s: {message}")
@@ -835,7 +822,7 @@ class World:
     def _note(self, machine: Machine, message: str, *args: object) -> None:
         if self.trace is not None:
             role = machine.node.state.role.value if machine.node is not None else "down"
-            term = machine.node.term if machine.node is not None else machine.disk.hard_state.term
+            term = machine.node.raft.term if machine.node is not None else machine.disk.hard_state.term
             text = f"{self.now * 1000:9.2f} ms  {machine.name} {role:13} term {term:3}  {message % args}"
             self.trace.append(text)
 

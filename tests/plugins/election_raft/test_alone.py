@@ -65,7 +65,7 @@ class Growing(WithGuests):
         super().__init__(seed, weather=evolve(weather, harms=harms, seconds=4.0, latest_start=0.0), trace=trace)
         self.join_at = {name: self.rng.uniform(0.8, 2.5) for name in self.machines if name != "n1"}
         for name, moment in self.join_at.items():
-            self.at(moment, partial(self._start, self.machines[name]))
+            self.at(moment, partial(self.start, self.machines[name]))
 
     def _crash_quickly(self, machine):
         """The founder's next run may stand for nothing, so that nobody removes what the run before has left."""
@@ -74,7 +74,7 @@ class Growing(WithGuests):
 
     def _start(self, machine):
         if self.now >= self.join_at.get(machine.name, 0.0):
-            super()._start(machine)
+            super().start(machine)
 
 
 @pytest.mark.computing

@@ -142,7 +142,7 @@ async def test_driver_sends_early_messages_while_the_disk_works() -> None:
     rig = Rig()
 
     def stand(node: Node, now: float) -> Ready:
-        node._start_election(now)
+        node.raft._start_election(now)
         return node.tick(now)
 
     async with rig.running():
@@ -163,7 +163,7 @@ async def test_entries_are_saved_before_they_are_answered_for() -> None:
         rig.receive(evolve(HEARTBEAT, entries=(entry,)))
         await rig.until(2)
     assert rig.events == [HardState(term=5), "AppendResponse"]
-    assert rig.node._log.saved == 1
+    assert rig.node.raft.log.saved == 1
 
 
 async def test_follower_answers_heartbeats_while_its_disk_hangs() -> None:
@@ -221,7 +221,7 @@ async def test_members_keep_their_groups_while_all_disks_hang() -> None:
         stack.callback(is_free.set)
         is_free.set()
         offer("abc")
-        held, term = await play(1.0), rigs["n1"].node.term
+        held, term = await play(1.0), rigs["n1"].node.raft.term
         assert [*map(len, held)] == [1, 1, 1]
         is_free.clear()
         offer("abcd")
@@ -229,7 +229,7 @@ async def test_members_keep_their_groups_while_all_disks_hang() -> None:
         assert all(rig.driver.is_busy for rig in rigs.values())
         is_free.set()
         assert sum(map(len, await play(0.2))) == 4
-        assert rigs["n1"].node.term == term
+        assert rigs["n1"].node.raft.term == term
 
 
 async def test_answer_that_needs_no_disk_leaves_at_once() -> None:
@@ -326,7 +326,7 @@ async def test_late_loop_reads_before_it_stands() -> None:
         heard.set()
 
     with ours, theirs:
-        node._election_timer.at = Clock().now() + 0.4
+        node.raft.timer.at = Clock().now() + 0.4
         async with create_task_group() as tg:
             tg.start_soon(read)
             driver.do(lambda node, now: node.offer((Offer(group="g"),), now))

@@ -160,11 +160,11 @@ def knows_all(election: RaftElection) -> bool:
     if election._driver is None:
         return False
     node = election._driver.node
-    return node._log.saved >= node.state.agreed.members_index > 0 and all(record.birth for record in node.records)
+    return node.raft.log.saved >= node.state.agreed.members_index > 0 and all(record.birth for record in node.records)
 
 
 def membership_of(election: RaftElection) -> Membership | None:
-    return election._driver.node.membership if election._driver is not None else None
+    return election._driver.node.roster.membership if election._driver is not None else None
 
 
 async def until(test: Callable[[], Any]) -> None:
@@ -551,7 +551,7 @@ async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
     async with create_task_group() as tg:
         tg.start_soon(partial(questions.change, MemberRecord(name="n3"), is_removal=True))
         await sleep(0.05)
-        node.membership = Membership.REMOVED
+        node.roster.membership = Membership.REMOVED
 
 
 async def test_interrupted_replacement_goes_on_when_it_is_repeated(

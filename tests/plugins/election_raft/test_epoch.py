@@ -110,10 +110,10 @@ def test_joining_member_without_state_does_not_vote() -> None:
     assert state == Saved(hard_state=HardState(promise_seconds=0.18, epoch=7))
     node = newcomer("n2", NAMES, evolve(state, hard_state=evolve(state.hard_state, birth=12)))
     node.meet(Process(name="n3", incarnation=1, birth=13), Introduction(has_state=False, members=NAMES), 0.1)
-    assert (node.tick(10.0).needs_disk, node.membership) == (False, Membership.ASKS)
+    assert (node.tick(10.0).needs_disk, node.roster.membership) == (False, Membership.ASKS)
     known = (THREE[0], evolve(THREE[1], birth=99), THREE[2])
     node.meet(Process(name="n1", incarnation=1, birth=11), Introduction(members=known, members_index=4), 10.0)
-    assert (node.membership, ask_for_vote(node, "n1", 5, 20.0).is_granted) == (Membership.REPLACED, False)
+    assert (node.roster.membership, ask_for_vote(node, "n1", 5, 20.0).is_granted) == (Membership.REPLACED, False)
 
 
 # What a group does with it; its members have no births
@@ -125,7 +125,7 @@ def test_joining_member_does_not_stand_until_it_is_added() -> None:
     group = Group(disks={"n1": alone, **joins})
     group.advance(5.0)
     assert group.leaders == group.holders == ["n1"]
-    assert not group["n2"].is_member
+    assert not group["n2"].roster.is_member
     group.crash("n1")
     group.advance(20.0)  # two that join are no majority of anything, however many they are
     assert group.leaders == group.holders == []
@@ -177,7 +177,7 @@ def test_single_member_keeps_its_groups_when_another_is_added(*, answers: bool) 
         return node.tick(now)
 
     group.do("n1", add)
-    assert group["n1"]._quorum == 2
+    assert group["n1"].roster.quorum == 2
     group.advance(0.1, delivers=False)
     assert group["n1"].state.holdings["g"].tenure == before.tenure
     assert group["n1"].state.holdings["g"].until <= group.now - 0.1 + DEFAULT.for_only_member().lease_seconds

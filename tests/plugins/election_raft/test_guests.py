@@ -32,7 +32,7 @@ def lead(*guests: str, **options: int) -> Group:
 
 def test_guest_holds_by_the_promises_of_voters() -> None:
     group = lead("n4")
-    assert group["n4"].membership is Membership.GUEST
+    assert group["n4"].roster.membership is Membership.GUEST
     assert group["n4"].members == ("n1", "n2", "n3")
     assert group["n1"].move("g", "n4", group.now) == ""
     group.advance(0.2)
@@ -69,7 +69,7 @@ async def test_member_knows_the_marks_of_guests() -> None:
     assert election.marks("g") == ("0",)
     group.join("n4")
     group.cut_off("n4")
-    node.add_guests([MemberRecord(name="n4", birth=0xABC)], group.now)
+    node.member_changes.add_guests([MemberRecord(name="n4", birth=0xABC)], group.now)
     group.advance(0.2)
     election.changed(node.state)
     assert election.marks("g") == ("0", "abc")
@@ -132,17 +132,17 @@ def test_earlier_release_votes_in_no_group_with_guests() -> None:
     refusals = list[str]()
 
     def add(node: Node, now: float) -> Ready:
-        refusals.append(node.add_guests([MemberRecord(name="n4")], now))
+        refusals.append(node.member_changes.add_guests([MemberRecord(name="n4")], now))
         return node.tick(now)
 
     group.do("n1", add)
     assert refusals == ["n3 has to run this release first: it may not know members that do not vote"]
-    assert group["n1"].object_to(outdated) == ""
+    assert group["n1"].roster.object_to(outdated) == ""
     group.meet("n1", "n3")
     group.do("n1", add)
     assert refusals[1:] == [""]
-    assert "install the one of the others" in group["n1"].object_to(outdated)
-    assert group["n1"].object_to(group["n3"].introduction) == ""
+    assert "install the one of the others" in group["n1"].roster.object_to(outdated)
+    assert group["n1"].roster.object_to(group["n3"].roster.introduce_to()) == ""
 
 
 def test_guest_that_is_cut_off_knows_no_leader_after_a_while() -> None:
@@ -204,7 +204,7 @@ def test_only_voter_passes_its_vote_on_when_it_stops() -> None:
     group.invite("n2")
     group.advance(3)
     group.offer("n1", is_leaving=True)
-    assert group["n1"].passes_vote(group.now)
+    assert group["n1"].member_changes.passes_vote(group.now)
     for _ in range(80):
         group.advance(0.01)
         assert group.holders == ["n2"]
@@ -227,7 +227,7 @@ def test_voter_that_stays_away_is_replaced_by_a_guest() -> None:
     assert group["n1"].members == ("n1", "n3", "n4")
     group.restart("n2")
     group.advance(2)
-    assert group["n2"].membership is Membership.GUEST
+    assert group["n2"].roster.membership is Membership.GUEST
     assert group["n2"].members == ("n1", "n3", "n4")
 
 
@@ -280,9 +280,9 @@ def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
     group = lead(most_voters=3)
     for name in group.names:
         group.offer(name, 100 if name == "n1" else None)
-        group[name].deleted = frozenset({"n1"})
+        group[name].roster.deleted = frozenset({"n1"})
     group.advance(4)
-    assert group["n1"].is_guest
+    assert group["n1"].roster.is_guest
     assert group.holders == ["n1"]
 
 
@@ -292,7 +292,7 @@ def test_newcomer_forgets_members_that_were_never_agreed_on():
     group.join("n4")
     without = Introduction(members=(MemberRecord(name="n2"), MemberRecord(name="n3")), guests=())
     group["n4"].meet(group["n2"].process, without, group.now)
-    group["n4"].meet(group["n1"].process, group["n1"].introduction, group.now + 0.1)
+    group["n4"].meet(group["n1"].process, group["n1"].roster.introduce_to(), group.now + 0.1)
     assert group["n4"].members == ("n1", "n2", "n3")
 
 
@@ -304,6 +304,6 @@ def test_deleted_voter_votes_while_the_majority_needs_it(seconds: float) -> None
     group.advance(5 + seconds)
     group.cut_off("n3")
     group.advance(0.3)
-    group["n1"].deleted = frozenset({"n2"})
+    group["n1"].roster.deleted = frozenset({"n2"})
     group.advance(6)
     assert (group.leaders, group["n1"].members) == (["n1"], ("n1",))

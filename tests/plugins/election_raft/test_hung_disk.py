@@ -7,10 +7,9 @@ from collections import Counter
 import pytest
 from attrs import evolve
 
-from kubevip_election_raft._consensus import replicator
+from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.choices.quorum import PATIENCE
-from kubevip_election_raft._consensus.state import leader as leader_state
-from kubevip_election_raft._consensus.state import outbox
+from kubevip_election_raft._consensus.state import disk_lag, outbox
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
 from kubevip_election_raft._consensus.values.entries import NoOp
@@ -26,7 +25,7 @@ CALM = {"groups": 6, "skew": 0.0, "disk": (0.001,)}
 def start(world):
     world.has_good_network = True
     for machine in world.machines.values():
-        world._start(machine)
+        world.start(machine)
     wait(world, 4.0)
     return world
 
@@ -51,12 +50,12 @@ def find_leader(world):
 
 def list_heirs(world):
     leader = find_leader(world)
-    return leader._successors(world.machines[leader.process.name].local(world.now))
+    return leader.raft.leader.successors(world.machines[leader.process.name].local(world.now))
 
 
 def pick(world, role):
     leader = find_leader(world)
-    return {"leader": [leader.process.name], "follower": leader.other_voters, "guest": [*leader.guests]}[role][0]
+    return {"leader": [leader.process.name], "follower": leader.roster.other_voters, "guest": [*leader.guests]}[role][0]
 
 
 def count_held(world):
@@ -66,7 +65,7 @@ def count_held(world):
 
 def offer(world, name, **fields):
     offers = [Offer(group=group, **fields) for group in world.groups]
-    world._do(world.machines[name], lambda node, now: node.offer(offers, now))
+    world.do(world.machines[name], lambda node, now: node.offer(offers, now))
 
 
 def slow_down(world, name):
@@ -92,7 +91,7 @@ def hang(world, names, seconds=1e6):
         node.move(group, names[0], now)
         return node.tick(now)
 
-    world._do(world.machines[leader.process.name], move)
+    world.do(world.machines[leader.process.name], move)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -141,9 +140,9 @@ def test_groups_leave_a_hung_holder_in_parts():
     hang(world, [name := pick(world, "follower")])
     wait(world, HUNG_SECONDS - 0.1)
     leader = find_leader(world)
-    before = leader._log.last_index
+    before = leader.raft.log.last_index
     wait(world, 1.0)
-    parts = [entry.command.placed for entry in leader._log.between(before, leader._log.last_index)]
+    parts = [entry.command.placed for entry in leader.raft.log.between(before, leader.raft.log.last_index)]
     assert [len(part) for part in parts] == [16, 16, 16, 3]
     assert {placed.why for part in parts for placed in part} == {f"{name} cannot write to its disk"}
 
@@ -182,7 +181,7 @@ def test_leader_waits_to_give_groups_back_after_a_disk_hung(reason):
     world = start_three() if reason == "fail-back" else start(WithGuests(1, weather=weather))
     wait(world, 10.0)
     name = pick(world, "follower")
-    world.machines[name].node._outbox.watch_disk = lambda now: None
+    world.machines[name].node.outbox.watch_disk = lambda now: None
     hang(world, [name], HUNG_SECONDS + 1.0)
     for each in world.machines if reason == "fail-back" else ():
         offer(world, each, prefer=(name,), fail_back_seconds=1.0)
@@ -202,8 +201,8 @@ def test_leader_blames_no_disk_for_a_member_that_was_away(fault, seconds):
             offer(world, each, prefer=(name,), fail_back_seconds=1.0)
 
     def decide(node, now):
-        node._propose(NoOp(), now)
-        node._beat(node._leader, now)
+        node.placing.propose(NoOp(), now)
+        node.raft.leader.beat(now)
         return node.tick(now)
 
     world = start_three()
@@ -211,17 +210,17 @@ def test_leader_blames_no_disk_for_a_member_that_was_away(fault, seconds):
     prefer()
     wait(world, 3.0)
     machine.stalls_until = world.now + 0.02
-    world._do(world.machines[pick(world, "leader")], decide)
+    world.do(world.machines[pick(world, "leader")], decide)
     wait(world, 0.012)
     if fault == "crash":
-        world._crash(machine)
+        world.crash(machine)
     else:
         world._blocked |= {pair for other in world.machines for pair in ((other, name), (name, other))}
     wait(world, seconds)
     assert count_held(world)[name] == 0
     world._blocked.clear()
     if fault == "crash":
-        world._start(machine)
+        world.start(machine)
         prefer()
     wait(world, 3.0)
     assert count_held(world)[name] == 6
@@ -233,14 +232,14 @@ def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     world = start(World(1, weather=Weather(members=5, **CALM | {"groups": groups})))
     hang(world, [name := find_leader(world).other_voters[-1]])
     wait(world, 4.0)
-    world._crash(world.machines[pick(world, "leader")])
+    world.crash(world.machines[pick(world, "leader")])
     wait(world, 1.0)
     assert (count_held(world)[name], count_held(world).total()) == (0, groups)
 
 
 def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
     """It gets the snapshot once, and vouches for it only after the save. As the only fit member it holds all groups."""
-    monkeypatch.setattr(replicator, "MOST_COMMITTED_ENTRIES", 4)
+    monkeypatch.setattr(raft, "MOST_COMMITTED_ENTRIES", 4)
     world = start_three()
     leader, name = find_leader(world), pick(world, "follower")
     hang(world, [name], 20.0)
@@ -248,22 +247,22 @@ def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
         offer(world, other, fitness=0)
     wait(world, 1.0)
     node, received = world.machines[name].node, []
-    handle, saved = node._handle, leader._leader.followers[name].matched
-    node._handle = lambda *_: None  # it misses entries that the leader then compacts
+    handle, saved = node._receive, leader.raft.leader.followers[name].matched
+    node._receive = lambda *_: None  # it misses entries that the leader then compacts
     for _ in range(6):
-        leader._propose(NoOp(), world.machines[leader.process.name].local(world.now))
+        leader.placing.propose(NoOp(), world.machines[leader.process.name].local(world.now))
         wait(world, 0.1)
 
     def record(sender, message, now):
         received.append(type(message))
         handle(sender, message, now)
 
-    node._handle = record
+    node._receive = record
     wait(world, 17.0)  # a group leaves an unfit holder at most once in 10 s
     assert (count_held(world)[name], received.count(InstallSnapshot)) == (6, 1)
-    assert leader._leader.followers[name].matched == saved
+    assert leader.raft.leader.followers[name].matched == saved
     wait(world, 2.0)
-    assert leader._leader.followers[name].matched == leader._log.last_index
+    assert leader.raft.leader.followers[name].matched == leader.raft.log.last_index
 
 
 def test_member_is_the_last_fit_heir_while_on_probation():
@@ -274,7 +273,7 @@ def test_member_is_the_last_fit_heir_while_on_probation():
     offer(world, unfit, fitness=0)
     wait(world, 12.0)
     assert list_heirs(world) == (*others, slow, unfit)
-    world._crash(world.machines[pick(world, "leader")])
+    world.crash(world.machines[pick(world, "leader")])
     wait(world, 0.25)
     assert count_held(world).total() == 6
 
@@ -308,7 +307,7 @@ def test_holders_keep_their_groups_while_most_disks_hang(names):
 def test_slow_disks_delay_a_takeover_by_one_save():
     world = start_three()
     world.weather = evolve(world.weather, disk=(HUNG_SECONDS + 0.5,))
-    world._crash(world.machines[pick(world, "follower")])
+    world.crash(world.machines[pick(world, "follower")])
     wait(world, HUNG_SECONDS + 1.0)
     assert (count_held(world).total(), find_leader(world).term) == (6, 1)
 
@@ -324,7 +323,7 @@ def test_guest_gets_the_vote_of_a_member_with_a_hung_disk(role):
 def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
     world = start_with_two_guests()
     hang(world, [hung := pick(world, "guest")])
-    world._crash(world.machines[dead := pick(world, "follower")])
+    world.crash(world.machines[dead := pick(world, "follower")])
     wait(world, 70.0)
     assert len({*find_leader(world).members} - {hung, dead}) == 3
 
@@ -333,8 +332,8 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 @pytest.mark.parametrize("kind", [World, WithGuests])
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
-    monkeypatch.setattr(leader_state, "HUNG_SECONDS", 0.2)
-    monkeypatch.setattr(leader_state, "PROBATION_SECONDS", 0.5)
+    monkeypatch.setattr(disk_lag, "HUNG_SECONDS", 0.2)
+    monkeypatch.setattr(disk_lag, "PROBATION_SECONDS", 0.5)
     monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
     monkeypatch.setattr(outbox, "PROBATION_SECONDS", 0.5)
     for seed in range(30):

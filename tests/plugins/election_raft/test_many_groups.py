@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 from attrs import evolve
 
-from kubevip_election_raft._consensus import replicator
+from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
@@ -28,13 +28,13 @@ class SlowNode(World):
     def begin(self) -> None:
         """Start all machines."""
         for machine in self.machines.values():
-            self.at(0.0, partial(self._start, machine))
+            self.at(0.0, partial(self.start, machine))
 
     def stall(self, stall_seconds: float, until: float) -> None:
         """Let time pass; n1 does nothing for so long in each quarter of a second."""
         while self.now < until:
             self._freeze(self.machines["n1"], stall_seconds)
-            self._play(self.now + 0.25)
+            self.play(self.now + 0.25)
 
     def node(self, name: str) -> Node:
         """Return the node of a machine, all of which run."""
@@ -53,26 +53,26 @@ def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
     """It is late by more than leases last, from the moment on at which it knows that it is slow."""
     world = SlowNode(3, weather=CALM)
     world.begin()
-    world._play(1.0)
+    world.play(1.0)
     assert world.holders().total() == 1000
     world.stall(0.12, until=3.0)
     node, before = world.node("n1"), world.holders()
     assert node.overload.is_there
-    terms, decisions = node.term, max(world._committed)
+    terms, decisions = node.raft.term, max(world._committed)
     world.stall(0.2, until=6.0)
     assert before["n1"] > 0
     assert world.holders() == before
-    assert (node.term, max(world._committed)) == (terms, decisions)
+    assert (node.raft.term, max(world._committed)) == (terms, decisions)
 
 
 def test_groups_of_a_dead_node_move_in_few_entries() -> None:
     world = SlowNode(3, weather=CALM)
     world.begin()
-    world._play(1.0)
+    world.play(1.0)
     before, decisions = world.holders(), max(world._committed)
     lost = max(before, key=before.__getitem__)
-    world._crash(world.machines[lost])
-    world._play(2.0)
+    world.crash(world.machines[lost])
+    world.play(2.0)
     others = world.holders()
     del others[lost]
     assert others.total() == 1000
@@ -85,7 +85,7 @@ def test_overloaded_node_gets_no_more_groups() -> None:
     for late in range(LATE_TICKS):
         group["n2"]._note_lateness(0.1, group.now + late)
     group.advance(0.2)
-    assert group["n2"].offers.is_overloaded
+    assert group["n2"].roster.offers.is_overloaded
     kept = {name for name in group.groups if group.holders_of(name) == ["n2"]}
     group.crash("n1")
     group.advance(1.0)
@@ -97,9 +97,9 @@ def test_member_forgets_the_lateness_of_its_start() -> None:
     group = Group(fitness=None)
     for late in range(LATE_TICKS):
         group["n2"]._note_lateness(0.1, group.now + late)
-    assert group["n2"].offers.is_overloaded
+    assert group["n2"].roster.offers.is_overloaded
     group.offer("n2")
-    assert (group["n2"].offers.is_overloaded, group["n2"].timing) == (False, DEFAULT)
+    assert (group["n2"].roster.offers.is_overloaded, group["n2"].timing) == (False, DEFAULT)
 
 
 def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
@@ -118,14 +118,14 @@ def test_groups_keep_one_lease_while_a_voter_restarts() -> None:
     """It refuses everything at first; each heartbeat would cost a look at every group."""
     world = SlowNode(3, weather=evolve(CALM, groups=300))
     world.begin()
-    world._play(1.0)
-    world._crash(world.machines["n3"])
-    world._play(1.6)
+    world.play(1.0)
+    world.crash(world.machines["n3"])
+    world.play(1.6)
     if world.machines["n3"].node is not None:
-        world._crash(world.machines["n3"])
-    world._start(world.machines["n3"])
+        world.crash(world.machines["n3"])
+    world.start(world.machines["n3"])
     for _ in range(10):
-        world._play(world.now + 0.02)
+        world.play(world.now + 0.02)
         held = [holding for name in ("n1", "n2") for holding in world.node(name).state.holdings.values()]
         assert [holding.lease.is_shared for holding in held] == [True] * 300
 
@@ -190,11 +190,11 @@ def test_restarted_member_learns_the_offers_of_its_peers() -> None:
     group = hold_150_each()
     group.restart("n2")
     group.stabilize()
-    assert group["n2"].peers["n3"].offers == group["n3"].offers
+    assert group["n2"].roster.peers["n3"].offers == group["n3"].roster.offers
 
 
 def test_member_compacts_few_entries_that_place_many_groups(monkeypatch) -> None:
-    monkeypatch.setattr(replicator, "MOST_COMMITTED_GROUPS", 450)
+    monkeypatch.setattr(raft, "MOST_COMMITTED_GROUPS", 450)
     group = hold_150_each()
     group.advance(0.6)
     assert [member.disk.entries for member in group.members.values()] == [(), (), ()]

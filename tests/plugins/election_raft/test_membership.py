@@ -346,7 +346,7 @@ def test_removed_guest_is_one_again_when_it_comes_back() -> None:
 def test_deleted_node_loses_its_vote_and_then_its_place(name):
     group = lead("n4", most_voters=3)
     for each in group.members:
-        group[each].deleted = frozenset({name})
+        group[each].roster.deleted = frozenset({name})
     group.advance(4)
     leader = group[group.leaders[0]]
     assert {*leader.members} == {*group.members} - {name}
@@ -361,8 +361,8 @@ def test_only_the_majority_removes_deleted_nodes():
     """Each side of a partition is told that the other one was deleted."""
     group = lead(most_voters=3)
     group.cut_off("n1")
-    group["n1"].deleted = frozenset({"n2", "n3"})
-    group["n2"].deleted = group["n3"].deleted = frozenset({"n1"})
+    group["n1"].roster.deleted = frozenset({"n2", "n3"})
+    group["n2"].roster.deleted = group["n3"].roster.deleted = frozenset({"n1"})
     group.advance(5)
     assert group["n1"].state.agreed.members_index == 0
     assert group["n2"].members == ("n2",)

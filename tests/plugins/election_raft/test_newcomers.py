@@ -99,34 +99,34 @@ def after(node: Node, *readies: Ready) -> Saved:
 
 def test_new_member_does_not_vote_before_it_met_a_peer() -> None:
     node = newcomer()
-    assert node.membership is Membership.ASKS
-    assert node._election_timer.due == node._found_at == float("inf")
+    assert node.roster.membership is Membership.ASKS
+    assert node.raft.timer.due == node.raft._found_at == float("inf")
     node.tick(100.0)
     assert node.state.role is Role.FOLLOWER
     answer = ask_for_vote(node, "n2", 1, 100.0)
     assert (answer.is_granted, answer.wait_seconds) == (False, DEFAULT.heartbeat_seconds)
-    assert node.term == 0  # who has no vote raises no term either
+    assert node.raft.term == 0  # who has no vote raises no term either
 
 
 def test_majority_of_new_members_forms_a_group_after_its_silence() -> None:
     node = newcomer()
     assert not node.meet(process("n2"), FRESH, 0.01).needs_disk
-    assert node.deadline == node._voter.silent_until
+    assert node.deadline == node.voter.silent_until
     founded = save(node, node.tick(P), P)
     assert members_of(after(node, founded)) == (*born("n1", "n2"), THREE[2])
-    assert node.membership is Membership.MEMBER
-    assert not node.introduction.members[2].birth
+    assert node.roster.membership is Membership.MEMBER
+    assert not node.roster.introduce_to().members[2].birth
     node.tick(node.deadline)
     assert node.state.role is Role.PRE_CANDIDATE
 
 
 def test_new_members_form_a_group_at_once_when_all_are_there() -> None:
     node = newcomer()
-    due = node._election_timer.at
+    due = node.raft.timer.at
     node.meet(process("n2"), FRESH, 0.01)
     founded = node.meet(process("n3"), FRESH, 0.02)
     assert members_of(after(node, founded)) == born("n1", "n2", "n3")
-    assert node._election_timer.due == due < 2 * P
+    assert node.raft.timer.due == due < 2 * P
 
 
 def test_new_member_votes_when_it_can_form_the_group() -> None:
@@ -152,7 +152,7 @@ def test_new_member_forms_no_group_when_a_peer_has_state() -> None:
     node.meet(process("n2"), FRESH, 0.01)
     node.meet(process("n3"), Introduction(members=born("n2", "n3")), 0.02)
     node.tick(100.0)
-    assert node.membership is Membership.STRANGER
+    assert node.roster.membership is Membership.STRANGER
     assert not ask_for_vote(node, "n2", 1, 100.0).is_granted
 
 
@@ -179,7 +179,7 @@ def test_new_members_form_a_group_only_with_equal_files(theirs: tuple[MemberReco
     node = newcomer()
     node.meet(process("n2"), Introduction(has_state=False, members=theirs), 0.01)
     assert node.tick(P).needs_disk == is_same
-    assert ("n2" in node.introductions.differing) != is_same
+    assert ("n2" in node.roster.introductions.differing) != is_same
 
 
 def test_warning_names_both_files_when_they_differ() -> None:
@@ -199,7 +199,7 @@ def test_restarted_member_is_known_before_it_formed_a_group() -> None:
     """Its birth was saved, and those that founded the group with it know it."""
     node = newcomer("n2")
     node.meet(process("n1"), Introduction(members=born("n1", "n2", "n3")), 0.01)
-    assert node.membership is Membership.MEMBER
+    assert node.roster.membership is Membership.MEMBER
     assert ask_for_vote(node, "n1", 1, P).is_granted
 
 
@@ -239,7 +239,7 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
     """A disk that is lost before that is noticed: its next one is named by no log."""
     node = newcomer("n3")
     node.meet(process("n1"), Introduction(members=(*born("n1", "n2"), THREE[2])), 0.01)
-    assert node.membership is Membership.DISK_UNKNOWN
+    assert node.roster.membership is Membership.DISK_UNKNOWN
 
     def append(index: int, records: tuple[MemberRecord, ...]) -> Ready:
         entry = Entry(term=1, index=index, command=SetMembers(members=records))
@@ -255,9 +255,9 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
         return save(node, node.receive_messages(process("n1"), (message,), 0.02), 0.02)
 
     first = append(1, (*born("n1", "n2"), THREE[2]))
-    assert (node.membership, ask_for_vote(node, "n1", 2, P).is_granted) == (Membership.DISK_UNKNOWN, False)
+    assert (node.roster.membership, ask_for_vote(node, "n1", 2, P).is_granted) == (Membership.DISK_UNKNOWN, False)
     second = append(2, born("n1", "n2", "n3"))
-    assert (node.membership, ask_for_vote(node, "n1", 3, 2 * P).is_granted) == (Membership.MEMBER, True)
+    assert (node.roster.membership, ask_for_vote(node, "n1", 3, 2 * P).is_granted) == (Membership.MEMBER, True)
     again = newcomer("n3", saved=after(node, first, second))
     assert again.membership is Membership.MEMBER
 
@@ -268,7 +268,7 @@ def test_member_votes_when_a_peers_log_names_its_disk(birth: int, votes: bool) -
     known = (THREE[0], *born("n2", "n3"))
     saved = Saved(hard_state=HardState(birth=11), snapshot=Snapshot(state=GroupState(members=known)))
     node = newcomer(saved=saved)
-    assert node.membership is Membership.DISK_UNKNOWN
+    assert node.roster.membership is Membership.DISK_UNKNOWN
     assert not ask_for_vote(node, "n2", 5, 1.0).is_granted
     node.meet(process("n2"), Introduction(members=born("n1", "n2", n1=birth)), 1.0)
     assert ask_for_vote(node, "n2", 5, 1.1).is_granted is votes
@@ -277,7 +277,7 @@ def test_member_votes_when_a_peers_log_names_its_disk(birth: int, votes: bool) -
 def test_member_that_lost_its_disk_says_how_to_replace_it() -> None:
     node = newcomer("n3")
     node.meet(process("n1"), Introduction(members=born("n1", "n2", "n3", n3=7), members_index=4), 0.01)
-    assert node.membership is Membership.REPLACED
+    assert node.roster.membership is Membership.REPLACED
     assert not ask_for_vote(node, "n1", 2, P).is_granted
     assert waits(node, endpoint("n3")) == (
         "waiting to be replaced: the group knows n3 with another disk. If that was lost, or this is new "
@@ -288,7 +288,7 @@ def test_member_that_lost_its_disk_says_how_to_replace_it() -> None:
 def test_stranger_says_how_to_add_it() -> None:
     node = newcomer("n4", listed("n1", "n2", "n3", "n4"))
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=4), 0.01)
-    assert (node.membership, node.members) == (Membership.STRANGER, ("n1", "n2"))
+    assert (node.roster.membership, node.members) == (Membership.STRANGER, ("n1", "n2"))
     node.meet(process("n2"), Introduction(members=born("n2", "n3"), members_index=7), 0.01)
     assert node.members == ("n2", "n3")
     assert waits(node, endpoint("n4")) == (
@@ -302,9 +302,9 @@ def test_copy_counts_only_when_the_log_names_its_disk() -> None:
     assert node.records == (*born("n1", "n2"), THREE[2])
 
     def is_committed_with(sender: str) -> bool:
-        last = node._log.last_index
+        last = node.raft.log.last_index
         save(node, node.receive_messages(process(sender), (AppendResponse(term=1, round=1, matched=last),), now), now)
-        return node._log.commit == last
+        return node.raft.log.commit == last
 
     assert not is_committed_with("n3")
     assert is_committed_with("n2")
@@ -333,12 +333,12 @@ def test_single_member_adds_only_a_member_that_answers() -> None:
 def test_removed_member_stops_standing_when_it_is_told() -> None:
     node = member("n3")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=3), 1.0)
-    assert node.membership is Membership.MEMBER  # older than what it knows itself
+    assert node.roster.membership is Membership.MEMBER  # older than what it knows itself
     node.meet(process("n1", birth=99), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
-    assert node.membership is Membership.MEMBER  # nobody that it knows
-    assert node._election_timer.due < float("inf")
+    assert node.roster.membership is Membership.MEMBER  # nobody that it knows
+    assert node.raft.timer.due < float("inf")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
-    assert node._election_timer.due == float("inf")
+    assert node.raft.timer.due == float("inf")
     assert waits(node, endpoint("n3")) == (
         "waiting to be added again: n3 was removed from the group, as n1 reports. Stop this daemon, or run on a "
         "member: kubevip raft add n3 --address 192.0.2.3"
@@ -350,7 +350,7 @@ def test_removed_member_warns_once(caplog: pytest.LogCaptureFixture) -> None:
     for index, name in enumerate(("n1", "n2", "n1", "n2")):
         node.meet(process(name), Introduction(members=born("n1", "n2"), members_index=5), 1.0 + index)
         notices.log_new_notices(node, endpoint("n3"), 1.0 + index)
-    assert node.removed_by == "n1"
+    assert node.roster.removed_by == "n1"
     assert len(caplog.records) == 1
 
 
@@ -359,8 +359,8 @@ def test_removed_member_is_one_again_when_added_again() -> None:
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     heartbeat = AppendEntries(term=4, round=1, previous_index=9, previous_term=4, commit=9, seconds=P)
     node.receive_messages(process("n1"), (heartbeat,), 1.1)
-    assert node.membership is Membership.MEMBER
-    assert node._election_timer.due < 2.0
+    assert node.roster.membership is Membership.MEMBER
+    assert node.raft.timer.due < 2.0
 
 
 @pytest.mark.parametrize(("source", "hears"), [("", True), ("192.0.2.4", True), ("192.0.2.9", False)])
@@ -373,14 +373,14 @@ def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, he
     newer = born("n1", "n2", "n4")
     node.meet(process("n4"), Introduction(members=newer, members_index=5), 1.0, source)
     assert node.members == (("n1", "n2", "n4") if hears else ("n1", "n2"))
-    assert (node._election_timer.due == float("inf")) == hears
+    assert (node.raft.timer.due == float("inf")) == hears
     assert ask_for_vote(node, "n2", 4, 1.0).is_granted
     added = Entry(term=4, index=5, command=SetMembers(members=newer))
     append = AppendEntries(
         term=4, round=1, previous_index=4, previous_term=3, commit=5, seconds=P, entries=(added,), heirs=("n1",)
     )
     assert bool(node.receive_messages(process("n4"), (append,), 1.1).entries) == hears
-    assert node._election_timer.due < 2.0
+    assert node.raft.timer.due < 2.0
 
 
 # What members know of others

@@ -1,4 +1,4 @@
-"""The short path of a heartbeat that changes nothing: it says what the long one would."""
+"""A group at rest: repeated requests and frames, and renewals in step with the heartbeat."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.plugins.election_raft.test_guests import lead
 from kubevip_election_raft._consensus import node
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import AppendResponse
-from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError, encode_repeat
+from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError
 
 
 def play(seed, guests):
@@ -41,48 +41,20 @@ def play(seed, guests):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_leader_at_rest_says_what_it_would_work_out(seed, monkeypatch):
+def test_voter_renews_as_it_would_by_the_long_path(seed, monkeypatch):
     guests = ("n4", "n5") if seed % 2 else ()
     resting = play(seed, guests)
-    monkeypatch.setattr(node, "REST_SECONDS", 0.0)
     monkeypatch.setattr(node.Node, "renew", lambda *arguments: None)
     assert resting == play(seed, guests)
-
-
-@pytest.mark.parametrize("guests", [(), ("n4", "n5", "n6")])
-def test_leader_at_rest_works_out_few_heartbeats(guests):
-    group, worked_out = lead(*guests), []
-    group.advance(1.0)
-    leader = group[group.leaders[0]]
-    beat = leader._beat
-    leader._beat = lambda *arguments: worked_out.append(beat(*arguments))
-    group.advance(5.0)  # a hundred heartbeats
-    assert 9 <= len(worked_out) <= 10
-    assert group.holders == group.leaders
 
 
 def test_decoder_checks_the_round_of_a_repeated_message():
     envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1), version=2), Decoder()
     first = AppendResponse(term=3, round=1, matched=7)
-    frames = decoder.feed(envelope.enclose(first) + envelope.enclose_changes(first, first.again(2)))
+    frames = decoder.feed(envelope.enclose(first) + envelope.enclose_changes(first, evolve(first, round=2)))
     assert [frame.message for frame in frames] == [first, evolve(first, round=2)]
     with pytest.raises(FrameError, match="round"):
-        decoder.feed(envelope.enclose_changes(first, first.again(2**53 + 1)))
-
-
-def test_decoder_reads_only_whole_repeats_by_the_short_path():
-    envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1), version=2), Decoder()
-    first = AppendResponse(term=3, round=1, matched=7)
-    repeat = encode_repeat(first, first.again(2))
-    assert repeat == envelope.enclose_changes(first, first.again(2))
-    assert encode_repeat(first, evolve(first, matched=8)) is None
-    assert decoder.read_repeats(repeat) is None
-    decoder.feed(envelope.enclose(first))
-    assert decoder.read_repeats(2 * repeat) == 2 * [evolve(first, round=2)]
-    for data in (repeat[:-1], repeat + b"\0", b"\0\0\0\1" + repeat[4:], encode_repeat(first, first.again(2**53 + 1))):
-        assert decoder.read_repeats(data) is None
-    decoder.feed(repeat[:5])
-    assert decoder.read_repeats(repeat) is None
+        decoder.feed(envelope.enclose_changes(first, evolve(first, round=2**53 + 1)))
 
 
 @pytest.mark.parametrize(("holder", "interval"), [("n2", 0.05), ("g0", 0.115)])
@@ -93,7 +65,7 @@ def test_holder_takes_over_at_once_and_renews_in_step(holder, interval):
     group.do("n1", node.Node.tick)
     group.stabilize()
     assert group.holders == [holder]
-    group["n1"]._leader.beat_at += 0.013
+    group["n1"].raft.leader.beat_at += 0.013
     group.advance(1.5)
     said = []
     group._told = lambda name, line: said.append((name, line, round(group.now, 6)))
@@ -106,7 +78,7 @@ def test_holder_takes_over_at_once_and_renews_in_step(holder, interval):
 def test_followers_ask_with_their_answer_to_the_heartbeat():
     group, said = Group(groups=("a", "b", "c")), []
     group.advance(1.0)
-    group["n1"]._leader.beat_at += 0.013
+    group["n1"].raft.leader.beat_at += 0.013
     group.advance(0.2)
     group._told = lambda name, line: said.append((line, group.now))
     group.advance(1.0)

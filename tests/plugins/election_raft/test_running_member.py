@@ -102,7 +102,7 @@ async def test_member_without_real_time_lengthens_only_the_default(timing, secon
     async with RAFT.open(config(1, timing=timing), make_host(tmp_path)) as election:
         await sleep(0.01)
         assert election._driver.node.timing.promise_seconds == pytest.approx(seconds)
-        assert not election._driver.node.offers.is_overloaded
+        assert not election._driver.node.roster.offers.is_overloaded
         assert election.status()["is_real_time"] is False
     said = [it for it in caplog.records if "real-time scheduling is refused" in it.getMessage()]
     assert [it.levelno for it in said] == [logging.WARNING]

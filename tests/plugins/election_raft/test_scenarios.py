@@ -35,7 +35,7 @@ def test_first_start_has_one_leader_within_two_promises(size: int, timing: Timin
         group = Group(size, timing=timing, rng=lambda name, seed=seed: Random(f"{seed}{name}"))
         group.advance(2 * timing.promise_seconds)
         assert group.leaders == group.holders == ["n1"]
-        assert {group[name].term for name in group.names} == {1}
+        assert {group[name].raft.term for name in group.names} == {1}
 
 
 @pytest.mark.parametrize("disk", [Saved(), fresh(41, vote="n1", promise_seconds=P)])
@@ -46,7 +46,7 @@ def test_single_member_elects_itself_after_one_promise(disk: Saved) -> None:
     assert group.holders == []
     group.advance(0.1)
     assert group.leaders == group.holders == ["n1"]
-    assert group["n1"].term == disk.hard_state.term + 1
+    assert group["n1"].raft.term == disk.hard_state.term + 1
 
 
 @pytest.mark.parametrize("knows", [True, False], ids=["connection reset", "silence"])
@@ -62,7 +62,7 @@ def test_killed_leader_is_succeeded_after_one_promise(knows: bool) -> None:
                 group.do(name, lambda node, now: node.disconnected("n1", now))
         group.advance(P + DEFAULT.jitter_seconds)
         assert group.leaders == group.holders == ["n2"]
-        assert group["n2"].term == 2
+        assert group["n2"].raft.term == 2
         rise = group["n2"].state.holdings["g"].rise
         assert rise.why == "n1 is silent"
         assert rise.silent_since is not None
@@ -83,7 +83,7 @@ def test_group_of_five_survives_the_loss_of_two_leaders() -> None:
     group.advance(0.6)
     assert len(group.holders) == 1
     assert all(one != next_ for one, next_ in pairwise(led))
-    assert len({group[name].term for name in group.names}) == 1
+    assert len({group[name].raft.term for name in group.names}) == 1
 
 
 @pytest.mark.parametrize("slow", [VoteRequest, VoteResponse])
@@ -109,7 +109,7 @@ def test_follower_that_does_not_hear_the_leader_cannot_unseat_it() -> None:
     group.blocked.add(("n1", "n3"))
     group.advance(5.0)
     assert group.leaders == ["n1"]
-    assert group["n1"].term == 1
+    assert group["n1"].raft.term == 1
 
 
 def test_leader_follows_its_successor_when_nobody_hears_it() -> None:
@@ -129,9 +129,9 @@ def test_leader_steps_down_when_it_hears_nobody() -> None:
     group.blocked |= {("n2", "n1"), ("n3", "n1")}
     group.advance(1.0)
     assert group.leaders == ["n2"]
-    term = group["n2"].term
+    term = group["n2"].raft.term
     group.advance(3.0)
-    assert (group.leaders, group["n2"].term) == (["n2"], term)
+    assert (group.leaders, group["n2"].raft.term) == (["n2"], term)
     assert group.holders == ["n2"]
 
 
@@ -164,7 +164,7 @@ def test_lost_holder_is_succeeded_when_its_promises_end() -> None:
         while group.holders != ["n1"]:
             group.advance(0.001)
             assert group.now < died_at + P + 0.002
-        assert group["n1"].term == 1
+        assert group["n1"].raft.term == 1
 
 
 def test_move_takes_no_time_but_that_of_its_messages() -> None:
@@ -222,7 +222,7 @@ def test_witness_leads_when_it_alone_has_the_whole_log() -> None:
     group.crash("n1")
     group.offer("n3", None)
     group.advance(4.0)
-    assert group["n2"]._log.term_at(1) == 2
+    assert group["n2"].raft.log.term_at(1) == 2
     assert group.holders == ["n2"]
     assert group.leaders == ["n2"]  # it hands leading over as soon as somebody lacks nothing
 
@@ -254,7 +254,7 @@ def test_member_without_a_vote_never_stands() -> None:
     group.crash("n1")
     group.crash("n2")
     group.advance(10.0)
-    assert group["n3"].term == 1
+    assert group["n3"].raft.term == 1
     assert group["n3"].deadline == math.inf
 
 

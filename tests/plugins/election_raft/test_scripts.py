@@ -140,12 +140,12 @@ class Session:
 
     def _on_fill(self, name: str, count: str) -> None:
         for _ in range(int(count)):
-            self._group[name]._propose(NoOp(), self._group.now)
+            self._group[name].placing.propose(NoOp(), self._group.now)
         self._tell(name, f"decides nothing {count} times")
 
     def _on_logs(self) -> None:
         for name, member in self._group.members.items():
-            log = member.node._log
+            log = member.node.raft.log
             names = " ".join(record.name for record in log.members()[1]) or "those of the file"
             last = f"last {log.last_term}.{log.last_index} commit {log.commit}"
             self._said.append(f"      {name} snapshot {log.snapshot.term}.{log.snapshot.index} {last} members {names}")

@@ -84,53 +84,53 @@ def test_simulator_draws_every_kind_of_schedule() -> None:
 
 
 def counts_the_lease_from_receipt(node: Node) -> None:
-    answer = node._holder.answer
+    answer = node.leases.holder.answer
 
     def from_receipt(voter: str, response: PromiseResponse, now: float) -> float | None:
-        asked = dict(node._holder._asked)
+        asked = dict(node.leases.holder._asked)
         if response.round in asked:
-            node._holder._asked[response.round] = now, now + node._holder._span
+            node.leases.holder._asked[response.round] = now, now + node.leases.holder._span
         found = answer(voter, response, now)
-        node._holder._asked = asked
+        node.leases.holder._asked = asked
         return found
 
-    node._holder.answer = from_receipt
+    node.leases.holder.answer = from_receipt
 
 
 def ignores_the_round_of_an_answer(node: Node) -> None:
-    answer = node._holder.answer
+    answer = node.leases.holder.answer
 
     def newest(voter: str, response: PromiseResponse, now: float) -> float | None:
-        return answer(voter, evolve(response, round=max(node._holder._asked, default=0)), now)
+        return answer(voter, evolve(response, round=max(node.leases.holder._asked, default=0)), now)
 
-    node._holder.answer = newest
+    node.leases.holder.answer = newest
 
 
 def counts_a_refusal(node: Node) -> None:
-    answer = node._holder.answer
-    node._holder.answer = lambda voter, response, now: answer(voter, evolve(response, refused=()), now)
+    answer = node.leases.holder.answer
+    node.leases.holder.answer = lambda voter, response, now: answer(voter, evolve(response, refused=()), now)
 
 
 def forgets_its_promises_at_a_restart(node: Node) -> None:
-    node._voter.promises.silent_until = -math.inf
+    node.voter.promises.silent_until = -math.inf
 
 
 def keeps_silent_for_its_own_promise_only(node: Node) -> None:
     """As if it did not save how long a promise others had of it."""
-    voter = node._voter
+    voter = node.voter
     silent_until = voter.silent_until - max(0.0, voter.hard_state.promise_seconds - node.timing.promise_seconds)
     voter.silent_until = voter.promises.silent_until = silent_until
 
 
 def forgets_long_promises_before_they_are_over(node: Node) -> None:
     """As if only the next start had to know how long a promise there was before this one."""
-    voter = node._voter
+    voter = node.voter
     voter.hard_state = evolve(voter.hard_state, promise_seconds=node.timing.promise_seconds)
 
 
 def forgets_the_length_of_what_waits(node: Node) -> None:
     """As if nothing were promised that was asked for while it kept silent after its start."""
-    voter, promise = node._voter, node._voter.promise
+    voter, promise = node.voter, node.voter.promise
     voter.promises.__class__ = _Forgetful
 
     def without_settling_later(*arguments):
@@ -147,22 +147,26 @@ class _Forgetful(Promises):
 
 
 def promises_others_more_than_its_disk_knows(node: Node) -> None:
-    give = node._give_promise
-    node._give_promise = lambda to, response, seconds, now: give(to, response, seconds * (to == node.process), now)
+    give = node.leases._give_promise
+    node.leases._give_promise = lambda to, response, seconds, now: give(
+        to, response, seconds * (to == node.process), now
+    )
 
 
 def promises_itself_more_than_its_disk_knows(node: Node) -> None:
-    give = node._give_promise
-    node._give_promise = lambda to, response, seconds, now: give(to, response, seconds * (to != node.process), now)
+    give = node.leases._give_promise
+    node.leases._give_promise = lambda to, response, seconds, now: give(
+        to, response, seconds * (to != node.process), now
+    )
 
 
 def answers_before_its_disk_does(node: Node) -> None:
-    node._send_after_save = lambda to, message: node._send_early((to,), message)
+    node.outbox.send_after_save = lambda to, message: node.outbox.send((to,), message)
 
 
 def lets_others_be_released_with_its_own(node: Node) -> None:
     """As if a parked request were answered whatever else stands in its way."""
-    promises = node._voter.promises
+    promises = node.voter.promises
     ask = promises.ask
 
     def without_others(
@@ -177,7 +181,7 @@ def lets_others_be_released_with_its_own(node: Node) -> None:
 
 
 def does_not_bind_itself(node: Node) -> None:
-    promises = node._voter.promises
+    promises = node.voter.promises
     ask = promises.ask
 
     def without_own(
@@ -193,7 +197,7 @@ def does_not_bind_itself(node: Node) -> None:
 
 def promises_for_its_own_time(node: Node) -> None:
     """As if a holder had other timings than its voters, and they did not heed its."""
-    promises = node._voter.promises
+    promises = node.voter.promises
     ask = promises.ask
 
     def own(
@@ -206,7 +210,7 @@ def promises_for_its_own_time(node: Node) -> None:
 
 def lets_anybody_release(node: Node) -> None:
     """As if a promise did not name the process that it was given to."""
-    promises = node._voter.promises
+    promises = node.voter.promises
     release = promises.release
 
     def anybody(
@@ -222,7 +226,7 @@ def lets_anybody_release(node: Node) -> None:
 
 def lets_an_old_release_count(node: Node) -> None:
     """As if a promise did not name the grant that it was given for."""
-    promises = node._voter.promises
+    promises = node.voter.promises
     release = promises.release
 
     def any_grant(
@@ -239,7 +243,7 @@ def lets_an_old_release_count(node: Node) -> None:
 
 def ignores_the_grant_of_an_answer(node: Node) -> None:
     """As if a late answer for what was given back counted for what was placed here since."""
-    holder = node._holder
+    holder = node.leases.holder
     place = holder.place
 
     def with_any_round(groups: list[str], grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
@@ -254,17 +258,17 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
 
 def releases_what_is_still_up(node: Node) -> None:
     """As if it gave back what it was told to withdraw before that has happened."""
-    withdraw = node._holder.withdraw
+    withdraw = node.leases.holder.withdraw
 
     def hasty(groups: list[str], now: float) -> tuple[Claim, ...]:
-        agreed = [group for lot in node._holder._lots.select(groups) if lot.is_committed for group in lot.claims]
-        return withdraw(agreed, now) + node._holder.release(agreed, now)
+        agreed = [group for lot in node.leases.holder._lots.select(groups) if lot.is_committed for group in lot.claims]
+        return withdraw(agreed, now) + node.leases.holder.release(agreed, now)
 
-    node._holder.withdraw = hasty
+    node.leases.holder.withdraw = hasty
 
 
 def believes_a_goodbye_for_every_run(node: Node) -> None:
-    promises = node._voter.promises
+    promises = node.voter.promises
     end_promises_to = promises.end_promises_to
 
     def any_run(process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
@@ -277,54 +281,54 @@ def believes_a_goodbye_for_every_run(node: Node) -> None:
 
 
 def votes_for_a_log_that_lacks_entries(node: Node) -> None:
-    node._log.is_behind = lambda index, term: True
+    node.raft.log.is_behind = lambda index, term: True
 
 
 def appends_without_looking_at_what_is_before(node: Node) -> None:
-    merge = node._log.merge
+    merge = node.raft.log.merge
 
     def blindly(previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
-        known = node._log.term_at(previous_index)
+        known = node.raft.log.term_at(previous_index)
         return merge(previous_index, previous_term if known is None else known, entries)
 
-    node._log.merge = blindly
+    node.raft.log.merge = blindly
 
 
 def stands_without_a_pre_vote(node: Node) -> None:
-    node._stand = node._start_election
+    node.raft._stand = node.raft._start_election
 
 
 def stands_when_a_leader_of_long_ago_says_so(node: Node) -> None:
-    on_timeout_now = node._on_timeout_now
+    on_timeout_now = node.raft.on_timeout_now
 
     def late(sender: Process, message: TimeoutNow, now: float) -> None:
         if node.state.role is not Role.LEADER:
-            node._leader_name = sender.name
-        on_timeout_now(sender, evolve(message, term=node.term), now)
+            node.raft.leader_name = sender.name
+        on_timeout_now(sender, evolve(message, term=node.raft.term), now)
 
-    node._on_timeout_now = late
+    node.raft.on_timeout_now = late
 
 
 def leads_on_without_answers(node: Node) -> None:
-    lead = node._become_leader
+    lead = node.raft._become_leader
 
     def forever(now: float) -> None:
         lead(now)
-        leader = node._leader
+        leader = node.raft.leader
         assert leader is not None
         leader.ends_at = math.inf
         leader._when_it_ends = lambda: math.inf
 
-    node._become_leader = forever
+    node.raft._become_leader = forever
 
 
 def changes_members_twice_within_a_promise(node: Node) -> None:
     change = node.change_members
 
     def at_once(member: MemberRecord, *, is_removal: bool, now: float) -> MembersResponse:
-        if node._leader is not None:
-            node._members_since = -math.inf
-            node._leaving_members.add(member.name)
+        if node.raft.leader is not None:
+            node.raft.leader.members_since = -math.inf
+            node.placing.leaving_members.add(member.name)
         return change(member, is_removal=is_removal, now=now)
 
     node.change_members = at_once
@@ -332,25 +336,25 @@ def changes_members_twice_within_a_promise(node: Node) -> None:
 
 def does_so_and_counts_voters_that_know_newer_members(node: Node) -> None:
     changes_members_twice_within_a_promise(node)
-    answer = node._holder.answer
-    node._holder.answer = lambda voter, response, now: answer(voter, evolve(response, members_index=0), now)
+    answer = node.leases.holder.answer
+    node.leases.holder.answer = lambda voter, response, now: answer(voter, evolve(response, members_index=0), now)
 
 
 def holds_by_members_that_nobody_agreed_to(node: Node) -> None:
     """As if the newest list counted for promises, as it does for votes and entries, and for whom to follow."""
     finish = node._finish_step
-    node._may_lead = lambda sender, message: False
+    node.roster.is_agreed_voter = lambda sender: False
 
     def count_newest(now: float) -> None:
-        index = node._log.members()[0]
-        if index != node._holder._members_index:
-            node._holder.set_voters(node.members, index, now)
+        index = node.raft.log.members()[0]
+        if index != node.leases.holder._members_index:
+            node.leases.holder.set_voters(node.members, index, now)
 
-    def finish_with_newest(now: float, **options: bool) -> Ready:
+    def finish_with_newest(now: float) -> Ready:
         count_newest(now)
-        return finish(now, **options)
+        return finish(now)
 
-    node._count_on_members = count_newest
+    node.leases.count_on_agreed_voters = count_newest
     node._finish_step = finish_with_newest
 
 
@@ -368,20 +372,20 @@ class _Hasty(Introductions):
 
 
 def founds_a_group_without_asking(node: Node) -> None:
-    node.introductions.__class__ = _Hasty
+    node.roster.introductions.__class__ = _Hasty
 
 
 def stands_only_for_what_it_can_hold(node: Node) -> None:
     """As if a witness never led, not even when it alone is left with all that was agreed."""
-    stand = node._stand
+    stand = node.raft._stand
 
     def hold_back(now: float) -> None:
-        if node._election_timer.is_candidate:
+        if node.raft.timer.is_candidate:
             stand(now)
         else:
-            node._election_timer.wait(now)
+            node.raft.timer.wait(now)
 
-    node._stand = hold_back
+    node.raft._stand = hold_back
 
 
 #: The disk of one of three is lost before all know all: only that it asks keeps it from voting twice.
@@ -548,8 +552,8 @@ def test_simulator_finds_keepers_that_speak_too_early(world: type[World]) -> Non
 
 def test_simulator_finds_a_group_that_never_elects() -> None:
     def stubborn(node: Node) -> None:
-        node._voter.pre_vote = lambda request, wait: PreVoteResponse(
-            term=node.term, asked=request.term, is_granted=False
+        node.voter.pre_vote = lambda request, wait: PreVoteResponse(
+            term=node.raft.term, asked=request.term, is_granted=False
         )
 
     found = next(iter(failures(range(20), prepare=stubborn)), None)

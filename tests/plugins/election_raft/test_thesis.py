@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.replicator import MOST_COMMITTED_ENTRIES
+from kubevip_election_raft._consensus.raft import MOST_COMMITTED_ENTRIES
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
     GroupState,
@@ -84,7 +84,7 @@ def with_log(*terms: int, term: int = 1) -> Saved:
 
 def logs(group: Group) -> list[tuple[int, ...]]:
     """The terms of the entries of each member."""
-    return [tuple(e.term for e in group[name]._log.between(0, 10**6)) for name in group.names]
+    return [tuple(e.term for e in group[name].raft.log.between(0, 10**6)) for name in group.names]
 
 
 def free_group(size: int = 3) -> Group:
@@ -97,10 +97,10 @@ def free_group(size: int = 3) -> Group:
 def stand(group: Group, name: str) -> None:
     """Let `name` win a pre-vote, so that it is a candidate whose vote requests are in flight."""
     node = group[name]
-    node._election_timer.at = group.now
+    node.raft.timer.at = group.now
     group.do(name, lambda node, now: node.tick(now))
-    for peer in list(node.peers)[: len(group.names) // 2]:
-        group.say(peer, name, PreVoteResponse(term=node.term, asked=node.term + 1, is_granted=True))
+    for peer in list(node.roster.peers)[: len(group.names) // 2]:
+        group.say(peer, name, PreVoteResponse(term=node.raft.term, asked=node.raft.term + 1, is_granted=True))
     group.take(sender=name)
     assert node.state.role is Role.CANDIDATE
 
@@ -108,8 +108,8 @@ def stand(group: Group, name: str) -> None:
 def lead(group: Group, name: str = "n1") -> None:
     """Let `name` lead, with all that it says in flight."""
     stand(group, name)
-    for peer in list(group[name].peers)[: len(group.names) // 2]:
-        group.say(peer, name, VoteResponse(term=group[name].term, asked=group[name].term, is_granted=True))
+    for peer in list(group[name].roster.peers)[: len(group.names) // 2]:
+        group.say(peer, name, VoteResponse(term=group[name].raft.term, asked=group[name].raft.term, is_granted=True))
     assert group[name].state.role is Role.LEADER
 
 
@@ -180,7 +180,7 @@ def test_3_4_follower_stays_one_while_it_hears_the_leader() -> None:
     group.elect()
     group.advance(5.0)
     assert [group[name].state.role for name in group.names] == [Role.LEADER, Role.FOLLOWER, Role.FOLLOWER]
-    assert group["n1"].term == 1
+    assert group["n1"].raft.term == 1
 
 
 def test_3_4_follower_stands_when_it_hears_nothing() -> None:
@@ -192,7 +192,7 @@ def test_3_4_follower_stands_when_it_hears_nothing() -> None:
 def test_3_4_candidate_asks_all_others_for_their_votes() -> None:
     group = free_group(5)
     node = group["n1"]
-    node._election_timer.at = group.now
+    node.raft.timer.at = group.now
     group.do("n1", lambda node, now: node.tick(now))
     group.take()
     for peer in ("n2", "n3"):
@@ -282,7 +282,7 @@ def test_3_4_candidates_retry_a_split_vote_at_random_times() -> None:
 def test_3_4_second_leader_of_a_term_is_not_believed() -> None:
     group = Group(3)
     group.elect()
-    ready = group.say("n2", "n1", append(group["n1"].term))
+    ready = group.say("n2", "n1", append(group["n1"].raft.term))
     assert ready == Ready()
     assert group["n1"].state.role is Role.LEADER
 
@@ -298,7 +298,7 @@ def test_3_5_leader_appends_and_sends_before_it_has_saved() -> None:
     group.do("n1", lambda node, now: node.tick(now))
     ready = group.say("n2", "n1", VoteResponse(term=2, asked=2, is_granted=True))
     early.append(ready)
-    assert ready.entries == group["n1"]._log.between(0, 9)
+    assert ready.entries == group["n1"].raft.log.between(0, 9)
     sent = [outgoing.message for outgoing in ready.early if isinstance(outgoing.message, AppendEntries)]
     assert [message.entries for message in sent] == [ready.entries] * 2
     assert not [outgoing for outgoing in ready.messages if isinstance(outgoing.message, AppendEntries)]
@@ -413,11 +413,11 @@ def test_3_6_2_leader_counts_only_entries_of_its_own_term() -> None:
     lead(group)
     node = group["n1"]
     for name in ("n2", "n3"):
-        group.say(name, "n1", AppendResponse(term=node.term, round=1, matched=2))
-    assert node._log.commit == 0
+        group.say(name, "n1", AppendResponse(term=node.raft.term, round=1, matched=2))
+    assert node.raft.log.commit == 0
     for name in ("n2", "n3"):
-        group.say(name, "n1", AppendResponse(term=node.term, round=1, matched=3))
-    assert node._log.commit == 3
+        group.say(name, "n1", AppendResponse(term=node.raft.term, round=1, matched=3))
+    assert node.raft.log.commit == 3
 
 
 def test_3_6_2_leaders_own_copy_counts_only_when_it_is_saved() -> None:
@@ -433,11 +433,11 @@ def test_3_6_2_leaders_own_copy_counts_only_when_it_is_saved() -> None:
     assert node.state.role is Role.CANDIDATE  # its own vote is not on disk
     vote = Ready(hard_state=HardState(term=2, vote="n1", promise_seconds=P))
     ready = node.saved(vote, now)
-    assert node._leader is not None
+    assert node.raft.leader is not None
     node.receive_messages(Process(name="n2", incarnation=1), (AppendResponse(term=2, round=1, matched=1),), now)
-    assert node._log.commit == 0  # one of three has it
+    assert node.raft.log.commit == 0  # one of three has it
     node.saved(ready, now)
-    assert node._log.commit == 1
+    assert node.raft.log.commit == 1
 
 
 # 3.8 Persisted state
@@ -538,10 +538,10 @@ def test_3_10_late_request_to_stand_does_nothing() -> None:
     group.elect("n2")
     group.heal()
     group.advance(0.2)
-    term = group["n2"].term
+    term = group["n2"].raft.term
     assert group.say("n1", "n3", late) == Ready()
     group.advance(1.0)
-    assert (group.leaders, group["n2"].term) == (["n2"], term)
+    assert (group.leaders, group["n2"].raft.term) == (["n2"], term)
 
 
 def test_3_10_next_successor_stands_when_the_first_dies() -> None:
@@ -589,7 +589,7 @@ def test_4_1_member_is_in_effect_as_soon_as_it_is_in_the_log() -> None:
     assert [len(group[name].members) for name in ("n1", "n2")] == [4, 5]
     group.stabilize()
     assert [len(group[name].members) for name in ("n1", "n2")] == [4, 4]
-    assert group["n2"]._quorum == 3
+    assert group["n2"].roster.quorum == 3
     group.advance(1.0)
     assert group.holders == ["n1"]
 
@@ -638,7 +638,7 @@ def test_4_1_member_change_waits_for_the_longest_promise() -> None:
     assert group["n1"].move("g", "n2", group.now) == ""
     group.advance(P)
     group.blocked |= {("n1", "n2"), ("n2", "n1")}
-    offers = group["n2"].offers.offers
+    offers = group["n2"].roster.offers.offers
     group.do("n2", lambda node, now: node.offer(offers, now, promise_seconds=0.5))
     group.advance(0.040)
     assert group.holders == ["n2"]
@@ -655,7 +655,7 @@ def test_holder_with_longer_promises_is_succeeded_later() -> None:
     """Whatever else the timing says: a machine without a fence."""
     group = Group(3)
     group.elect()
-    offers = group["n1"].offers.offers
+    offers = group["n1"].roster.offers.offers
     group.do("n1", lambda node, now: node.offer(offers, now, promise_seconds=0.5))
     group.advance(1.0)
     assert group.holders == ["n1"]
@@ -686,7 +686,7 @@ def test_4_1_member_that_was_removed_can_be_added_and_catches_up() -> None:
     assert change(group, "n3", is_removal=False) == ""
     group.advance(2 * P)
     assert [group[name].members for name in group.names] == [("n1", "n2", "n3")] * 3
-    assert group["n3"]._log.commit == group["n1"]._log.commit
+    assert group["n3"].raft.log.commit == group["n1"].raft.log.commit
 
 
 def test_4_1_groups_leave_a_member_before_it_is_removed() -> None:
@@ -739,7 +739,7 @@ def test_4_1_holder_ignores_voters_that_know_newer_members() -> None:
     group.advance(0.1)
     until = group.lease("n1")
     for voter in ("n2", "n3"):
-        answer = PromiseResponse(round=group["n1"]._holder.round, incarnation=1, members_index=99)
+        answer = PromiseResponse(round=group["n1"].leases.holder.round, incarnation=1, members_index=99)
         group.now = until - 0.001
         group.say(voter, "n1", answer)
     assert group.lease("n1") == until
@@ -799,7 +799,7 @@ def test_4_2_3_voter_refuses_while_it_hears_a_leader() -> None:
     assert isinstance(outgoing.message, VoteResponse)
     assert not outgoing.message.is_granted
     assert 0 < outgoing.message.wait_seconds <= P
-    assert group["n2"].term == 1
+    assert group["n2"].raft.term == 1
 
 
 def test_4_2_3_leader_refuses_votes_while_it_is_heard() -> None:
@@ -816,7 +816,7 @@ def test_4_2_3_member_ignores_strangers() -> None:
     question = PreVoteRequest(term=9, last_index=0, last_term=0, fitness=100, rank=0)
     for message in (vote_request(9), append(9), question, Goodbye()):
         assert group.say("n9", "n1", message) == Ready()
-    assert group["n1"].term == 1
+    assert group["n1"].raft.term == 1
 
 
 # 5 Log compaction
@@ -825,7 +825,7 @@ def test_4_2_3_member_ignores_strangers() -> None:
 def much(group: Group) -> None:
     """Let the leader n1 decide so much that a snapshot is made."""
     for _ in range(MOST_COMMITTED_ENTRIES):
-        group["n1"]._propose(NoOp(), group.now)
+        group["n1"].placing.propose(NoOp(), group.now)
     group.advance(1.0)
 
 
@@ -834,7 +834,7 @@ def test_5_1_log_that_has_become_long_is_replaced_by_its_state() -> None:
     group.elect()
     much(group)
     for name in group.names:
-        log = group[name]._log
+        log = group[name].raft.log
         assert log.snapshot.index >= MOST_COMMITTED_ENTRIES
         assert len(log.between(0, 10**6)) < MOST_COMMITTED_ENTRIES
         assert log.snapshot.state.placements["g"].process.name == "n1"
@@ -853,7 +853,7 @@ def test_5_3_follower_that_is_behind_the_snapshot_gets_it_whole() -> None:
         group.advance(0.01, delivers=False)
         group.deliver(flying for flying in group.take() if not isinstance(flying.message, InstallSnapshot))
         assert group.now < 5.0
-        if group["n1"]._leader is not None and group["n1"]._leader.followers["n3"].next_index <= 2:
+        if group["n1"].raft.leader is not None and group["n1"].raft.leader.followers["n3"].next_index <= 2:
             break
     group.take()
     group.advance(1.0)
@@ -899,7 +899,7 @@ def test_6_2_leader_steps_down_without_a_majority() -> None:
             seen.append(group.holders)
     assert seen == [["n1"], [], ["n3"]]
     assert group.leaders == ["n3"]
-    assert group["n1"].term == group["n2"].term == 1  # their pre-votes raise no term
+    assert group["n1"].raft.term == group["n2"].raft.term == 1  # their pre-votes raise no term
 
 
 def test_6_2_leader_that_was_frozen_notices_before_anything_else() -> None:
@@ -922,7 +922,7 @@ def test_6_4_leader_begins_with_an_entry_that_decides_nothing() -> None:
     """Without it a leader that decides nothing would not know what is committed."""
     group = free_group()
     lead(group)
-    assert group["n1"]._log.between(0, 1) == (entry(2, 1),)
+    assert group["n1"].raft.log.between(0, 1) == (entry(2, 1),)
 
 
 # 6.4.1 Leases; those of a holder, who need not lead
@@ -947,16 +947,16 @@ def test_6_4_1_lease_counts_from_before_the_round_was_sent() -> None:
 
 def test_9_6_pre_vote_changes_no_term_on_either_side() -> None:
     group = free_group()
-    group["n1"]._election_timer.at = group.now
+    group["n1"].raft.timer.at = group.now
     group.do("n1", lambda node, now: node.tick(now))
     group.deliver(group.take(to="n2"))
-    assert group["n1"].term == group["n2"].term == 1
+    assert group["n1"].raft.term == group["n2"].raft.term == 1
     assert group.persisted == []
 
 
 def test_9_6_candidate_with_the_newer_log_goes_first() -> None:
     group = free_group()
-    group["n1"]._election_timer.at = group.now
+    group["n1"].raft.timer.at = group.now
     group.do("n1", lambda node, now: node.tick(now))
     before = group["n1"].state.role
     group.take()
@@ -975,7 +975,7 @@ def test_9_6_returning_follower_does_not_unseat_the_leader() -> None:
     group.heal()
     group.advance(1.0)
     assert group.leaders == group.holders == ["n1"]
-    assert {group[name].term for name in group.names} == {1}
+    assert {group[name].raft.term for name in group.names} == {1}
 
 
 def test_9_6_returning_follower_would_unseat_it_without_pre_vote() -> None:
@@ -984,12 +984,12 @@ def test_9_6_returning_follower_would_unseat_it_without_pre_vote() -> None:
     group.elect()
     group.cut_off("n3")
 
-    group["n3"]._stand = group["n3"]._start_election
+    group["n3"].raft._stand = group["n3"].raft._start_election
     group.advance(2.0)
-    assert group["n3"].term > 1
+    assert group["n3"].raft.term > 1
     group.heal()
     group.advance(1.0)
-    assert group["n1"].term > 1
+    assert group["n1"].raft.term > 1
     assert len(group.leaders) == 1
 
 
@@ -1005,7 +1005,7 @@ def test_9_6_pre_vote_is_refused_by_who_knows_a_newer_term() -> None:
 
 def test_9_6_candidate_repeats_its_question_with_a_newer_term() -> None:
     group = free_group()
-    group["n1"]._election_timer.at = group.now
+    group["n1"].raft.timer.at = group.now
     group.do("n1", lambda node, now: node.tick(now))
     group.take()
     group.say("n2", "n1", PreVoteResponse(term=5, asked=2, is_granted=False))

@@ -35,7 +35,7 @@ class UpgradingWorld(World):
         self.upgrades = 0
 
     def _upgrade(self, machine: Machine) -> None:
-        self._do(machine, lambda node, now: node.lengthen(HELD_SECONDS, now))
+        self.do(machine, lambda node, now: node.lengthen(HELD_SECONDS, now))
         self.at(self.now + 0.02, partial(self._replace_node, machine, machine.incarnation))
 
     def _replace_node(self, machine: Machine, incarnation: int) -> None:
@@ -58,7 +58,7 @@ class UpgradingWorld(World):
         self.upgrades += 1
         self._note(machine, "is another version")
         self._freeze(machine, self.rng.choice((0.001, 0.1, 0.5, 1.0)))  # its start
-        self._do(machine, self._become(machine))  # which ends the long promises
+        self.do(machine, self._become(machine))  # which ends the long promises
 
 
 @pytest.mark.anyio
@@ -75,8 +75,8 @@ async def test_member_hands_nothing_over_while_it_saves() -> None:
 async def test_refused_upgrade_keeps_promises_of_the_unfenced() -> None:
     rig = Rig()
     async with handing_over(rig.driver, Latest(rig.node.state), rig.clock, b"s", 8.0, partial(max, 0.5)):
-        assert rig.node.promise_seconds > 8.0
-    assert rig.node.promise_seconds == 0.5
+        assert rig.node.leases.holder.promise_seconds > 8.0
+    assert rig.node.leases.holder.promise_seconds == 0.5
 
 
 def test_upgrades_break_no_invariant() -> None:

@@ -202,9 +202,9 @@ class RaftElection:
 
         def leave(node: Node, now: float) -> Ready:
             ready = node.offer(offers, now, is_leaving=True, request=request, promise_seconds=promise_seconds)
-            if node.state.role is Role.LEADER:
-                passes_vote.set(node.passes_vote(now))
-                kept.set(node.held_by_me)
+            if node.member_changes is not None and node.placing is not None:  # it leads
+                passes_vote.set(node.member_changes.passes_vote(now))
+                kept.set(node.placing.placer.count_kept(self._process.name))
             return ready
 
         with self._leader_requests.asked(lambda answer: kept.set(getattr(answer, "kept", None))) as request:
@@ -296,7 +296,7 @@ class RaftElection:
         """Take what the node is now, after everything that happened to it."""
         before = self._state.value
         if before is not None and state.until > before.until and self._driver is not None:
-            asked_at = self._driver.node.find_request_time(state.until)
+            asked_at = self._driver.node.leases.holder.find_request_time(state.until)
             if asked_at is not None:
                 self._renewals.add(self._clock.now() - asked_at)
         if before is None or (state.role, state.term, state.leader) != (before.role, before.term, before.leader):
@@ -399,7 +399,7 @@ class RaftElection:
         if self._inheritance.may_be_up(group):
             await self._inheritance.wait_until_down(group)
         elif candidate is not None and self._driver is not None:
-            await candidate.withdrawn(self._driver.node.promise_seconds)  # a lease is shorter
+            await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
         """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
@@ -414,7 +414,7 @@ class RaftElection:
         has_successor = node.has_successor(self._clock.now())
         self._driver.do(Node.resign)
         until = current_time() + SUCCESSOR_PROMISES * node.timing.promise_seconds
-        while has_successor and node.has_standing_peer and current_time() < until:  # all may stop together
+        while has_successor and node.roster.has_standing_peer and current_time() < until:  # all may stop together
             with move_on_after(GATHER_SECONDS):
                 await self._state.wait_until(lambda it: it is not None and it.leader not in (None, self._process.name))
                 return

@@ -52,7 +52,7 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
     :raises ElectionError: naming a remedy.
     """
     own, voters = node.process.name, len(node.members)
-    if not node.is_member or voters - len(silent) > voters // 2 + 1:
+    if not node.roster.is_member or voters - len(silent) > voters // 2 + 1:
         return
     for group, placement in node.state.agreed.placements.items():
         if (holder := placement.process.name) != own:  # also a silent one: it may only be late

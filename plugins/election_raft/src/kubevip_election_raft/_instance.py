@@ -104,7 +104,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 warnings=rotation.warnings if rotation is not None else (),
                 digest=host.config_digest(),
                 finds_itself=finds_itself,
-                is_unfenced=lambda: election.unfenced_seconds > node.holding_timing.promise_seconds,
+                is_unfenced=lambda: election.unfenced_seconds > node.leases.holding_timing.promise_seconds,
             ),
             explain=lambda: why_nobody_leads(node, silent_members(node, transport, clock.now())),
             secret=lambda: will.secret,
@@ -113,8 +113,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             before=before,
         )
         departure = Departure()
-        peers = {name: endpoints[name] for name in node.peers}
-        other_voters = {name: endpoints[name] for name in node.other_voters}
+        peers = {name: endpoints[name] for name in node.roster.peers}
+        other_voters = {name: endpoints[name] for name in node.roster.other_voters}
         will = LastWill(host.will, identity.own, None if before is None else before.secret)
 
         def meet(sender: Process, introduction: Introduction, source: str) -> None:
@@ -138,8 +138,8 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             rng=rng,
             digest=host.config_digest,
             superseded=departure.note_epoch,
-            introduce=node.introduce_to,
-            object_to=node.object_to,
+            introduce=node.roster.introduce_to,
+            object_to=node.roster.object_to,
             met=meet,
             seal=will.seal,
             listed=endpoints_of(listed),
@@ -165,13 +165,13 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             if not is_known():  # others are members now
                 (voters, guests), known = known, (node.records, node.guests)
                 endpoints.update(endpoints_of((*node.records, *node.guests.values())) | here)
-                will.address_to({name: endpoints[name] for name in node.other_voters})
+                will.address_to({name: endpoints[name] for name in node.roster.other_voters})
                 if node.records is not voters:
                     logger.info("members=%s", ",".join(node.members))
                 for name in sorted(node.guests.keys() ^ guests.keys()):
                     logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
             leaving = [it.name for it in agreed if it.name not in node.members and it.name != process.name]
-            transport.set_peers({name: endpoints[name] for name in (*node.peers, *leaving)})
+            transport.set_peers({name: endpoints[name] for name in (*node.roster.peers, *leaving)})
 
         def send(messages: Sequence[Outgoing]) -> None:
             if not is_known():
@@ -215,7 +215,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 while True:
                     before, applied = applied, await wanted.wait_for_change(applied)
                     if applied.members != before.members:
-                        node.introductions.listed = applied.records
+                        node.roster.introductions.listed = applied.records
                         transport.set_listed(endpoints_of(applied.records))
                         listen()
                     if applied.timing != before.timing:
@@ -241,14 +241,14 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 places = meeting.endpoints(config.port)
                 tg.start_soon(watch_for_others, places, identity, keys.keyring, node, departure)
                 tg.start_soon(locator.run, places)
-            logger.info("member=%s of=%s term=%d", process.name, ",".join(members), node.term)
+            logger.info("member=%s of=%s term=%d", process.name, ",".join(members), node.raft.term)
             yield election
             tg.cancel_scope.cancel()
 
 
 def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
     """Return when each of the other voters was heard last; a guest is none of those that count."""
-    return {name: transport.heard_at(name) for name in node.other_voters} if node.is_member else {}
+    return {name: transport.heard_at(name) for name in node.roster.other_voters} if node.roster.is_member else {}
 
 
 def endpoints_of(records: Iterable[MemberRecord]) -> dict[str, Endpoint]:

@@ -161,7 +161,9 @@ class LeaderRequests:
         """
         assert self.driver is not None  # only a running member is asked
         node = self.driver.node
-        record = next((record for record in (*node.records, *node.introductions.listed) if record.name == name), None)
+        record = next(
+            (record for record in (*node.records, *node.roster.introductions.listed) if record.name == name), None
+        )
         if record is None:
             members = ", ".join(node.members)
             raise ElectionError(
@@ -198,7 +200,7 @@ class LeaderRequests:
 
     @property
     def _membership(self) -> Membership | None:
-        return self.driver.node.membership if self.driver is not None else None
+        return self.driver.node.roster.membership if self.driver is not None else None
 
     # Asking
 

@@ -1,27 +1,55 @@
-"""Adds and removes members as leader: those that vote one at a time (Raft thesis 4.1), guests at any time."""
+"""Adds and removes members as leader: voters one at a time (Raft thesis 4.1), guests at any time.
+
+In a group that organizes itself, a machine that asks and has proven its name becomes a guest, and `quorum` decides
+which of all members vote. A group whose members stand in a file does neither.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from attrs import evolve
 
+from kubevip_election_raft._consensus.choices import quorum
 from kubevip_election_raft._consensus.placing import Placing
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
-from kubevip_election_raft._consensus.values.entries import MemberRecord, SetGuests, SetMembers
+from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values.entries import MemberRecord, NoOp, SetGuests, SetMembers
 from kubevip_election_raft._consensus.values.messages import MembersResponse
 
 
-class MemberChanges(Placing):
-    """A member that keeps the list of all, as leader."""
+class MemberChanges:
+    """Keeps the list of members for the time of one leadership.
 
-    _noted: tuple[object, ...] = ()  # the facts about the members that are in the log, or on their way there
+    :param resign: ends that leadership, given the reason and the time.
+    """
 
-    def change_members(
-        self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False
-    ) -> MembersResponse:
-        """Add or remove one member, as leader (Raft thesis 4.1); the answer says why not, and whether to ask again.
+    def __init__(
+        self,
+        leader: Leader,
+        roster: Roster,
+        placing: Placing,
+        voter: Voter,
+        patience: quorum.Patience,
+        resign: Callable[[str, float], None],
+    ) -> None:
+        self._leader, self._roster, self._placing, self._voter = leader, roster, placing, voter
+        self._patience, self._resign = patience, resign
+        self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
+        self._review_at = -math.inf
+        self._admitted_count = -1  # of the introductions, when it was looked last who asks to be let in
+
+    def propose_first_entry(self, now: float) -> None:
+        """Begin the term with the members as they are heard, or with an empty entry if the log has them so."""
+        records = self._voters_as_heard(now)
+        is_first = self._leader.log.members()[0] == 0 and any(it.birth for it in records)  # joiners have to know
+        is_new = is_first or records != self._roster.records
+        self._placing.propose(SetMembers(members=records) if is_new else NoOp(), now)
+
+    def change(self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False) -> MembersResponse:
+        """Add or remove one member; the answer says why not, and whether to ask again.
 
         :param stays: a member that is removed from the voters stays as a guest.
 
@@ -29,119 +57,192 @@ class MemberChanges(Placing):
         so that no lease is left that counts on the members before it. The voters that committed it said how long that
         is: a lease needs the promise of one of them at least, also that of a holder that this leader never heard.
         """
-        leader = self._leader
-        if leader is None:
-            refusal = f"{self.process.name} does not lead"  # any more: the caller will soon hear who does
-            return MembersResponse(request=0, refusal=refusal, wait_seconds=self.timing.ask_seconds)
-        if is_removal and member.name in self._leaving_members and self._moves_in_parts(now):
+        name, leader, roster, timing = member.name, self._leader, self._roster, self._leader.timing
+        is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # a part of its groups may be
+        if is_removal and name in self._placing.leaving_members and is_moving:
             return self._groups_first
-        if is_removal and member.name in self.guests:
-            return self._remove_guest(member.name, now)
-        if is_removal == (member.name not in self.members):
-            refusal = f"{member.name} is {'no' if is_removal else 'a'} member already"
-            return MembersResponse(request=0, refusal=refusal, is_so=True)
-        if is_removal and len(self.members) == 1:
-            return MembersResponse(request=0, refusal=f"{member.name} is the last member")
+        if is_removal and name in roster.guests:
+            return self._remove_guest(name, now)
+        if is_removal == (name not in roster.members):
+            return evolve(refuse(f"{name} is {'no' if is_removal else 'a'} member already"), is_so=True)
+        if is_removal and len(roster.members) == 1:
+            return refuse(f"{name} is the last member")
         longest_promise = max(self._voter.longest_seconds, leader.longest_promise_seconds)
-        due = self._members_since + longest_promise
-        if now < due or self._log.members()[0] > self._log.commit:
-            wait = min(max(due - now, self.timing.ask_seconds), longest_promise)
-            return MembersResponse(
-                request=0, refusal="another change of the members is still under way", wait_seconds=wait
-            )
-        if is_removal and member.name == self.process.name:
-            why = "gives its vote to another member" if stays else "is removed"
-            self._resign(self._successors_by_log(leader, now), f"{member.name} {why}", now)
-            return MembersResponse(
-                request=0, refusal="another member has to lead first", wait_seconds=self.timing.promise_seconds
-            )
-        if is_removal and not stays and member.name not in self._leaving_members:
-            self._leaving_members.add(member.name)  # its groups move elsewhere first
-            self._place_and_tell(now)
+        due = leader.members_since + longest_promise
+        if now < due or leader.log.members()[0] > leader.log.commit:
+            wait = min(max(due - now, timing.ask_seconds), longest_promise)
+            return refuse("another change of the members is still under way", wait)
+        return self._remove_voter(name, now, stays=stays) if is_removal else self._add_voter(member, now)
+
+    def _remove_voter(self, name: str, now: float, *, stays: bool) -> MembersResponse:
+        if name == self._roster.process.name:
+            self._resign("gives its vote to another member" if stays else "is removed", now)
+            return refuse("another member has to lead first", self._leader.timing.promise_seconds)
+        if not stays and name not in self._placing.leaving_members:
+            self._placing.leaving_members.add(name)
+            self._placing.place_and_send(now)
             return self._groups_first
-        if not is_removal and member.name in self.guests and not leader.has_just_answered(member.name, now):
-            leader.ask_again(member.name)  # the others may need its vote from the next moment on
-            return MembersResponse(
-                request=0, refusal=f"{member.name} does not answer", wait_seconds=self.timing.heartbeat_seconds
-            )
-        if not is_removal and member.name in self.guests and not leader.followers[member.name].has_caught_up:
-            leader.ask_again(member.name)  # 4.2.1; without a log it might never learn that it has a vote
-            return MembersResponse(
-                request=0, refusal=f"{member.name} has to catch up first", wait_seconds=self.timing.heartbeat_seconds
-            )
-        members = tuple(record for record in self.records if record.name != member.name)
-        if not is_removal:
-            guest = self.guests.get(member.name)  # a guest votes from now on
-            heard = self.peers[member.name].process if guest is not None else None
-            birth = heard.birth if heard is not None else member.birth or self.introductions.disk_id_of(member, now)
-            members = (*members, evolve(guest or member, birth=birth))
-        unborn = [record.name for record in members if not record.birth]
-        if self.process.birth and len(members) - len(unborn) <= len(members) // 2:
-            return MembersResponse(
-                request=0,
-                refusal=f"{', '.join(unborn)} does not answer yet, and the others are no majority: start it first",
-                wait_seconds=self.timing.promise_seconds,
-            )
-        self._leaving_members.discard(member.name)
-        guests = tuple(record for record in self.records if record.name == member.name) if stays else ()
-        self._propose(SetMembers(members=members, guests=guests), now)
-        self._place(now)
-        self._beat(leader, now)
+        members = tuple(record for record in self._roster.records if record.name != name)
+        guests = tuple(record for record in self._roster.records if stays and record.name == name)
+        return self._set_voters(name, SetMembers(members=members, guests=guests), now)
+
+    def _add_voter(self, member: MemberRecord, now: float) -> MembersResponse:
+        name, leader, roster = member.name, self._leader, self._roster
+        guest = roster.guests.get(name)
+        # The others may need its vote from the next moment on; without a log it might never learn of that (4.2.1).
+        if guest is not None and not (leader.has_just_answered(name, now) and leader.followers[name].has_caught_up):
+            leader.ask_again(name)
+            why = "has to catch up first" if leader.has_just_answered(name, now) else "does not answer"
+            return refuse(f"{name} {why}", leader.timing.heartbeat_seconds)
+        heard = roster.peers[name].process if guest is not None else None
+        birth = heard.birth if heard is not None else member.birth or roster.introductions.disk_id_of(member, now)
+        return self._set_voters(name, SetMembers(members=(*roster.records, evolve(guest or member, birth=birth))), now)
+
+    def _set_voters(self, changed: str, command: SetMembers, now: float) -> MembersResponse:
+        unheard, count = [record.name for record in command.members if not record.birth], len(command.members)
+        if self._roster.process.birth and count - len(unheard) <= count // 2:
+            why = f"{', '.join(unheard)} does not answer yet, and the others are no majority: start it first"
+            return refuse(why, self._leader.timing.promise_seconds)
+        self._placing.leaving_members.discard(changed)
+        self._placing.propose(command, now)
+        self._placing.place(now)
+        self._leader.beat(now)
         return MembersResponse(request=0)
+
+    @property
+    def _groups_first(self) -> MembersResponse:
+        return refuse("its groups have to move to others first", self._leader.timing.promise_seconds)
 
     # Guests
 
     def add_guests(self, guests: Iterable[MemberRecord], now: float) -> str:
-        """Add members that do not vote, as leader; return why not, or "". Nobody has to wait for it.
+        """Add members that do not vote; return why not, or "". Nobody has to wait for it.
 
-        The first one is refused while somebody votes who does not know what a guest is.
+        The first one is refused while a voter runs a release that knows no guests.
         """
-        if self._leader is None:
-            return f"{self.process.name} does not lead"
-        outdated = [name for name in self.other_voters if not self.introductions.knows_guests(name)]
-        if outdated and not self.guests:
+        roster = self._roster
+        outdated = [name for name in roster.other_voters if not roster.introductions.knows_guests(name)]
+        if outdated and not roster.guests:
             return f"{', '.join(outdated)} has to run this release first: it may not know members that do not vote"
-        new = tuple(record for record in guests if record.name not in self.members)
-        if new:
-            self._propose(SetGuests(guests=new), now)
-            self._beat(self._leader, now)
+        if new := tuple(record for record in guests if record.name not in roster.members):
+            self._placing.propose(SetGuests(guests=new), now)
+            self._leader.beat(now)
         return ""
 
     def _remove_guest(self, name: str, now: float) -> MembersResponse:
-        assert self._placer is not None
-        if name not in self._leaving_members:
-            self._leaving_members.add(name)
-            if self._placer.held[name]:
-                self._place_and_tell(now)
-                return self._groups_first
-        self._leaving_members.discard(name)
-        self._propose(SetGuests(removed=(name,)), now)
-        self._place_and_tell(now)
+        placing = self._placing
+        if name not in placing.leaving_members and placing.placer.held[name]:
+            placing.leaving_members.add(name)
+            placing.place_and_send(now)
+            return self._groups_first
+        placing.leaving_members.discard(name)
+        placing.propose(SetGuests(removed=(name,)), now)
+        placing.place_and_send(now)
         return MembersResponse(request=0)
 
-    def _moves_in_parts(self, now: float) -> bool:
-        """Return whether groups wait for a later part, or the last part may still be on its way."""
-        return self._placer is not None and now < self._placer.next_part_at + self.timing.promise_seconds
+    # Disks and addresses
 
-    @property
-    def _groups_first(self) -> MembersResponse:
-        return MembersResponse(
-            request=0, refusal="its groups have to move to others first", wait_seconds=self.timing.promise_seconds
+    def record_disks(self, now: float) -> None:
+        """Write down which machine a member is, when it is heard for the first time, and where, when it has moved."""
+        roster, peers, log = self._roster, self._roster.peers, self._leader.log
+        since, long_since = now - self._leader.timing.promise_seconds, now - GUEST_SILENCE_SECONDS
+        heard = [peers[name].process if peers[name].heard_at >= since else None for name in roster.other_voters]
+        heard += [peers[name].process if peers[name].heard_at >= long_since else None for name in roster.guests]
+        facts = (roster.records, roster.introductions.count, roster.introductions.have_stayed(now), heard)
+        if facts == self._recorded:  # at rest
+            return
+        if changed := self._find_changed_guests(now):
+            self._placing.propose(SetGuests(guests=changed), now)
+        if self._leader.members_since == math.inf or log.members()[0] > log.commit:
+            return  # one change at a time
+        self._recorded = facts
+        if (records := self._voters_as_heard(now)) != roster.records:
+            self._placing.propose(SetMembers(members=records), now)
+
+    def _voters_as_heard(self, now: float) -> tuple[MemberRecord, ...]:
+        """Return the voters, with the disks of those that were heard, and the addresses of those that are heard now."""
+        roster, records = self._roster, list[MemberRecord]()
+        for record in roster.records:
+            peer = roster.peers.get(record.name)  # None: this leader
+            process = roster.process if peer is None else peer.process
+            if process is not None and record.birth == 0:
+                record = evolve(record, birth=process.birth)
+            is_there = peer is None or now - peer.heard_at <= self._leader.timing.promise_seconds
+            records.append(roster.introductions.located(record, process, now) if is_there else record)
+        return tuple(records)
+
+    def _find_changed_guests(self, now: float) -> tuple[MemberRecord, ...]:
+        """Return the guests that have another disk, or listen elsewhere, than the log says."""
+        roster, changed = self._roster, list[MemberRecord]()
+        for name, record in roster.guests.items():
+            peer = roster.peers[name]
+            if peer.process is not None and now - peer.heard_at <= GUEST_SILENCE_SECONDS:
+                heard = roster.introductions.located(evolve(record, birth=peer.process.birth), peer.process, now)
+                if heard != record:
+                    changed.append(heard)
+        return tuple(changed)
+
+    # A group that organizes itself
+
+    def organize(self, now: float) -> None:
+        """Admit the machines that ask, and make the next change of the voters; that may end this leadership."""
+        roster = self._roster
+        if not roster.most_voters:
+            return
+        if roster.introductions.count != self._admitted_count:
+            self._admitted_count = roster.introductions.count
+            self.add_guests(self._find_asking(now), now)
+        if now < self._review_at and not self.passes_vote(now):
+            return
+        self._review_at, change = now + self._patience.review_seconds, self._next_change(now)
+        if change is not None and (change.votes or self._has_majority_without(change.name, now)):
+            answer = self.change(MemberRecord(name=change.name), is_removal=not change.votes, stays=True, now=now)
+            self._review_at = now + (answer.wait_seconds or self._leader.timing.promise_seconds)
+
+    def passes_vote(self, now: float) -> bool:
+        """Return whether this leader is being stopped, and has to pass its vote on first: the group needs it."""
+        is_needed = self._roster.offers.is_leaving and self._roster.most_voters > 0
+        return is_needed and len(self._roster.members) < quorum.FEW and self._next_change(now) is not None
+
+    def _find_asking(self, now: float) -> list[MemberRecord]:
+        """Return the machines that ask to be members, and are who they say."""
+        asking = list[MemberRecord]()
+        for met in self._roster.introductions.newest(now):
+            name, said = met.process.name, met.introduction.guests or ()
+            record = next((record for record in said if record.name == name), None)
+            is_new = name not in self._roster.members and name not in self._roster.guests
+            if record is not None and is_new and met.source in ("", record.address):
+                asking.append(evolve(record, birth=met.process.birth, is_witness=False))
+        return asking
+
+    def _has_majority_without(self, name: str, now: float) -> bool:
+        """Return whether most of the other voters answer now. Else the group would stop when `name` loses its vote."""
+        own, others = self._roster.process.name, [voter for voter in self._roster.members if voter != name]
+        return sum(voter == own or self._leader.has_just_answered(voter, now) for voter in others) > len(others) // 2
+
+    def _next_change(self, now: float) -> quorum.Change | None:
+        members = [self._describe(record, now) for record in (*self._roster.records, *self._roster.guests.values())]
+        return quorum.next_change(members, self._roster.most_voters, self._patience)
+
+    def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
+        roster = self._roster
+        peer, follower = roster.peers.get(record.name), self._leader.followers.get(record.name)  # None: this leader
+        hung_since = follower.disk.hung_since if follower is not None else now  # a member cannot vote without its disk
+        away_seconds = now - min(peer.alive_at, hung_since) if peer is not None else 0.0
+        is_here = away_seconds < GUEST_SILENCE_SECONDS and record.name not in self._placing.leaving_members
+        offers = roster.offers if peer is None else peer.offers
+        return quorum.Member(
+            name=record.name,
+            votes=record.name not in roster.guests,
+            zone=record.zone,
+            is_control_plane=record.is_control_plane,
+            here_seconds=now - peer.here_since if peer is not None and is_here else 0.0,
+            away_seconds=away_seconds,
+            is_stopping=offers is not None and offers.is_leaving,
+            is_deleted=record.name in roster.deleted,
         )
 
-    def _record_disks(self, now: float) -> None:
-        """Write down which machine a member is, when it is heard for the first time, and where, when it has moved."""
-        since, long_since = now - self.timing.promise_seconds, now - GUEST_SILENCE_SECONDS
-        heard = [self.peers[name].process if self.peers[name].heard_at >= since else None for name in self.other_voters]
-        heard += [self.peers[name].process if self.peers[name].heard_at >= long_since else None for name in self.guests]
-        news = (self.records, self.introductions.count, self.introductions.have_stayed(now), heard)
-        if self._leader is None or news == self._noted:  # at rest
-            return
-        if changed := self._guests_as_heard(now):
-            self._propose(SetGuests(guests=changed), now)
-        if self._members_since == math.inf or self._log.members()[0] > self._log.commit:
-            return  # one change at a time
-        self._noted = news
-        records = self._as_heard(now)
-        if records != self.records:
-            self._propose(SetMembers(members=records), now)
+
+def refuse(why: str, wait_seconds: float = 0.0) -> MembersResponse:
+    """Return the refusal of a change of the members; with `wait_seconds` it is worth another request after that."""
+    return MembersResponse(request=0, refusal=why, wait_seconds=wait_seconds)

@@ -9,205 +9,258 @@ It reads no clock, opens no socket, draws chance from the `rng` that it is given
    before `saved`. Messages go in any order, each at most once; any of them may be lost;
 3. looks at `state` after each Ready: it holds each of `holdings` while its `until` lies ahead;
 4. withdraws what is in `leaving`, and calls `release` only when nothing of it is up any more.
+
+A node has these parts, each with its own state, and passes events between them:
+
+- the `Roster` knows the members, and `Raft` elects a leader among them and replicates the log;
+- the `Leases` ask for promises for the groups that the log places here, and give promises to others;
+- while it leads, `Placing` decides where groups go, and `MemberChanges` who the members are.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
-from itertools import groupby
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from random import Random
+from typing import assert_never
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.elector import OFFERS_PER_VOTE
-from kubevip_election_raft._consensus.receiver import Receiver
+from kubevip_election_raft._consensus.choices.quorum import PATIENCE
+from kubevip_election_raft._consensus.leases import Leases
+from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
+from kubevip_election_raft._consensus.placing import Placing
+from kubevip_election_raft._consensus.raft import OFFERS_PER_VOTE, Raft
 from kubevip_election_raft._consensus.state.introductions import Met
-from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.leader import Leader
+from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.overload import Overload
-from kubevip_election_raft._consensus.values.entries import Grant, Process
-from kubevip_election_raft._consensus.values.messages import (
-    Introduction,
-    MembersRequest,
-    Message,
-    MoveRequest,
-    Offer,
-    Offers,
-    PromiseRequest,
-    PromiseResponse,
-    Repeated,
+from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values import messages as wire
+from kubevip_election_raft._consensus.values.continuation import Continuation
+from kubevip_election_raft._consensus.values.entries import (
+    Command,
+    Entry,
+    GroupState,
+    MemberRecord,
+    Place,
+    Process,
+    Saved,
 )
-from kubevip_election_raft._consensus.values.ready import Ready, Role
-from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, Timing
+from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
+from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A leader at rest repeats its heartbeat for so long; then it looks at what the passing of time alone may change.
-REST_SECONDS = 0.5
+#: Nobody can have missed so many terms: at one a millisecond they take a month and a half.
+MOST_TERMS_AHEAD = 2**32
 
 
-class Node(Receiver):
+class Node:
     """The state machine of one member. Not thread-safe."""
 
-    _deadline: float | None = None  # None: to be worked out anew
+    def __init__(
+        self,
+        *,
+        process: Process,
+        members: Sequence[str],
+        timing: Timing,
+        saved: Saved,
+        rng: Random,
+        now: float,
+        stands_first: bool = False,
+        seeds: Sequence[MemberRecord] = (),
+        asks: bool = False,
+        own: MemberRecord | None = None,
+        most_voters: int = 0,
+    ) -> None:
+        """Start as a follower that keeps silent for one longest promise.
+
+        :param members: names of all voters in the order that all of them share, while the log names none.
+        :param saved: the state that the last run of this member left on its disk.
+        :param stands_first: stand before the others when the group forms; nothing more.
+        :param seeds: the details of `members` beyond their names.
+        :param asks: without state, vote only when it is known that no group exists (see `introductions`).
+        :param own: this member's own record, if it is not to be found in `seeds`: it asks to be a guest.
+        :param most_voters: so many vote at most in a group that organizes itself; 0: people say who votes.
+        """
+        log, hard_state = Log(saved.snapshot, saved.entries), evolve(saved.hard_state, birth=process.birth)
+        seeds = tuple(seeds) or tuple(MemberRecord(name=name) for name in members)
+        self.process, self.overload, self.patience = process, Overload(timing), PATIENCE
+        self.roster = Roster(process, log, seeds, asks=asks, own=own, most_voters=most_voters)
+        self.outbox = Outbox(saved.hard_state, log)  # a new disk id is saved with the first step
+        self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
+        self.raft = Raft(self.roster, log, self.voter, self.outbox, self, timing, rng)
+        self.leases = Leases(self.roster, log, self.voter, self.outbox, timing)
+        self.placing: Placing | None = None  # of leaders
+        self.member_changes: MemberChanges | None = None  # of leaders
+        self._awake_since = now
+        self._deadline: float | None = None  # None: to be worked out anew
+        self._shown: SoftState | None = None
+        self.raft.timer.position = [*members, process.name].index(process.name)
+        self.raft.timer.form(self.voter.silent_until, stands_first=stands_first)
+        self.raft.update_members()
+        self.leases.count_on_agreed_voters(now)
+
+    def continuation(self, now: float) -> Continuation:
+        """Return the state that the next version needs to go on as this member."""
+        holder = self.leases.holder
+        return Continuation(
+            process=self.process,
+            commit=self.raft.log.commit,
+            round=holder.round,
+            silent_until=self.voter.silent_until,
+            held_until=max(holder.until, 0.0),
+            promise_seconds=holder.promise_seconds,
+            offers=self.roster.offers,
+            released=holder.released,
+            promised=self.voter.promises.describe(now),
+        )
+
+    def resume(self, before: Continuation, now: float) -> None:
+        """Go on as the member that the previous version was. To be called first."""
+        self.voter.resume(before.promised, before.silent_until)
+        self.leases.holder.resume(before.round, before.released, before.promise_seconds)
+        self.raft.timer.form(max(before.silent_until, now) + self.timing.promise_seconds, stands_first=False)
+        self.roster.offers = before.offers
+        self.raft.timer.fitness = self.roster.own_fitness
+        self.raft.commit(before.commit, now)
+        self.leases.holder.note_all_held()
+
+    # State
+
+    @property
+    def state(self) -> SoftState:
+        """The state for the caller; the same object as long as nothing changes."""
+        shown, holder, raft, roster = self._shown, self.leases.holder, self.raft, self.roster
+        if (
+            shown is None
+            or not (shown.holdings is holder.holdings and shown.leaving is holder.leaving)
+            or not (
+                shown.agreed is raft.log.agreed and shown.members is roster.records and shown.guests is roster.guests
+            )
+            or (shown.until, shown.met) != (holder.until, roster.introductions.count)
+            or (shown.role, shown.leader, shown.term) != (raft.role, raft.leader_name, raft.term)
+        ):
+            shown = self._shown = SoftState(
+                role=raft.role,
+                term=raft.term,
+                leader=raft.leader_name,
+                holdings=holder.holdings,
+                leaving=holder.leaving,
+                until=holder.until,
+                agreed=raft.log.agreed,
+                members=roster.records,
+                guests=roster.guests,
+                met=roster.introductions.count,
+            )
+        return shown
 
     @property
     def deadline(self) -> float:
         """When `tick` wants to be called, if nothing else happens before."""
         if self._deadline is None:
-            self._deadline = self._find_deadline()
+            placing_at = self.placing.deadline if self.placing is not None else math.inf
+            self._deadline = min(self.leases.deadline, self.raft.deadline, placing_at)
         return self._deadline
 
-    def _find_deadline(self) -> float:
-        moment = min(self._cadence.ask_at(self._holder.beat_at), self._voter.promises.free_at)
-        if not self._voter.is_entitled:
-            moment = min(moment, self._found_at)
-        if self._leader is not None:
-            return min(moment, self._leader.beat_at, self._leader.ends_at, self._place_at)
-        if self._role is Role.FOLLOWER:
-            moment = min(moment, self._election_timer.due)
-            return min(moment, self._leader_lost_at) if self.guests else moment
-        is_waiting = self._role is Role.PRE_CANDIDATE and len(self._ballot.granted) + 1 >= self._quorum
-        return min(moment, self._ballot.ask_at, self._give_up_at, self._free_at if is_waiting else math.inf)
+    @property
+    def timing(self) -> Timing:
+        """The time spans in use: longer ones than configured while this member is overloaded."""
+        return self.raft.timing
+
+    @property
+    def members(self) -> tuple[str, ...]:
+        """The names of the voters."""
+        return self.roster.members
+
+    @property
+    def records(self) -> tuple[MemberRecord, ...]:
+        """The voters."""
+        return self.roster.records
+
+    @property
+    def guests(self) -> Mapping[str, MemberRecord]:
+        """The members that do not vote, by name."""
+        return self.roster.guests
 
     @property
     def epoch(self) -> int:
-        """The epoch that this member is of."""
-        return self._voter.hard_state.epoch
-
-    @property
-    def promise_seconds(self) -> float:
-        """For how long this member asks others to promise."""
-        return self._holder.promise_seconds
-
-    def find_request_time(self, until: float) -> float | None:
-        """Return when this member asked for the lease that ends at `until`; None if that round is forgotten."""
-        return self._holder.find_request_time(until)
-
-    @property
-    def held_by_me(self) -> int:
-        """The number of groups that stay with this leader although it leaves: nobody else takes them."""
-        return self._placer.count_kept(self.process.name) if self._placer is not None else 0
-
-    @property
-    def has_disk_on_probation(self) -> bool:
-        """Whether a save has hung, and the disk has not proven fast since."""
-        return self._outbox.is_on_probation
-
-    def has_hung_disk(self, now: float) -> bool:
-        """Return whether the save that is under way takes too long."""
-        return self._outbox.is_hung(now)
+        """The epoch of this member."""
+        return self.voter.hard_state.epoch
 
     def has_successor(self, now: float) -> bool:
-        """Return whether this member leads and somebody can succeed it."""
-        return self._leader is not None and bool(self._successors(now))
-
-    @property
-    def has_standing_peer(self) -> bool:
-        """Whether another voter would lead, by its last offers."""
-        return bool(self.peers.order_successors(self._possible_heirs, -math.inf, for_others=self._leads_for_others))
+        """Return whether this member leads and another one can succeed it."""
+        return self.raft.leader is not None and bool(self.raft.leader.successors(now))
 
     def promised_to(self, group: str, now: float) -> str | None:
         """Return the member to which this one has promised `group`."""
-        process = self._voter.promises.holder(group, now)
+        process = self.voter.promises.holder(group, now)
         return process.name if process is not None else None
 
     # Events
 
     def tick(self, now: float) -> Ready:
-        """Do what is due."""
-        self._expire_leases(now)
-        if self._leader is not None:
-            self._tick_as_leader(self._leader, now)
-            return self._finish_step(now, is_heartbeat=True)
-        self._found(now)
-        if self._role is Role.FOLLOWER:
-            if now >= self._election_timer.due:
-                self._stand(now)
-            elif now >= self._leader_lost_at:
-                self._follow(None, now)
-        elif now >= self._give_up_at and self._role is Role.CANDIDATE and self._outbox.is_saving:
-            self._give_up_at = now + self.timing.heartbeat_seconds  # its own vote may be the only one that it lacks
-        elif now >= self._give_up_at:
-            self._fail(now)
-        else:
-            self._ask(now)
+        """Take the steps that are due."""
+        self._begin_step(now)
+        leader, placing, member_changes = self.raft.leader, self.placing, self.member_changes
+        if leader is None or placing is None or member_changes is None:
+            self._found_group(now)
+            self.raft.tick(now)
+            return self._finish_step(now)
+        placing.tick(now)
+        if now >= leader.beat_at:
+            member_changes.record_disks(now)
+            leader.beat(now)
+            self.raft.compact()
+            self.raft.hand_over_if_unfit(leader, now)
+            if self.raft.leader is not None:
+                member_changes.organize(now)
+            self.leases.renew_with_heartbeat(now, is_own=True)
         return self._finish_step(now)
 
-    def _tick_as_leader(self, leader: Leader, now: float) -> None:
-        if self._silence_at is not None and now + self.timing.heartbeat_seconds >= self._silence_at:
-            self._silence_at = None  # those that were heard since it was worked out are silent later: no alarm for them
-        is_due = now >= leader.beat_at
-        if not (is_due and now < self._rests_until and now < self._place_at and self._repeat_beat(leader, now)):
-            if now >= self._place_at or (self._placer is not None and self._gone(now) != self._placer.gone):
-                self._place_and_tell(now)
-            if now < leader.beat_at:
-                return
-            self._record_disks(now)
-            self._beat(leader, now)
-            self._rests_until = now + REST_SECONDS
-            self._compact()
-            self._hand_over(now)
-        self._organize(now)
-        if self._holder.claims:  # both in one go, so that the machine wakes up once
-            self._holder.beat_at = min(self._holder.beat_at, now)
-
-    def receive_messages(self, sender: Process, messages: Iterable[Message], now: float) -> Ready:
+    def receive_messages(self, sender: Process, messages: Iterable[wire.Message], now: float) -> Ready:
         """Handle a batch of messages from `sender`, in any order, as one step: their consequences are drawn once.
 
         Messages from non-members are ignored.
         """
-        self._expire_leases(now)
+        self._begin_step(now)
         for message in messages:
-            self._handle(sender, message, now)
-            if not isinstance(message, Repeated):
-                self._rests_until = -math.inf
-        return self._finish_step(now, is_heartbeat=True)
+            self._receive(sender, message, now)
+        return self._finish_step(now)
 
-    def renew(self, sender: Process, request: PromiseRequest, now: float) -> PromiseResponse | None:
+    def renew(self, sender: Process, request: wire.PromiseRequest, now: float) -> wire.PromiseResponse | None:
         """Answer a request that repeats a granted one, as `receive_messages` would; None: call that instead.
 
-        Most of what a voter hears of guests is this. The answer may leave at once; state, disk and deadline stay.
+        Most messages of guests to a voter are such. The answer may leave at once; state, disk and deadline stay.
         """
-        peer = self.peers.get(sender.name)
-        if peer is None or peer.promised is not request.claims or now >= self.deadline or not self._is_known(sender):
+        peer = self.roster.peers.get(sender.name)
+        if peer is None or peer.process != sender or now >= self.deadline or not self.roster.is_known(sender):
             return None
-        if (peer.process is not sender and peer.process != sender) or self._is_back(sender):
-            return None
-        longest = min(self._voter.hard_state.promise_seconds, self._outbox.safe_promise_seconds)
-        if not peer.promise_seconds == request.seconds <= longest:
-            return None
-        response = self._voter.promise(sender, request, self._agreed.placements, now)
-        if response is None or response.refused:
-            return None
-        peer.heard_at = now
-        return response
+        is_back = self.placing is not None and sender.name in self.placing.placer.gone
+        return None if is_back else self.leases.prolong(sender, request, now)
 
-    def meet(self, process: Process, introduction: Introduction, now: float, source: str = "") -> Ready:
-        """Take how a member introduced itself, or somebody who wants to be one.
+    def meet(self, process: Process, introduction: wire.Introduction, now: float, source: str = "") -> Ready:
+        """Handle the introduction of a member, or of a machine that wants to be one.
 
         :param source: the address that it came from, unless its name was proven.
         """
-        self._expire_leases(now)
-        self._meet(Met(process=process, introduction=introduction, source=source, at=now), now)
+        self._begin_step(now)
+        self._on_introduction(Met(process=process, introduction=introduction, source=source, at=now), now)
         return self._finish_step(now)
 
     def saved(self, ready: Ready, now: float) -> Ready:
-        """Take note that what `ready` wanted to persist is on disk: only now it counts for a majority."""
-        self._expire_leases(now)
-        self._outbox.note_saved(ready, now)
-        own, self._own_answer = self._own_answer, None
-        if own is not None:
-            self._answer([(self.process, own)], now)
-        self._count_own(ready, now)
-        if self._leader is not None:
-            self._advance(self._leader, now)
+        """Note that the data of `ready` is on disk: only now it counts for a majority."""
+        self._begin_step(now)
+        self.outbox.note_saved(ready, now)
+        self.leases.on_saved(now)
+        self.raft.on_saved(ready.hard_state, now)
         return self._finish_step(now)
 
     def disconnected(self, peer: str, now: float) -> Ready:
-        """Take the hint that a connection with `peer` ended. It may have died, or not: no promise gets shorter."""
-        self._expire_leases(now)
-        if peer == self._leader_name and self._role is Role.FOLLOWER:
-            self._election_timer.hint(now, self._free_at)
-            if now >= self._election_timer.due:
-                self._stand(now)
+        """Note that a connection with `peer` ended. It may have died, or not: no promise gets shorter."""
+        self._begin_step(now)
+        self.raft.on_disconnected(peer, now)
         return self._finish_step(now)
 
     def suspended(self, now: float) -> Ready:
@@ -216,180 +269,275 @@ class Node(Receiver):
         Leadership ends as well.
         """
         self._awake_since = now
-        self._expire_leases(now)
-        self._holder.end_all(now)
-        if self._leader is not None:
-            self._follow(None, now)
-            self._election_timer.wait(now, 0)
+        self._begin_step(now)
+        self.leases.holder.end_all(now)
+        self.raft.step_down(now)
         return self._finish_step(now)
 
     # Requests of the owner
 
     def offer(
         self,
-        offers: Iterable[Offer],
+        offers: Iterable[wire.Offer],
         now: float,
         *,
         is_leaving: bool = False,
         request: int = 0,
         promise_seconds: float = 0.0,
     ) -> Ready:
-        """Say what this member would hold, and how fit it is for each.
+        """Set the groups that this member would hold, and how fit it is for each.
 
-        :param is_leaving: it is to keep only what nobody else takes.
+        :param is_leaving: it is to keep only the groups that nobody else takes.
         :param promise_seconds: how long promises to it are to be at least. Its holdings end when that gets longer.
         :param request: not 0: the leader answers with an OffersResponse that repeats it.
         """
-        self._expire_leases(now)
+        self._begin_step(now)
         self._awake_since = now  # a first offer moves its turn to stand into the past, which is no lateness
-        spent = self._find_spent(self._holder.released)
+        raft, roster, spent = self.raft, self.roster, self.leases.find_spent(self.leases.holder.released)
         marked = tuple(
             [it if it.spent == spent.get(it.group) else evolve(it, spent=spent.get(it.group)) for it in offers]
         )
-        if marked and not self.offers.offers:  # starting its groups kept it busy, which says nothing of holding them
+        if marked and not roster.offers.offers:  # starting its groups kept it busy, which says nothing of holding them
             self.overload.forget()
             self._note_lateness(0.0, now)
-        new = evolve(self.offers, offers=marked, is_leaving=is_leaving)
-        self._holder.ask_for_at_least(promise_seconds, now)
-        if new != self.offers:
-            self._replace_offers(new)
-        was_candidate = self._election_timer.is_candidate
-        self._election_timer.fitness = self._own_fitness
-        if self._leader is not None:
-            self._place_and_tell(now)
-        elif was_candidate and not self._election_timer.is_candidate and self._role is not Role.FOLLOWER:
-            self._fail(now)
-        if self._leader_name is not None and self._leader is None:
-            self._send_early((self._leader_name,), evolve(self.offers, request=request))
-        return self._finish_step(now)
-
-    def request(self, to: str, request: MoveRequest | MembersRequest, now: float) -> Ready:
-        """Pass a request to `to`, which is believed to lead."""
-        self._send_early((to,), request)
+        self.leases.holder.ask_for_at_least(promise_seconds, now)
+        self._set_offers(evolve(roster.offers, offers=marked, is_leaving=is_leaving))
+        was_candidate, raft.timer.fitness = raft.timer.is_candidate, roster.own_fitness
+        if self.placing is not None:
+            self.placing.place_and_send(now)
+        elif was_candidate and not raft.timer.is_candidate and raft.role is not Role.FOLLOWER:
+            raft.give_up(now)
+        elif raft.leader_name is not None:
+            self.outbox.send((raft.leader_name,), evolve(roster.offers, request=request))
         return self._finish_step(now)
 
     def release(self, groups: Iterable[str], now: float) -> Ready:
         """Give back the promises for `groups`: nothing of them is up any more."""
-        self._expire_leases(now)
-        if claims := self._holder.release(groups, now):
-            self._release_claims(claims, now)
-            released = [claim.group for claim in claims]
-            self._apply_placements(released, {}, now)  # they may have been placed here again meanwhile
-            if any(group in self.offers.by_group for group in self._find_spent(released)):
-                offered, seconds = self.offers.offers, self._holder.least_seconds
-                return self.offer(offered, now, is_leaving=self.offers.is_leaving, promise_seconds=seconds)
+        self._begin_step(now)
+        spent, offers = self.leases.find_spent(self.leases.release(groups, now)), self.roster.offers
+        if any(group in offers.by_group for group in spent):
+            seconds = self.leases.holder.least_seconds
+            return self.offer(offers.offers, now, is_leaving=offers.is_leaving, promise_seconds=seconds)
         return self._finish_step(now)
 
     def release_leaving(self, groups: Iterable[str], now: float) -> Ready:
-        """The same for those of `groups` that are in `state.leaving` still; others are held again by now."""
-        return self.release([group for group in groups if group in self._holder.leaving], now)
+        """Give back the `groups` that are in `state.leaving` still; others are held again by now."""
+        return self.release([group for group in groups if group in self.leases.holder.leaving], now)
 
     def lengthen(self, seconds: float, now: float) -> Ready:
-        """Have what is held promised for at least so many seconds from now on; 0 for as long as usual."""
-        self._expire_leases(now)
-        self._holder.lengthen(seconds, now)
+        """Ask for promises of at least so many seconds from now on; 0 for as long as usual."""
+        self._begin_step(now)
+        self.leases.holder.lengthen(seconds, now)
         return self._finish_step(now)
 
     def set_timing(self, timing: Timing, now: float) -> Ready:
         """Go on with other time spans. This is always safe; no lease lapses by way of `Timing.towards`."""
-        self._expire_leases(now)
+        self._begin_step(now)
         self.overload = Overload(timing)
-        self._voter.set_usual_seconds(timing.promise_seconds, now)
+        self.voter.set_usual_seconds(timing.promise_seconds, now)
         self._use_timing(timing)
         self._report_overload(now)
         return self._finish_step(now)
 
     def resign(self, now: float) -> Ready:
         """Give leadership away, if this member leads; it keeps the groups that it holds."""
-        self._expire_leases(now)
-        if self._leader is not None:
-            self._resign(self._successors_by_log(self._leader, now), f"{self.process.name} stopped", now)
+        self._begin_step(now)
+        self.raft.resign("stopped", now)
         return self._finish_step(now)
 
-    # Small things
+    # Requests to the leader. The messages to send come with the next Ready.
 
-    @property
-    def _leader_lost_at(self) -> float:
-        """When a guest knows of no leader any more, unless it hears it before; voters stand for leader by then."""
-        leader = self.peers.get(self._leader_name or "") if self.is_guest else None
-        return leader.heard_at + GUEST_SILENCE_SECONDS if leader is not None else math.inf
+    def request(self, to: str, request: wire.MoveRequest | wire.MembersRequest, now: float) -> Ready:
+        """Pass a request to `to`, which is believed to lead."""
+        self.outbox.send((to,), request)
+        return self._finish_step(now)
 
-    def _expire_leases(self, now: float) -> None:
-        """End expired leases before anything else, however long the process did not run."""
+    def decide(
+        self, request: wire.MoveRequest | wire.MembersRequest, now: float
+    ) -> wire.MoveResponse | wire.MembersResponse:
+        """Answer a request to the leader; if this member leads no more, the sender may ask again soon."""
+        if isinstance(request, wire.MembersRequest):
+            answer = self.change_members(request.member, is_removal=request.is_removal, now=now)
+            return evolve(answer, request=request.request)
+        wait_seconds = self.timing.ask_seconds if self.placing is None else 0.0
+        refusal = self.move(request.group, request.to, now)
+        return wire.MoveResponse(request=request.request, refusal=refusal, wait_seconds=wait_seconds)
+
+    def move(self, group: str, to: str, now: float) -> str:
+        """Place `group` on the member `to`; return why not, or "" when it is decided."""
+        if self.placing is None:
+            leader = self.raft.leader_name
+            return f"{self.process.name} does not lead" + (f"; {leader} does" if leader else "")
+        return self.placing.move(group, to, now)
+
+    def change_members(
+        self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False
+    ) -> wire.MembersResponse:
+        """Add or remove one member; see `MemberChanges.change`."""
+        if self.member_changes is None:  # any more: the caller will soon hear who leads
+            return refuse(f"{self.process.name} does not lead", self.timing.ask_seconds)
+        return self.member_changes.change(member, is_removal=is_removal, now=now, stays=stays)
+
+    # Events of raft
+
+    def on_members_changed(self) -> None:
+        """Fit the leases to the new members."""
+        self.leases.follow_members()
+
+    def on_committed(self, before: GroupState, groups: Collection[str], now: float) -> None:
+        """Hold the groups that are placed here now, and withdraw those that are placed elsewhere."""
+        self.leases.apply_commit(before, groups, now)
+
+    def on_elected(self, leader: Leader, now: float) -> None:
+        """Begin to place groups and to keep the list of members."""
+        self.leases.stood_at = self.raft.stood_at
+        self.placing = placing = Placing(leader, self.roster, self._append, self.voter.promises.is_dead, now)
+        self.member_changes = MemberChanges(leader, self.roster, placing, self.voter, self.patience, self.raft.resign)
+        self.member_changes.propose_first_entry(now)
+        placing.place(now)
+        leader.beat(now)
+
+    def on_deposed(self, now: float) -> None:
+        """Keep the held groups, and stop asking for placements that are not committed."""
+        self.placing = self.member_changes = self.leases.stood_at = None
+        self.leases.holder.forget_uncommitted(now)
+
+    def _append(self, command: Command, now: float) -> Entry:
+        entry = self.raft.propose(command)
+        if isinstance(command, Place):  # the request for promises leaves together with the entry
+            self.leases.claim_proposed(entry, now)
+        return entry
+
+    # Messages
+
+    def _receive(self, sender: Process, message: wire.Message, now: float) -> None:
+        """Check the sender of a message, and pass the message on if it counts."""
+        peer = self.roster.peers.get(sender.name)
+        is_far_ahead = getattr(message, "term", 0) > self.raft.term + MOST_TERMS_AHEAD  # no term would be left
+        if self.voter.promises.is_dead(sender):
+            return
+        if peer is None:  # a leader is followed that only the newest list leaves out, which is not agreed on (4.1)
+            is_append = (
+                isinstance(message, wire.AppendEntries | wire.InstallSnapshot) and message.term >= self.raft.term
+            )
+            if is_append and not is_far_ahead and self.roster.is_agreed_voter(sender):
+                self._dispatch(sender, message, now)
+            return
+        if not self.roster.is_known(sender):
+            return
+        is_newest = peer.process is None or sender.incarnation >= peer.process.incarnation
+        if isinstance(message, wire.Goodbye):
+            if is_newest:
+                peer.record_contact(sender, now)
+            self._on_goodbye(sender, now, is_newest=is_newest)
+        elif is_newest and not is_far_ahead:
+            is_restarted = peer.record_contact(sender, now)
+            if is_restarted and self.placing is not None and self.placing.placer.held[sender.name] > 0:
+                self.placing.place_and_send(now)
+            self._dispatch(sender, message, now)
+
+    def _dispatch(self, sender: Process, message: wire.Message, now: float) -> None:
+        raft, leases = self.raft, self.leases
+        match message:  # those of a heartbeat first
+            case wire.AppendEntries() | wire.InstallSnapshot():
+                if raft.on_append(sender, message, now):
+                    leases.renew_with_heartbeat(now, is_own=False)
+            case wire.AppendResponse():
+                if raft.on_append_response(sender, message, now) and self.placing is not None:
+                    self.placing.place_soon(now)
+            case wire.PromiseRequest():
+                leases.on_request(sender, message, now)
+            case wire.PromiseResponse():
+                leases.holder.answer(sender.name, message, now)
+            case wire.Release():
+                leases.on_release(sender, message, now)
+            case wire.Introduction():
+                self._on_introduction(Met(process=sender, introduction=message, source="", at=now), now)
+            case wire.PreVoteRequest():
+                self._found_group(now)
+                raft.on_pre_vote(sender, message, now)
+            case wire.VoteRequest():
+                self._found_group(now)
+                raft.on_vote(sender, message, now)
+            case wire.PreVoteResponse() | wire.VoteResponse():
+                raft.on_vote_response(sender, message, now)
+            case wire.TimeoutNow():
+                raft.on_timeout_now(sender, message, now)
+            case wire.Offers():
+                self._on_offers(sender.name, message, now)
+            case wire.MoveRequest() | wire.MembersRequest():
+                self.outbox.send((sender.name,), self.decide(message, now))
+            case wire.OffersResponse() | wire.MoveResponse() | wire.MembersResponse() | wire.Goodbye():
+                pass  # answers are for the caller, who asked
+            case _:
+                assert_never(message)
+
+    def _on_goodbye(self, sender: Process, now: float, *, is_newest: bool) -> None:
+        """Replace a dead process, whose keeper has taken down all its addresses."""
+        self.leases.on_goodbye(sender, now)
+        if self.placing is not None:
+            self.placing.place_and_send(now)
+        elif is_newest and sender.name == self.raft.leader_name:
+            self.raft.succeed_leader(self.raft.timer.first_successor, now)
+
+    def _on_offers(self, name: str, offers: wire.Offers, now: float) -> None:
+        peer, own = self.roster.peers[name], self.roster.offers
+        if peer.offers is None and name in self.members and len(own.offers) > OFFERS_PER_VOTE:
+            self.outbox.send((name,), own)  # it has just started, and needs them if it comes to lead
+        if peer.learn(offers) and self.placing is not None:
+            self.placing.place_and_send(now)
+        if offers.request and self.placing is not None:
+            kept = self.placing.placer.count_kept(name)
+            self.outbox.send((name,), wire.OffersResponse(request=offers.request, kept=kept))
+
+    def _on_introduction(self, met: Met, now: float) -> None:
+        if self.raft.on_introduction(met, now):
+            self.leases.count_on_agreed_voters(now)
+
+    def _found_group(self, now: float) -> None:
+        if self.raft.found_group(now):
+            self.leases.count_on_agreed_voters(now)
+
+    # Each step
+
+    def _begin_step(self, now: float) -> None:
+        """End expired leases and leadership before anything else, however long the process did not run."""
         self._note_lateness(now - max(self.deadline, self._awake_since), now)
-        self._holder.notice(now)
-        if now >= self._voter.settles_at:
-            self._voter.settle(now)
-        if self._leader is not None and now > self._leader.beat_at + self.timing.ask_seconds:
-            self._excuse_followers(self._leader, now)
-        if self._leader is not None and now >= self._leader.ends_at:
-            if self._leader.has_quorum:
-                self._follow(None, now)
-                self._election_timer.at = now
-            else:
-                self._fail(now)
+        self.leases.expire(now)
+        if self.placing is not None:
+            self.placing.excuse_followers(now)
+            self.raft.check_quorum(now)
+
+    def _finish_step(self, now: float) -> Ready:
+        """Send the requests and answers that became due meanwhile, and hand out the caller's work."""
+        self.leases.send_due(now)
+        self._deadline = None
+        return self.outbox.hand_out(self.voter.hard_state, now)
 
     def _note_lateness(self, seconds: float, now: float) -> None:
         """Note an action that was due `seconds` ago: a member that is late again and again needs more time."""
         if is_changed := self.overload.record_delay(seconds, now):
             self._use_timing(self.overload.timing)
-        if is_changed or self._outbox.is_saving or self.offers.is_overloaded:
+        if is_changed or self.outbox.is_saving or self.roster.offers.is_overloaded:
             self._report_overload(now)
 
     def _use_timing(self, timing: Timing) -> None:
-        before, self.timing = self.timing, timing
-        self._holder.set_timing(self.holding_timing)
-        self._election_timer.timing = timing
-        if self._leader is not None:
-            self._leader.set_timing(timing, before)
+        self.raft.set_timing(timing)
+        self.leases.set_timing(timing)
 
     def _report_overload(self, now: float) -> None:
         """Say in the offers whether this member or its disk is too slow: then the leader prefers other members."""
-        self._outbox.watch_disk(now)
-        is_overloaded = self.overload.is_there or self._outbox.is_on_probation
-        if is_overloaded != self.offers.is_overloaded:
-            self._replace_offers(evolve(self.offers, is_overloaded=is_overloaded))  # a leader asks for the newest
-            self._place_soon(now)
+        self.outbox.watch_disk(now)
+        is_overloaded = self.overload.is_there or self.outbox.is_on_probation
+        if is_overloaded != self.roster.offers.is_overloaded:
+            self._set_offers(evolve(self.roster.offers, is_overloaded=is_overloaded))  # a leader asks for the newest
+            if self.placing is not None:
+                self.placing.place_soon(now)
 
-    def _replace_offers(self, offers: Offers) -> None:
-        """Make `offers` the next version, and tell the voters that would not learn it in an election."""
-        self.offers = evolve(offers, version=self.offers.version + 1)
-        if len(offers.offers) > OFFERS_PER_VOTE or self.is_guest:  # the next leader has to know them
-            self._send_early([name for name in self.other_voters if name != self._leader_name], self.offers)
-
-    def _finish_step(self, now: float, *, is_heartbeat: bool = False) -> Ready:
-        """Do what became due meanwhile, and hand out what there is to do. Any step but a heartbeat's ends the rest."""
-        if not is_heartbeat:
-            self._rests_until = -math.inf
-        if self._cadence.ask_at(self._holder.beat_at) <= now and (request := self._holder.ask(now)) is not None:
-            self._plan_renewal(now)
-            self._send_early(self.other_voters, request)
-            self._promise_to_itself(request, now)
-        if self._voter.promises.free_at <= now:
-            self._answer(self._voter.promises.answer_due_requests(self._agreed.placements, now), now)
-        self._deadline = None
-        return self._outbox.hand_out(self._voter.hard_state, now)
-
-    def _promise_to_itself(self, request: PromiseRequest, now: float) -> None:
-        if self.is_alone and request.seconds == ALONE_PROMISE_SECONDS:  # an upgrade asks for longer ones
-            if (own := self._voter.promise_alone(self.process, request, self._agreed.placements, now)) is not None:
-                self._holder.answer(self.process.name, own, now)
-        elif (own := self._voter.promise(self.process, request, self._agreed.placements, now)) is not None:
-            self._give_promise(self.process, own, request.seconds, now)
-
-    def _plan_renewal(self, now: float) -> None:
-        due, heartbeat_seconds = self._holder.beat_at, self.timing.heartbeat_seconds
-        if self.is_guest:
-            self._cadence.plan_as_guest(due, self.holding_timing.heartbeat_seconds, heartbeat_seconds)
-        else:
-            self._cadence.plan_as_voter(due, heartbeat_seconds, now)
-
-    def _find_spent(self, groups: Iterable[str]) -> dict[str, Grant]:
-        """Return those of `groups` that are placed here by a grant that was given back, each with that grant."""
-        return {
-            group: placement.grant
-            for placement, run in groupby(groups, self._agreed.placements.get)
-            if placement is not None and placement.process == self.process
-            for group in run
-            if self._holder.is_spent(group, placement.grant)
-        }
+    def _set_offers(self, offers: wire.Offers) -> None:
+        """Make changed `offers` the next version, and send them to voters that would not learn them in an election."""
+        roster = self.roster
+        if offers != roster.offers:
+            roster.offers = evolve(offers, version=roster.offers.version + 1)
+            if len(offers.offers) > OFFERS_PER_VOTE or roster.is_guest:  # the next leader has to know them
+                self.outbox.send([name for name in roster.other_voters if name != self.raft.leader_name], roster.offers)

@@ -179,7 +179,7 @@ class Driver:
             ready = self._unsaved
             assert ready is not None
             seconds = await to_thread.run_sync(partial(self._disk.save, ready), limiter=limiter)
-            is_vote = ready.hard_state is not None and not self.node.has_disk_on_probation  # else maybe a trial
+            is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # else maybe a trial
             if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(
                     "the disk took %.0f ms to save a vote, so elections are late: set `timing: relaxed`", seconds * 1e3
@@ -194,7 +194,7 @@ class Driver:
 
 def describe_hung_disk(node: Node, now: float) -> str:
     """Say that this member's disk hangs, and what follows from it; "" if it works."""
-    if not node.has_hung_disk(now):
+    if not node.outbox.is_hung(now):
         return ""
     return (
         f"{node.process.name} has waited more than {HUNG_SECONDS:.0f} s for its disk. It cannot vote, and other "
@@ -204,7 +204,7 @@ def describe_hung_disk(node: Node, now: float) -> str:
 
 def describe_probation(node: Node) -> str:
     """Say that this member's disk has hung a short while ago, and what follows from it; "" if it has not."""
-    if not node.has_disk_on_probation:
+    if not node.outbox.is_on_probation:
         return ""
     return (
         f"{node.process.name} takes addresses only as a last resort, because its disk has hung. It tries the disk "

@@ -30,9 +30,9 @@ class Gossip:
 
     def complete(self, ping: Ping, now: float) -> Ping:
         """Return `ping` with the facts of this member."""
-        offers = self._node.offers
+        offers = self._node.roster.offers
         unfit = tuple([offer.group for offer in offers.offers if offer.fitness <= 0])
-        is_unable = offers.is_leaving or self._node.has_hung_disk(now) or len(unfit) == len(offers.offers)
+        is_unable = offers.is_leaving or self._node.outbox.is_hung(now) or len(unfit) == len(offers.offers)
         unfit = (ALL_GROUPS,) if is_unable or len(unfit) > MOST_UNFIT else unfit
         text = self._drained.text.value
         drained = tuple([text[at : at + PIECE_LENGTH] for at in range(0, len(text), PIECE_LENGTH)])

@@ -73,14 +73,14 @@ def find_lost_disks(voters: Sequence[MemberRecord], met: Iterable[Met], heard_at
 def find_deleted(node: Node, now: float) -> list[str]:
     """Return the guests of a leader that are deleted and silent. One that still runs would only ask to come back."""
     since = now - GUEST_SILENCE_SECONDS
-    return [name for name in node.guests if name in node.deleted and node.peers[name].alive_at < since]
+    return [name for name in node.guests if name in node.roster.deleted and node.roster.peers[name].alive_at < since]
 
 
 async def follow_deleted(node: Node, file: Path) -> None:
     """Tell the node which machines its `groupFile` calls deleted, until cancelled. Any member may lead next."""
     limiter = CapacityLimiter(1)
     while True:
-        node.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
+        node.roster.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
         await sleep(LOOK_SECONDS)
 
 
@@ -93,11 +93,11 @@ async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], fl
             absences = Absences()  # a follower does not hear guests
             continue
         now = clock()
-        guests = {name: node.peers[name].heard_at for name in node.guests if name in node.peers}
+        guests = {name: node.roster.peers[name].heard_at for name in node.guests if name in node.roster.peers}
         reasons = dict.fromkeys(absences.find_overdue_guests(guests, now), "it stays away")
         reasons |= dict.fromkeys(find_deleted(node, now), "it was deleted from the cluster")
-        met = node.introductions.newest(now)
-        lost = find_lost_disks(node.records, met, lambda name: node.peers[name].heard_at)
+        met = node.roster.introductions.newest(now)
+        lost = find_lost_disks(node.records, met, lambda name: node.roster.peers[name].heard_at)
         for name, why in (reasons | dict.fromkeys(lost, "it has lost its disk, and joins anew")).items():
             try:
                 await election.request("remove", {"name": name})

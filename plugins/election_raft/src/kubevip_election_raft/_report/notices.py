@@ -28,7 +28,13 @@ class Notices:
 
     def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
         """Log what there is to notice now and was not before. Cheap while nobody introduces himself."""
-        sources = (node.introductions.count, id(node.records), node.introductions.listed, node.removed_by, node.timing)
+        sources = (
+            node.roster.introductions.count,
+            id(node.records),
+            node.roster.introductions.listed,
+            node.roster.removed_by,
+            node.timing,
+        )
         if sources == self._looked_at:
             return
         self._looked_at = sources
@@ -38,7 +44,7 @@ class Notices:
             own_notices = (waits(node, own), of_configuration(node))
             notices = frozenset(filter(None, (*own_notices, *of_others(node, now))))
         # Once, although its figures change. Overload is expected during a stop.
-        if node.overload.is_there and not (self._is_overloaded or node.offers.is_leaving):
+        if node.overload.is_there and not (self._is_overloaded or node.roster.offers.is_leaving):
             self._is_overloaded = True
             logger.warning("%s", of_overload(node))
         if self._is_overloaded and not node.overload.is_there:
@@ -53,7 +59,7 @@ def waits(node: Node, own: Endpoint) -> str:
     """Say what this member, which listens at `own`, waits for that a human has to do; "" if nothing."""
     name = node.process.name
     add = f"kubevip raft add {name} --address {own.address}"
-    match node.membership:
+    match node.roster.membership:
         case Membership.STRANGER:
             return f"waiting to be added. Run on a member: {add}"
         case Membership.REPLACED:
@@ -63,7 +69,7 @@ def waits(node: Node, own: Endpoint) -> str:
             )
         case Membership.REMOVED:
             return (
-                f"waiting to be added again: {name} was removed from the group, as {node.removed_by} reports. Stop "
+                f"waiting to be added again: {name} was removed from the group, as {node.roster.removed_by} reports. Stop "
                 f"this daemon, or run on a member: {add}"
             )
         case _:
@@ -72,9 +78,9 @@ def waits(node: Node, own: Endpoint) -> str:
 
 def of_configuration(node: Node) -> str:
     """Say how the members of the group differ from those that the configuration of here lists; "" if they do not."""
-    if node.membership is not Membership.MEMBER:
+    if node.roster.membership is not Membership.MEMBER:
         return ""
-    return difference(node.introductions.listed, node.records, node.process.name)
+    return difference(node.roster.introductions.listed, node.records, node.process.name)
 
 
 def of_overload(node: Node) -> str:
@@ -113,20 +119,20 @@ def _place_of(record: MemberRecord) -> str:
 
 def of_others(node: Node, now: float) -> Iterator[str]:
     """Say what is to be noticed of others."""
-    if node.membership is Membership.ASKS:
-        own = node.introductions.listed
-        for name, listed in node.introductions.differing.items():
+    if node.roster.membership is Membership.ASKS:
+        own = node.roster.introductions.listed
+        for name, listed in node.roster.introductions.differing.items():
             theirs, ours = _show(listed, own)
             yield (
                 f"{name} and {node.process.name} cannot form a group, because their files list different members: "
                 f"{name} has {theirs}; {node.process.name} has {ours}"
             )
-    elif node.membership is Membership.MEMBER:
+    elif node.roster.membership is Membership.MEMBER:
         births = {record.name: record.birth for record in node.records}
-        for met in node.introductions.newest(now):
+        for met in node.roster.introductions.newest(now):
             if met.process.name not in births:
                 yield _application(met)
-        for name in node.introductions.with_another_disk(births):
+        for name in node.roster.introductions.with_another_disk(births):
             yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
 
 

@@ -65,10 +65,12 @@ def describe_members(
         rows.append(row)
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
     own_warnings = [*(pace.warnings if pace is not None else ()), *warnings]
-    if node.promise_seconds > node.holding_timing.promise_seconds and is_unfenced():  # else an upgrade asks for that
+    if (
+        node.leases.holder.promise_seconds > node.leases.holding_timing.promise_seconds and is_unfenced()
+    ):  # else an upgrade asks for that
         own_warnings.append(
             f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "
-            f"{node.promise_seconds * 1000:.0f} ms, not {node.holding_timing.promise_seconds * 1000:.0f}"
+            f"{node.leases.holder.promise_seconds * 1000:.0f} ms, not {node.leases.holding_timing.promise_seconds * 1000:.0f}"
         )
     own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
     if not finds_itself and (differs := of_configuration(node)):
@@ -140,7 +142,7 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
 
     :param silent: the members that do not answer.
     """
-    if node.membership in (Membership.STRANGER, Membership.REPLACED, Membership.REMOVED):
+    if node.roster.membership in (Membership.STRANGER, Membership.REPLACED, Membership.REMOVED):
         return f"{node.process.name} is no member of the group"
     if len(node.members) - len(silent) > len(node.members) // 2:
         return ""

@@ -14,7 +14,6 @@ At rest a member says the same again and again but for the round, so neither sid
 from __future__ import annotations
 
 import json
-import re
 from collections.abc import Callable, Mapping
 from functools import lru_cache
 from operator import attrgetter
@@ -24,7 +23,7 @@ import attrs
 from attrs import evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT, LEFT_OUT_WHEN_EMPTY
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process, Repeated
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
 from kubevip_election_raft._plain import (
     ShapeError,
     build,
@@ -154,16 +153,6 @@ def _close(text: bytes, message: Payload) -> bytes:
     return (len(text) + len(end)).to_bytes(4, "big") + text + end
 
 
-def encode_repeat(before: Payload, message: Payload) -> bytes | None:
-    """Return the frame that repeats `before` with the round of `message`; None if they differ in more than that."""
-    kind = type(message)
-    template, fields_of = _BEAT_TEMPLATES.get(kind), _FIELDS_OF[kind]
-    if template is None or fields_of(before) != fields_of(message):
-        return None
-    body: bytes = template % vars(message)["round"]
-    return len(body).to_bytes(4, "big") + body
-
-
 def encode(frame: Frame) -> bytes:
     """Return the bytes of a frame."""
     return Envelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
@@ -181,21 +170,6 @@ class Decoder:
         self._rest = b""
         self._heard: dict[bytes, _Draft] = {}  # by what it was read from
         self._last: dict[type[Any], _Draft] = {}  # by kind of message
-        self._beats: dict[bytes, Repeated] = {}  # by name of its kind, the last message that heartbeats repeat
-
-    def read_repeats(self, data: bytes) -> list[Message] | None:
-        """Return the messages of `data` if it only repeats earlier frames with new rounds; else None: `feed` it."""
-        messages: list[Any] = []  # Any: each Repeated is a Message
-        start = 0
-        while not self._rest and (found := _BEAT.match(data, start)) is not None:
-            length, kind, round_ = found.groups()
-            start += 4 + length[0]
-            if start != found.end() or kind not in self._beats:
-                break
-            messages.append(self._beats[kind].again(int(round_)))
-            if start == len(data):
-                return messages
-        return None
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes.
@@ -230,10 +204,7 @@ class Decoder:
                 self._heard.clear()
             self._heard[text] = draft
         self._last[draft.kind] = draft
-        frame = draft.complete(round_)
-        if isinstance(frame.message, Repeated) and self._versions[-1] >= FIRST_WITH_CHANGES:
-            self._beats[draft.kind.__name__.encode()] = frame.message
-        return frame
+        return draft.complete(round_)
 
     def _change(self, kind: type[Any] | None, text: bytes) -> _Draft:
         """Return what the last frame of a kind has become; `kind` None: `text` says it, and the changes."""
@@ -383,7 +354,3 @@ _FIELDS_OF = {cls: _fields_but_round(cls) for cls in get_args(Payload)}
 _CHANGED = b'{"k":'
 _REPEATED: Mapping[type[Any], bytes] = {cls: b'{"k":"%b"' % name.encode() for name, cls in _CLASS_OF.items()}
 _KIND_REPEATED: Mapping[bytes, type[Any]] = {text + b"}": cls for cls, text in _REPEATED.items()}
-
-#: The same with a round, as heartbeats are at rest: to write, and to read. Fifteen digits stay below HIGHEST_COUNT.
-_BEAT_TEMPLATES = {cls: text + b',"r":%d}' for cls, text in _REPEATED.items() if Repeated in cls.__bases__}
-_BEAT = re.compile(rb'\0\0\0(.)\{"k":"(\w{1,20})","r":(\d{1,15})\}', re.DOTALL)

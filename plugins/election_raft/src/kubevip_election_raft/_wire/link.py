@@ -9,7 +9,7 @@ from collections.abc import Callable
 from anyio import CancelScope, Event, move_on_after, wait_writable
 from attrs import Factory, define, field
 
-from kubevip_election_raft._wire.codec import FIRST_WITH_CHANGES, VERSIONS, Payload, Ping, encode_repeat
+from kubevip_election_raft._wire.codec import VERSIONS, Payload, Ping
 from kubevip_election_raft._wire.connection import Connection
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -100,8 +100,6 @@ class Link:
         """Return the bytes to write next: they leave out the parts that were written before."""
         kind, self._has_spoken = type(message), True
         before, self._written[kind] = self._written.get(kind), message
-        if before is not None and self.version >= FIRST_WITH_CHANGES and (data := encode_repeat(before, message)):
-            return data
         return self.encode(message, self.version, before)
 
     def flush(self) -> bool:

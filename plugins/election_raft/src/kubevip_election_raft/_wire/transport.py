@@ -355,13 +355,7 @@ class Transport:
             data = connection.receive()
             if data:
                 self._heard_at[sender.name] = self._clock()
-                repeats = decoder.read_repeats(data)  # of frames whose sender, cluster and epoch were checked
-                if repeats is None:
-                    self._handle_frames(sender, decoder.feed(data))
-                elif len(repeats) == 1 and (answer := self._reply(sender, repeats[0])) is not None:
-                    self.send(sender.name, answer)
-                else:
-                    self._receive(sender, repeats)
+                self._handle_frames(sender, decoder.feed(data))
             return data == b""
 
         try:
@@ -383,7 +377,9 @@ class Transport:
                 if (message := self._message_of(sender, frame)) is not None:
                     messages.append(message)
         finally:
-            if messages:
+            if len(messages) == 1 and (answer := self._reply(sender, messages[0])) is not None:
+                self.send(sender.name, answer)
+            elif messages:
                 self._receive(sender, messages)
 
     def _message_of(self, sender: Process, frame: Frame) -> Message | None:

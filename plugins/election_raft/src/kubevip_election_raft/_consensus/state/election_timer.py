@@ -28,8 +28,8 @@ class ElectionTimer:
     whether it is one of them, and has a vote.
     """
 
-    def __init__(self, name: str, position: int, timing: Timing, rng: Random) -> None:
-        self._name, self.position, self.timing, self._rng = name, position, timing, rng
+    def __init__(self, name: str, timing: Timing, rng: Random) -> None:
+        self._name, self.position, self.timing, self._rng = name, 0, timing, rng
         self.fitness = NOT_STANDING
         self.is_voter = True
         self.rank = 0

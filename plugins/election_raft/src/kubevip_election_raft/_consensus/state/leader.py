@@ -1,4 +1,4 @@
-"""The state of a leader: how far each follower's log is, when it answered, and when the next heartbeat is due.
+"""The leader's side of replication (Raft thesis 3.5): sends each follower the entries it lacks, and counts answers.
 
 Guests follow, too, and do not vote. They get what is committed as soon as it is, and otherwise a heartbeat a second:
 they hold by the promises of voters, which they ask for themselves.
@@ -7,13 +7,16 @@ they hold by the promises of voters, which they ask for themselves.
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from attrs import define, field
 
+from kubevip_election_raft._consensus.state.disk_lag import DiskLag
 from kubevip_election_raft._consensus.state.log import Log
-from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
-from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse
+from kubevip_election_raft._consensus.state.outbox import Outbox
+from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.values.entries import Entry, Place, Process
+from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse, InstallSnapshot
 from kubevip_election_raft._consensus.values.timing import Timing
 
 #: A guest for which there is nothing new is told so often that the leader lives, and answers that it does.
@@ -28,39 +31,11 @@ ANSWER_HEARTBEATS = 2
 #: A guest that does not answer is asked again with the next heartbeats, so many times.
 GUEST_RETRIES = 5
 
+#: A new leader asks so many guests at once for their offers: each may have thousands to read.
+GUESTS_ASKED_AT_ONCE = 8
 
-@define
-class DiskLag:
-    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame.
-
-    `is_on_probation`: the disk hangs, or did within PROBATION_SECONDS. Members of earlier releases do not report that.
-    """
-
-    hung_since: float = math.inf
-    is_on_probation: bool = False
-    _trusted_at: float = -math.inf
-    _saved: int = 0
-    _behind_since: float = math.inf
-    _noted_at: float = -math.inf
-
-    @property
-    def is_hung(self) -> bool:
-        """Whether the disk hung when it was last judged."""
-        return self.hung_since < math.inf
-
-    def note(self, saved: int, committed: int, now: float) -> None:
-        """Note up to which index this disk is known to have the log (0: no news), and up to which a majority has."""
-        # A member that was away says nothing about its disk. Only the usual pause between two answers counts.
-        self._behind_since += max(now - self._noted_at - GUEST_BEAT_SECONDS, 0.0)
-        self._noted_at = now
-        if saved > self._saved or self._saved >= committed:
-            self._saved, self._behind_since = max(saved, self._saved), math.inf
-        else:
-            self._behind_since = min(self._behind_since, now)
-        self.hung_since = min(self.hung_since, now) if now > self._behind_since + HUNG_SECONDS else math.inf
-        if self.is_hung:
-            self._trusted_at = now + PROBATION_SECONDS
-        self.is_on_probation = now < self._trusted_at
+#: Entries in one message, and groups that they place; more follow when they are answered.
+ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE = 32, 1024
 
 
 @define(kw_only=True)
@@ -85,30 +60,23 @@ class Leader:
     """One leadership, from its election to its end.
 
     `ends_at`: when it is no leader any more, unless a majority answers (CheckQuorum, 6.2). `longest_promise_seconds`:
-    the longest promise that any follower said it may have given, or 0.
+    the longest promise that any follower said it may have given, or 0. `members_since`: when this leader learned that
+    the newest list of members is committed.
     """
 
-    def __init__(
-        self, term: int, voters: Iterable[str], log: Log, timing: Timing, now: float, guests: Iterable[str] = ()
-    ) -> None:
-        self.term = term
-        self._log, self._timing = log, timing
-        self.followers = {name: Progress(next_index=log.last_index + 1) for name in voters}
-        self._voters = tuple(self.followers.values())
+    def __init__(self, term: int, roster: Roster, log: Log, outbox: Outbox, timing: Timing, now: float) -> None:
+        self.term, self._roster, self.log, self._outbox, self.timing = term, roster, log, outbox, timing
+        self.followers = {name: Progress(next_index=log.last_index + 1) for name in roster.other_voters}
         self._guests = dict[str, Progress]()
-        self._add_guests(guests, now)
         self._sent: dict[int, float] = {}  # by round, when it was sent
         self._own_disk, self._inherited = DiskLag(), log.last_index
         self._round = 0
-        self._began_at = now
-        self.longest_promise_seconds = 0.0
-        self.repeatable: AppendEntries | None = None  # the last heartbeat, if all followers got the same one
-        self.beat_at = now
-        self.excused_until = now  # its lateness until then is left out of the silence of followers
-        self.ends_at = self._when_it_ends()
+        self._began_at = self.beat_at = now
+        self.longest_promise_seconds, self.members_since = 0.0, math.inf
+        self.update_followers()
 
-    def set_followers(self, voters: Iterable[str], guests: Collection[str] = ()) -> None:
-        """Lead these from now on; one that is new gets everything from the start, or a snapshot.
+    def update_followers(self) -> None:
+        """Lead the members of the roster from now on; a new one gets everything from the start, or a snapshot.
 
         It counts as heard when the newest round began: a leader of one that adds a second one leads on meanwhile. The
         log on a guest's disk does not count when it becomes a voter: that may have been another disk.
@@ -117,12 +85,12 @@ class Leader:
         disks = {name: progress.disk for name, progress in self.followers.items()}
         before = {name: progress for name, progress in self.followers.items() if name not in self._guests}
         self.followers = {
-            name: before.get(name) or Progress(next_index=self._log.last_index + 1, contact=newest_at)
-            for name in voters
+            name: before.get(name) or Progress(next_index=self.log.last_index + 1, contact=newest_at)
+            for name in self._roster.other_voters
         }
         self._voters = tuple(self.followers.values())
-        self._guests = {name: progress for name, progress in self._guests.items() if name in guests}
-        self._add_guests(guests, newest_at)
+        self._guests = {name: progress for name, progress in self._guests.items() if name in self._roster.guests}
+        self._add_guests(self._roster.guests, newest_at)
         for name in disks.keys() & self.followers.keys():  # a hung disk still hangs when its member loses its vote
             self.followers[name].disk = disks[name]
         self.ends_at = self._when_it_ends()
@@ -132,36 +100,39 @@ class Leader:
         new = [name for name in names if name not in self._guests]
         for number, name in enumerate(new):
             self._guests[name] = Progress(
-                next_index=self._log.commit + 1,
+                next_index=self.log.commit + 1,
                 beat_at=now + GUEST_BEAT_SECONDS * number / len(new),
                 retries=GUEST_RETRIES,
             )
         self.followers |= self._guests
 
     def ask_again(self, guest: str) -> None:
-        """Have `guest` hear the next heartbeats until it answers: it has just come."""
+        """Send `guest` the next heartbeats until it answers: it has just come."""
         if (progress := self._guests.get(guest)) is not None:
             progress.retries = GUEST_RETRIES
 
     def has_just_answered(self, name: str, now: float) -> bool:
         """Return whether a follower answered one of the last heartbeats, and its disk works."""
-        since = now - ANSWER_HEARTBEATS * self._timing.heartbeat_seconds
+        since = now - ANSWER_HEARTBEATS * self.timing.heartbeat_seconds
         return not self.followers[name].disk.is_hung and self.followers[name].contact >= since
 
-    def judge_disk(self, name: str, saved: int, now: float) -> DiskLag:
-        """Note how far the disk of a follower is, or this leader's own; return its lag."""
-        disk = self.followers[name].disk if name in self.followers else self._own_disk
-        # A commit of an earlier leader does not show that a majority of disks work now.
-        disk.note(saved, self._log.commit if self._log.commit > self._inherited else 0, now)
-        return disk
+    def judge_own_disk(self, now: float) -> bool:
+        """Note how far this leader's own disk is; return whether it hangs."""
+        self._own_disk.note(self.log.saved, self._own_commit, now)
+        return self._own_disk.is_hung
 
-    def last_for(self, name: str) -> int:
+    @property
+    def _own_commit(self) -> int:
+        """The commit index, if this leader has moved it: only that shows that a majority of disks work now."""
+        return self.log.commit if self.log.commit > self._inherited else 0
+
+    def _last_for(self, name: str) -> int:
         """Return up to where a follower is to have the log: a guest needs only what is committed."""
-        return self._log.commit if name in self._guests else self._log.last_index
+        return self.log.commit if name in self._guests else self.log.last_index
 
-    def take_due_guests(self, now: float) -> list[str]:
+    def _pick_due_guests(self, now: float) -> list[str]:
         """Return the guests that are to hear this heartbeat, and note that they do."""
-        due, compacted, commit = list[str](), self._log.snapshot.index, self._log.commit
+        due, compacted, commit = list[str](), self.log.snapshot.index, self.log.commit
         for name, guest in self._guests.items():
             if compacted < guest.next_index <= commit:
                 guest.retries = GUEST_RETRIES
@@ -174,10 +145,10 @@ class Leader:
             due.append(name)
         return due
 
-    def set_timing(self, timing: Timing, before: Timing) -> None:
-        """Lead with other time spans from now on. Followers did not mention promises that `before` was longer than."""
-        self._timing = timing
-        self.longest_promise_seconds = max(self.longest_promise_seconds, before.promise_seconds)
+    def set_timing(self, timing: Timing) -> None:
+        """Lead with other time spans from now on. Followers mentioned no promise shorter than the leader's own."""
+        self.longest_promise_seconds = max(self.longest_promise_seconds, self.timing.promise_seconds)
+        self.timing = timing
 
     @property
     def has_quorum(self) -> bool:
@@ -185,63 +156,142 @@ class Leader:
         answered = [follower for follower in self._voters if follower.contact > -math.inf]
         return len(answered) + 1 > (len(self._voters) + 1) // 2
 
-    def begin_round(self, now: float) -> int:
+    def _begin_round(self, now: float) -> int:
         """Begin a round of entries; its answers count from now."""
-        since = now - self._timing.promise_seconds
+        since = now - self.timing.promise_seconds
         for round_ in [round_ for round_, at in self._sent.items() if at < since]:
             del self._sent[round_]
         self._round += 1
         self._sent[self._round] = now
         return self._round
 
-    def plan_beat(self, now: float) -> None:
-        """Plan the next heartbeat: one interval after this one was due, or soon while nobody answered yet."""
-        if self.has_quorum:
-            due = max(min(self.beat_at, now), now - self._timing.heartbeat_seconds / 2)
-            self.beat_at = due + self._timing.heartbeat_seconds
-        else:
-            self.beat_at = now + self._timing.ask_seconds
+    def beat(self, now: float) -> None:
+        """Send a heartbeat, with the entries that each follower lacks, and plan the next one.
 
-    def answered(self, name: str, response: AppendResponse, *, counts: bool) -> float | None:
-        """Take an answer of this term into account; return when its round was sent, if that is known.
-
-        :param counts: whether what it has on its disk counts for a majority.
+        That is one interval after this one was due, or soon while no majority has answered yet.
         """
-        follower = self.followers[name]
-        follower.retries = 0
-        if name not in self._guests:
+        unknown = self._find_unknown_offers(now)
+        for name in unknown:
+            self.ask_again(name)
+        self._send_round((*self._roster.other_voters, *self._pick_due_guests(now)), unknown, now)
+        if self.has_quorum:
+            due = max(min(self.beat_at, now), now - self.timing.heartbeat_seconds / 2)
+            self.beat_at = due + self.timing.heartbeat_seconds
+        else:
+            self.beat_at = now + self.timing.ask_seconds
+
+    def send_more(self, name: str, now: float) -> None:
+        """Send one follower the entries that it lacks, without waiting for the next heartbeat."""
+        if self.followers[name].next_index <= self._last_for(name):
+            self._send_round((name,), (), now)
+
+    def _send_round(self, names: Iterable[str], unknown: tuple[str, ...], now: float) -> None:
+        """Send each of these followers its next entries, or the snapshot.
+
+        The snapshot is sent once, and the leader goes on after it, as after entries. The follower answers the next
+        heartbeats while it saves. If the snapshot is lost, it refuses them, and gets the snapshot again. `matched`
+        moves only with the answer that follows the save.
+        """
+        log, round_, successors = self.log, self._begin_round(now), self.successors(now)
+        term, seconds, snapshot = self.term, self.timing.promise_seconds, self.log.snapshot
+        alike: dict[tuple[int, int], AppendEntries] = {}  # followers that are equally far get the same message
+        for name in names:
+            follower = self.followers[name]
+            previous, last = follower.next_index - 1, self._last_for(name)
+            if previous < snapshot.index:
+                install = InstallSnapshot(term=term, round=round_, seconds=seconds, snapshot=snapshot, heirs=successors)
+                self._outbox.send((name,), install)
+                follower.next_index = snapshot.index + 1
+                continue
+            if (message := alike.get((previous, last))) is None:
+                previous_term = log.term_at(previous)
+                assert previous_term is not None
+                message = alike[previous, last] = AppendEntries(
+                    term=term,
+                    round=round_,
+                    previous_index=previous,
+                    previous_term=previous_term,
+                    commit=log.commit,
+                    seconds=seconds,
+                    entries=_first_of(log.between(previous, min(previous + ENTRIES_PER_MESSAGE, last))),
+                    heirs=successors,
+                    unknown=unknown,
+                )
+            self._outbox.send((name,), message)
+            follower.next_index += len(message.entries)
+
+    def _find_unknown_offers(self, now: float) -> tuple[str, ...]:
+        """Return the members whose offers this leader does not know, or not the newest of; a few guests at a time."""
+        peers, since = self._roster.peers, now - GUEST_SILENCE_SECONDS
+        unknown = [name for name, it in peers.items() if it.offers is None or it.offers.version != it.offers_version]
+        guests = [name for name in unknown if name in self._guests and peers[name].heard_at >= since]
+        return (*[name for name in unknown if name not in self._guests], *guests[:GUESTS_ASKED_AT_ONCE])
+
+    def successors(self, now: float) -> tuple[str, ...]:
+        """Return the voters that can succeed this leader, best first."""
+        roster = self._roster
+        names = [name for name in roster.possible_successors if not self.followers[name].disk.is_hung]
+        since = now - self.timing.promise_seconds
+        return roster.peers.order_successors(names, since, for_others=roster.leads_for_others)
+
+    def choose_successor(self, now: float) -> str | None:
+        """Return the voter that is to stand at once: the best one with a complete log, as that wins (3.10).
+
+        Heartbeats do not name successors in this order: it changes with each answer, and they have to agree on one.
+        """
+        last = self.log.last_index
+        return min(self.successors(now), key=lambda name: self.followers[name].matched < last, default=None)
+
+    def record_answer(self, sender: Process, response: AppendResponse, now: float) -> bool:
+        """Note an answer of this term; return whether the verdict on the follower's disk has changed."""
+        follower, peer = self.followers[sender.name], self._roster.peers[sender.name]
+        disk, is_guest = follower.disk, sender.name in self._guests
+        was_hung, was_on_probation = disk.is_hung, disk.is_on_probation
+        disk.note(response.matched or 0, self._own_commit, now)
+        if disk.is_hung != was_hung or peer.here_since == math.inf or now - peer.alive_at > GUEST_SILENCE_SECONDS:
+            peer.here_since = now  # it has to stay for a while before it gets a vote
+        peer.alive_at, peer.offers_version = now, max(peer.offers_version, response.offers_version)
+        follower.retries, follower.contact = 0, max(follower.contact, self._sent.get(response.round, -math.inf))
+        if is_guest:
+            follower.has_caught_up = (response.matched or 0) >= self.log.commit
+        else:
             self.longest_promise_seconds = max(self.longest_promise_seconds, response.promise_seconds)
-        else:
-            follower.has_caught_up = (response.matched or 0) >= self._log.commit
-        sent_at = self._sent.get(response.round)
-        if sent_at is not None:
-            follower.contact = max(follower.contact, sent_at)
-            if name not in self._guests:
+            if response.round in self._sent:
                 self.ends_at = self._when_it_ends()
-        if response.matched is not None:
-            matched = min(response.matched, self._log.last_index)
-            follower.next_index = max(follower.next_index, matched + 1)
-            if counts:
-                follower.matched = max(follower.matched, matched)
-        else:
+        if response.matched is None:
             self._go_back(follower, response)
-        return sent_at
+        else:
+            matched = min(response.matched, self.log.last_index)
+            follower.next_index = max(follower.next_index, matched + 1)
+            if self._roster.has_known_disk(sender):  # else its entries do not count for a majority
+                follower.matched = max(follower.matched, matched)
+        return (disk.is_hung, disk.is_on_probation) != (was_hung, was_on_probation)
 
     def _when_it_ends(self) -> float:
         contacts = sorted([math.inf, *[follower.contact for follower in self._voters]], reverse=True)
         newest = contacts[len(contacts) // 2]  # of the majority, this leader included
-        return max(newest + self._timing.promise_seconds, self._began_at + 2 * self._timing.promise_seconds)
+        return max(newest + self.timing.promise_seconds, self._began_at + 2 * self.timing.promise_seconds)
 
     def committed(self) -> int:
         """Return up to where a majority has saved the log, entries of this term only (3.6.2)."""
-        if self._log.commit == self._log.last_index:  # at rest
-            return self._log.commit
-        saved = sorted([self._log.saved, *[follower.matched for follower in self._voters]], reverse=True)
+        if self.log.commit == self.log.last_index:  # at rest
+            return self.log.commit
+        saved = sorted([self.log.saved, *[follower.matched for follower in self._voters]], reverse=True)
         index = saved[len(saved) // 2]
-        return index if self._log.term_at(index) == self.term else self._log.commit
+        return index if self.log.term_at(index) == self.term else self.log.commit
 
     def _go_back(self, follower: Progress, response: AppendResponse) -> None:
         """Go back to where the logs may agree: past the follower's whole conflicting term at once (3.5)."""
-        last = self._log.last_of_term(response.hint_term, follower.next_index) if response.hint_term else None
+        last = self.log.last_of_term(response.hint_term, follower.next_index) if response.hint_term else None
         wanted = last + 1 if last is not None else max(response.hint_index, 1)
         follower.next_index = max(min(wanted, follower.next_index), follower.matched + 1)
+
+
+def _first_of(entries: tuple[Entry, ...]) -> tuple[Entry, ...]:
+    """Return as many of `entries` as one message takes: the first of them at least."""
+    groups = 0
+    for number, entry in enumerate(entries):
+        groups += len(entry.command.placed) if isinstance(entry.command, Place) else 0
+        if number and groups > GROUPS_PER_MESSAGE:
+            return entries[:number]
+    return entries

@@ -22,13 +22,13 @@ from kubevip_election_raft._consensus.values.entries import (
 
 
 class Log:
-    """A log. Indices count from 1; index 0 with term 0 is what every log has in common."""
+    """A log. Indices count from 1; all logs share index 0 with term 0. `agreed` is the sum of the committed entries."""
 
     def __init__(self, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
         """Start with what is on disk; nothing beyond the snapshot is known to be committed."""
         self.snapshot = snapshot
         self._entries = list(entries)
-        self.commit = snapshot.index
+        self.commit, self.agreed = snapshot.index, snapshot.state
         self.committed_groups = 0  # placed by the entries that were committed since the last snapshot
         self.saved = self._handed_out = self.last_index
         self._is_snapshot_new = False
@@ -75,10 +75,11 @@ class Log:
         """Return whether a log that ends with `index` and `term` is at least as up to date as this one (3.6.1)."""
         return (term, index) >= (self.last_term, self.last_index)
 
-    def found(self, state: GroupState) -> None:
-        """Begin with `state`, which those that found a group agree on; nothing is in this log yet."""
+    def found(self, members: tuple[MemberRecord, ...]) -> None:
+        """Begin an empty log with `members`, on which the founders of a group agree."""
         assert self.last_index == 0
-        self.snapshot, self._is_snapshot_new, self._roster = Snapshot(state=state), True, None
+        self.agreed = GroupState(members=members)
+        self.snapshot, self._is_snapshot_new, self._roster = Snapshot(state=self.agreed), True, None
 
     # Growing
 
@@ -143,19 +144,18 @@ class Log:
         if index <= self.commit:
             return ()
         newly = self.between(self.commit, index)
-        self.commit = index
+        self.commit, self.agreed = index, self.agreed.after(newly)
         self.committed_groups += sum(len(entry.placements) for entry in newly)
         return newly
 
     # Snapshots
 
-    def compact(self, index: int, state: GroupState) -> None:
-        """Put everything up to `index`, which is committed and adds up to `state`, into the snapshot."""
-        term = self.term_at(index)
+    def compact(self) -> None:
+        """Put all committed entries into the snapshot."""
+        term = self.term_at(self.commit)
         assert term is not None
-        assert index <= self.commit
-        del self._entries[: index - self.snapshot.index]
-        self.snapshot = Snapshot(index=index, term=term, state=state)
+        del self._entries[: self.commit - self.snapshot.index]
+        self.snapshot = Snapshot(index=self.commit, term=term, state=self.agreed)
         self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
 
     def restore(self, snapshot: Snapshot) -> bool:
@@ -167,7 +167,7 @@ class Log:
         else:
             self._entries.clear()
         self.saved = min(self.saved, self.commit)  # later entries on the disk may be others than the snapshot's
-        self.snapshot, self.commit = snapshot, snapshot.index
+        self.snapshot, self.commit, self.agreed = snapshot, snapshot.index, snapshot.state
         self._handed_out = min(self._handed_out, self.last_index)
         self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
         return True

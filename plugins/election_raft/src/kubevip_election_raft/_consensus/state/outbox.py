@@ -7,9 +7,11 @@ disk, such as a vote, waits until everything that was decided before it is saved
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.values.entries import HardState
+from kubevip_election_raft._consensus.values.messages import Message
 from kubevip_election_raft._consensus.values.ready import NOTHING_TO_DO, Outgoing, Ready
 
 #: A disk hangs when one save takes longer.
@@ -28,11 +30,20 @@ class Outbox:
 
     def __init__(self, saved: HardState, log: Log) -> None:
         self._handed_out, self._log = saved, log
-        self.early: list[Outgoing] = []
-        self.after_save: list[Outgoing] = []
+        self._early: list[Outgoing] = []
+        self._after_save: list[Outgoing] = []
         self.is_saving, self._saving_since = False, 0.0
         self.is_on_probation, self._trial_at = False, -math.inf
         self.safe_promise_seconds = saved.promise_seconds
+
+    def send(self, names: Iterable[str], message: Message) -> None:
+        """Send a message that does not depend on this member's disk."""
+        for name in names:
+            self._early.append(Outgoing(name, message))
+
+    def send_after_save(self, to: str, message: Message) -> None:
+        """Send a message when all earlier decisions of this member are on its disk."""
+        self._after_save.append(Outgoing(to, message))
 
     def is_hung(self, now: float) -> bool:
         """Return whether the save that is under way takes too long."""
@@ -45,10 +56,10 @@ class Outbox:
 
     def hand_out(self, hard_state: HardState, now: float) -> Ready:
         """Return what the caller can do now, once."""
-        early, self.early = tuple(self.early), []
+        early, self._early = tuple(self._early), []
         if self.is_saving:
             # A disk that hangs fills no memory: any message may be lost, and the newest of a kind says most.
-            self.after_save = [*{(it.to, type(it.message)): it for it in self.after_save}.values()]
+            self._after_save = [*{(it.to, type(it.message)): it for it in self._after_save}.values()]
             return Ready(early)
         changed, self._saving_since = None, now
         if hard_state is not self._handed_out:
@@ -59,9 +70,9 @@ class Outbox:
             changed = hard_state  # at rest no other save would show how fast the disk is
         snapshot, entries = self._log.hand_out_unsaved()
         self.is_saving = changed is not None or snapshot is not None or bool(entries)
-        if not (early or self.after_save or self.is_saving):
+        if not (early or self._after_save or self.is_saving):
             return NOTHING_TO_DO
-        messages, self.after_save = tuple(self.after_save), []
+        messages, self._after_save = tuple(self._after_save), []
         return Ready(early, changed, snapshot, entries, messages)
 
     def note_saved(self, ready: Ready, now: float) -> None:

@@ -1,4 +1,4 @@
-"""Remembers of each peer when it was heard, how quickly it answers, and how fit it is."""
+"""Remembers of each peer when it was heard, and how fit it is."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Claim
 
 @define(kw_only=True)
 class Peer:
-    """One other member; times in seconds, minus infinity and NaN for never.
+    """One other member; times in seconds, minus infinity for never.
 
     `alive_at`: when it was known last, by the leader, to hear as well as to speak: when it answered. `here_since`: when
     it began to answer without a break.
@@ -29,7 +29,6 @@ class Peer:
     heard_at: float = -math.inf
     alive_at: float = -math.inf
     here_since: float = math.inf
-    round_trip_seconds: float = math.nan
     promise_seconds: float = 0.0
     placed_at: float = -math.inf
     promised: tuple[Claim, ...] | None = None
@@ -56,12 +55,6 @@ class Peer:
         run, heard_at = (self.process, self.heard_at) if process == self.process else self._earlier_run
         return heard_at if run == process else None
 
-    def answer(self, now: float, patience: float) -> None:
-        """Note that it answered now; after more than `patience` seconds without an answer it has come anew."""
-        if self.here_since == math.inf or now - self.alive_at > patience:
-            self.here_since = now
-        self.alive_at = now
-
     def learn(self, offers: Offers) -> bool:
         """Take what it stands for, unless that is older than what is known; return whether it is new."""
         if self.offers is not None and offers.version <= self.offers.version:
@@ -85,9 +78,6 @@ def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
 
 class Peers(dict[str, Peer]):
     """The other members, in configured order. A dict as it is: every heartbeat goes through it several times."""
-
-    def __init__(self, names: Iterable[str]) -> None:
-        super().__init__((name, Peer()) for name in names)
 
     def set_names(self, names: Iterable[str]) -> None:
         """Have these from now on; peers that stay keep their state."""

@@ -13,16 +13,15 @@ others for that length. And the length is saved together with the first entry th
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.promise.voter_side import Answer, Promises
+from kubevip_election_raft._consensus.promise.voter_side import Promises
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import HardState, Placement, Process
 from kubevip_election_raft._consensus.values.messages import (
-    Claim,
     Offers,
     PreVoteRequest,
     PreVoteResponse,
@@ -59,10 +58,6 @@ class Voter:
         if self._leader is None or self._leader == name:
             return self.silent_until
         return max(self.silent_until, self._leader_heard_until)
-
-    def wait_seconds(self, name: str, now: float) -> float:
-        """Return for how long this voter gives `name` no vote; 0 = it may now."""
-        return max(self.free_at(name) - now, 0.0)
 
     def record_leader(self, leader: str, seconds: float, now: float) -> None:
         """Note that `leader` was heard; others are refused for `seconds`."""
@@ -123,10 +118,6 @@ class Voter:
             wait_seconds=wait,
         )
 
-    def put_off(self, request: PreVoteRequest, seconds: float) -> PreVoteResponse:
-        """Refuse a pre-vote that could be given, because this member stands itself and goes first."""
-        return PreVoteResponse(term=self.hard_state.term, asked=request.term, is_granted=False, wait_seconds=seconds)
-
     def vote(self, name: str, request: VoteRequest, wait: float, offers: Offers | None) -> VoteResponse:
         """Give or refuse the vote in the current term: first come, first served (3.4), to a log that has all (3.6.1).
 
@@ -181,9 +172,3 @@ class Voter:
         if seconds > self._promise_seconds:
             self._long_ones[seconds] = max(until, self._long_ones.get(seconds, until))
             self.settles_at = max(min(self.settles_at, until), self.silent_until)
-
-    def release(
-        self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
-    ) -> list[Answer]:
-        """Take promises back that `process` needs no more; return answers to others that waited for it."""
-        return self.promises.release(process, claims, agreed, now)

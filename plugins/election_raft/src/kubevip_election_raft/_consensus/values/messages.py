@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cached_property
-from typing import Self
 
 from attrs import field, frozen
 
@@ -33,17 +32,7 @@ NOT_STANDING = -1
 _FITNESS = within(NOT_STANDING, 100)
 
 
-# Meeting
-
-
-class Repeated:
-    """A message of a heartbeat. At rest it differs from the one before in its round alone."""
-
-    def again(self, round_: int) -> Self:
-        """Return the same message for another round, without checking its other fields once more."""
-        copy = object.__new__(type(self))
-        vars(copy).update(vars(self), round=round_)
-        return copy
+# Joining
 
 
 @frozen(kw_only=True)
@@ -95,8 +84,8 @@ class Refusal:
     wait_seconds: float = field(default=0.0, validator=SECONDS)
 
 
-@frozen(kw_only=True, slots=False)
-class PromiseRequest(Repeated):
+@frozen(kw_only=True)
+class PromiseRequest:
     """Asks a voter to promise the sender that nobody else gets `claims` for `seconds` from receipt.
 
     It names everything that the sender holds or is to hold. `round` counts up within a process; an answer names it,
@@ -108,8 +97,8 @@ class PromiseRequest(Repeated):
     claims: tuple[Claim, ...]
 
 
-@frozen(kw_only=True, slots=False)
-class PromiseResponse(Repeated):
+@frozen(kw_only=True)
+class PromiseResponse:
     """Answers the request of `round` of the process with `incarnation`: all its claims are promised but `refused`.
 
     `members_index` is the index of the entry that set the members, as the voter knows them.
@@ -137,7 +126,7 @@ class Goodbye:
     """
 
 
-# ElectionTimer for groups
+# Offering and moving groups
 
 
 @frozen(kw_only=True)
@@ -306,8 +295,8 @@ class TimeoutNow:
 # Replicating
 
 
-@frozen(kw_only=True, slots=False)
-class AppendEntries(Repeated):
+@frozen(kw_only=True)
+class AppendEntries:
     """The leader of `term` lives: appends `entries` after the one that it names, and says what is committed (3.5).
 
     It is the heartbeat as well. `round` counts up within a leadership and is repeated by the answer; for `seconds` from
@@ -340,8 +329,8 @@ class InstallSnapshot:
     heirs: tuple[str, ...] = ()
 
 
-@frozen(kw_only=True, slots=False)
-class AppendResponse(Repeated):
+@frozen(kw_only=True)
+class AppendResponse:
     """Answers entries or a snapshot with the sender's own term.
 
     `matched`: up to here its log is the leader's; None for a refusal, with the place to try next (`hint_index`,

@@ -1,0 +1,540 @@
+"""Raft itself: elects a leader, and keeps the log of one member equal to the leader's (Raft thesis 3, 4.1, 5, 9.6).
+
+FOLLOWER -> PRE_CANDIDATE (asks whether it would be elected; 9.6) -> CANDIDATE -> LEADER. A leader that a majority does
+not answer is one no more (CheckQuorum, 6.2). Nothing here knows of groups or promises: a `Listener` hears of commits
+and of changes of the leadership. `state.leader` has the leader's side of replication.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Collection
+from random import Random
+from typing import Protocol
+
+from attrs import evolve
+
+from kubevip_election_raft._consensus.state.ballot import Ballot
+from kubevip_election_raft._consensus.state.election_timer import ElectionTimer
+from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
+from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.outbox import Outbox
+from kubevip_election_raft._consensus.state.roster import Roster
+from kubevip_election_raft._consensus.state.voter import Voter
+from kubevip_election_raft._consensus.values.entries import (
+    Command,
+    Entry,
+    GroupState,
+    HardState,
+    Process,
+    SetGuests,
+    SetMembers,
+    groups_of,
+)
+from kubevip_election_raft._consensus.values.messages import (
+    AppendEntries,
+    AppendResponse,
+    InstallSnapshot,
+    PreVoteRequest,
+    PreVoteResponse,
+    TimeoutNow,
+    VoteRequest,
+    VoteResponse,
+)
+from kubevip_election_raft._consensus.values.ready import Role
+from kubevip_election_raft._consensus.values.timing import Timing
+
+#: A vote carries the voter's offers, unless they are more: a vote is not to wait for them. Then the voter sends them to
+#: all others beforehand, whenever they change.
+OFFERS_PER_VOTE = 64
+
+#: So many committed entries become a snapshot, or fewer that place so many groups: a full file is written anew.
+MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS = 256, 8192
+
+
+class Listener(Protocol):
+    """Hears of the events of a `Raft`, each in the moment in which it happens."""
+
+    def on_members_changed(self) -> None:
+        """The roster was updated."""
+
+    def on_committed(self, before: GroupState, groups: Collection[str], now: float) -> None:
+        """The agreed state of the log has changed from `before`; `groups` may be placed differently."""
+
+    def on_elected(self, leader: Leader, now: float) -> None:
+        """This member leads; the listener proposes the first entry of the term, and sends it."""
+
+    def on_deposed(self, now: float) -> None:
+        """This member leads no more."""
+
+
+class Raft:
+    """The role of one member, and its steps in elections and as a follower.
+
+    `leader` is the state of its own leadership, if it leads. `stood_at`: when it last began to ask for votes.
+    """
+
+    def __init__(
+        self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, listener: Listener, timing: Timing, rng: Random
+    ) -> None:
+        self._roster, self.log, self._voter, self._outbox, self._listener = roster, log, voter, outbox, listener
+        self._name, self.timing = roster.process.name, timing
+        self.timer = ElectionTimer(self._name, timing, rng)
+        self.role = Role.FOLLOWER
+        self.leader_name: str | None = None
+        self.leader: Leader | None = None
+        self._resigned_term = -1  # the leader of this term said that it leads no more
+        self._is_succession = False  # whether this candidate stands because the leader is known to be gone
+        self._ballot = Ballot((), 0.0)
+        self.stood_at = self._give_up_at = 0.0
+
+    @property
+    def term(self) -> int:
+        """The current term."""
+        return self._voter.hard_state.term
+
+    def set_timing(self, timing: Timing) -> None:
+        """Use other time spans from now on."""
+        self.timing = self.timer.timing = timing
+        if self.leader is not None:
+            self.leader.set_timing(timing)
+
+    # Time
+
+    @property
+    def deadline(self) -> float:
+        """When the next step is due: the heartbeat of a leader, otherwise `tick`."""
+        if self.leader is not None:
+            moment = min(self.leader.beat_at, self.leader.ends_at)
+        elif self.role is Role.FOLLOWER:
+            moment = min(self.timer.due, self._leader_lost_at)
+        else:
+            is_waiting = self.role is Role.PRE_CANDIDATE and len(self._ballot.granted) + 1 >= self._roster.quorum
+            moment = min(self._ballot.ask_at, self._give_up_at, self._free_at if is_waiting else math.inf)
+        return moment if self._voter.is_entitled else min(moment, self._found_at)
+
+    def tick(self, now: float) -> None:
+        """Take the step of an election that is due; not for leaders."""
+        if self.role is Role.FOLLOWER:
+            if now >= self.timer.due:
+                self._stand(now)
+            elif now >= self._leader_lost_at:
+                self._follow(None, now)
+        elif now < self._give_up_at:
+            self._ask(now)
+        elif self.role is Role.CANDIDATE and self._outbox.is_saving:
+            self._give_up_at = now + self.timing.heartbeat_seconds  # its own vote may be the only one that it lacks
+        else:
+            self.give_up(now)
+
+    def check_quorum(self, now: float) -> None:
+        """End this member's leadership if no majority has answered in time (6.2)."""
+        if self.leader is None or now < self.leader.ends_at:
+            return
+        if self.leader.has_quorum:
+            self._follow(None, now)
+            self.timer.at = now
+        else:
+            self.give_up(now)
+
+    @property
+    def _leader_lost_at(self) -> float:
+        """When a guest knows of no leader any more, unless it hears it before; voters stand for leader by then."""
+        leader = self._roster.peers.get(self.leader_name or "") if self._roster.is_guest else None
+        return leader.heard_at + GUEST_SILENCE_SECONDS if leader is not None else math.inf
+
+    @property
+    def _free_at(self) -> float:
+        """When this member's own voter is free to vote for it; a time in the past if it is."""
+        return self._voter.free_at(self._name)
+
+    # Members
+
+    def update_members(self) -> None:
+        """Update the roster, and with it whether this member votes and stands, and whom it leads."""
+        roster = self._roster
+        roster.update()
+        if not roster.is_behind:  # a peer's list says whom to hear, and not who has a vote
+            self._voter.is_entitled = roster.may_vote
+        # A member that is behind lacks committed entries, and can win no election (3.6.1).
+        self.timer.is_voter = self._voter.is_entitled and roster.is_member and not roster.is_behind
+        self.timer.fitness = roster.own_fitness
+        if roster.is_member:
+            self.timer.position = roster.position_of(self._name)
+        if self.leader is not None:
+            self.leader.update_followers()
+        self._listener.on_members_changed()
+
+    def found_group(self, now: float) -> bool:
+        """Found the group, if this member is new and nobody of a majority has state; return whether it did.
+
+        It waits for all listed members as long as it is silent anyway, so that everybody knows the disks of all.
+        """
+        if self._found_at == math.inf or (now < self._found_at and not self._roster.introductions.is_complete):
+            return False
+        self._roster.found_group(self._roster.introductions.founders or ())
+        self.update_members()
+        if self.timer.at < now:
+            self.timer.wait(now)
+        return True
+
+    @property
+    def _found_at(self) -> float:
+        """When this new member founds the group at the latest; infinity if it cannot. A later epoch has a group."""
+        if not self._roster.is_new or self._voter.hard_state.epoch or self._roster.introductions.founders is None:
+            return math.inf
+        return self._voter.silent_until
+
+    def on_introduction(self, met: Met, now: float) -> bool:
+        """Learn from an introduction whether there is a group, and whether this member is in it.
+
+        Returns whether this new member has got another first list of voters.
+        """
+        roster = self._roster
+        roster.introductions.record_introduction(met)
+        if self.leader is not None:
+            self.leader.ask_again(met.process.name)
+        if roster.is_new:
+            if (group := roster.introductions.group) is None:
+                return self.found_group(now)
+            if is_changed := bool(group.members) and roster.adopt_seeds(group.members):
+                self.update_members()
+            return is_changed
+        if roster.confirm_own_disk(met.introduction):
+            self.update_members()
+        if roster.learn_removal(met):
+            self.timer.is_voter = False
+            self._follow(None, now)
+        if self.leader is None and roster.adopt_newer_members(met):
+            self.update_members()
+        return False
+
+    # Voting
+
+    def on_pre_vote(self, sender: Process, request: PreVoteRequest, now: float) -> None:
+        """Answer whether `sender` would get the vote; of two members that ask at once, one gives way."""
+        response = self._voter.pre_vote(request, self._wait_of(sender, now))
+        if response.is_granted and self.role is Role.PRE_CANDIDATE:
+            # A peer with a newer log would refuse this member for ever (3.6.1), so there is nothing to be first in.
+            is_behind = (request.last_term, request.last_index) > (self.log.last_term, self.log.last_index)
+            if is_behind or self.timer.goes_after(request, self._roster.position_of(sender.name)):
+                self._follow(None, now)
+                self.timer.wait(now, self.timer.rank + 1)
+            else:
+                response = evolve(response, is_granted=False, wait_seconds=self.timing.rank_seconds)
+        self._outbox.send_after_save(sender.name, response)
+
+    def on_vote(self, sender: Process, request: VoteRequest, now: float) -> None:
+        """Give or refuse the vote."""
+        wait = self._wait_of(sender, now)
+        offers = self._roster.offers if len(self._roster.offers.offers) <= OFFERS_PER_VOTE else None
+        if request.is_succession and self._voter.is_entitled:
+            # Nobody sticks to a leader that is gone; only the silence after a start counts.
+            wait = max(self._voter.silent_until - now, 0.0)
+        if request.term > self.term and wait == 0:
+            self._enter_term(request.term, None, now)
+        response = self._voter.vote(sender.name, request, wait, offers)
+        if response.is_granted:  # 3.4: only this and a leader's message postpone one's own candidacy
+            self._follow(None, now)
+            self.timer.wait(now + self.timing.promise_seconds)
+        self._outbox.send_after_save(sender.name, response)
+
+    def _wait_of(self, candidate: Process, now: float) -> float:
+        """Return for how long `candidate` gets no vote: while a leader is heard, which this member may be itself.
+
+        A member that cannot vote yet is asked again soon.
+        """
+        if not self._voter.is_entitled:
+            return self.timing.heartbeat_seconds
+        wait = max(self._voter.free_at(candidate.name) - now, 0.0)
+        return wait if self.leader is None else max(wait, min(self.leader.ends_at - now, self.timing.promise_seconds))
+
+    # Standing for leader
+
+    def on_disconnected(self, peer: str, now: float) -> None:
+        """Stand sooner if the connection that ended was the leader's."""
+        if peer == self.leader_name and self.role is Role.FOLLOWER:
+            self.timer.hint(now, self._free_at)
+            if now >= self.timer.due:
+                self._stand(now)
+
+    def on_timeout_now(self, sender: Process, message: TimeoutNow, now: float) -> None:
+        """Handle the resignation of the current leader (3.10)."""
+        if message.term == self.term and self.leader_name in (None, sender.name) and self.role is not Role.LEADER:
+            self._resigned_term = self.term
+            self.succeed_leader(message.heir, now)
+
+    def succeed_leader(self, successor: str | None, now: float) -> None:
+        """Replace a leader that is gone by its own word, or its keeper's: `successor` stands without a pre-vote."""
+        self._voter.forget_leader()
+        self._follow(None, now)
+        if successor == self._name and self.timer.is_candidate:
+            self.stood_at = now
+            self._start_election(now, is_succession=True)
+        else:
+            self.timer.succeed(successor, now)
+
+    def _stand(self, now: float) -> None:
+        """Begin a round of pre-votes."""
+        if not self.timer.is_voter:
+            return
+        if self._outbox.is_saving:  # a member whose disk hangs would begin term after term, and win none
+            self.timer.at = now + self.timing.ask_seconds
+            return
+        if self.timer.is_candidate and self._roster.other_voters and self.timer.defers(now):
+            return
+        self.role, self.stood_at = Role.PRE_CANDIDATE, now
+        if self._free_at <= now:
+            self.leader_name = None
+        self._ballot = Ballot(self._roster.other_voters, now)
+        self._give_up_at = max(now, self._free_at) + self.timing.promise_seconds
+        self._ask(now)
+
+    def _start_election(self, now: float, *, is_succession: bool = False) -> None:
+        """Enter a new term as candidate, with one's own vote, which counts when it is on disk."""
+        if not self.timer.is_voter:
+            return
+        if self._free_at > now:
+            self.timer.at = self._free_at
+            return
+        self._voter.forget_leader()
+        self._voter.vote_for_self(self._name)
+        self.role, self.leader_name, self._is_succession = Role.CANDIDATE, None, is_succession
+        self._ballot = Ballot((self._name, *self._roster.other_voters), now)
+        self._ballot.postpone(self._name, math.inf)
+        self._give_up_at = now + self.timing.promise_seconds
+        self._ask(now)
+
+    def _ask(self, now: float) -> None:
+        """Ask the voters that are due, and go on when a majority agreed."""
+        if not self.timer.is_voter:  # any more: it has learned since that others are to vote
+            self._follow(None, now)
+            return
+        log, granted, quorum = self.log, self._ballot.granted, self._roster.quorum
+        due = self._ballot.due(now, self.timing.ask_seconds, self.timing.heartbeat_seconds)
+        if self.role is Role.PRE_CANDIDATE:
+            question = PreVoteRequest(
+                term=self.term + 1,
+                last_index=log.last_index,
+                last_term=log.last_term,
+                fitness=self.timer.fitness,
+                rank=self.timer.rank,
+            )
+            self._outbox.send(due, question)
+            if len(granted) + 1 >= quorum and self._free_at <= now:
+                self._start_election(now)
+            return
+        request = VoteRequest(
+            term=self.term, last_index=log.last_index, last_term=log.last_term, is_succession=self._is_succession
+        )
+        if log.saved == log.last_index:
+            self._outbox.send(due, request)
+        else:  # after a crash it could stand in the same term with a shorter log, and count the votes for this one
+            for name in due:
+                self._outbox.send_after_save(name, request)
+        if len(granted) >= quorum and self._name in granted:
+            self._become_leader(now)
+
+    def on_vote_response(self, sender: Process, response: PreVoteResponse | VoteResponse, now: float) -> None:
+        """Count the answer of a voter, if it is for the current round."""
+        was_asking = self.role is Role.PRE_CANDIDATE
+        if response.term > self.term:
+            self._enter_term(response.term, None, now)
+            if was_asking:
+                self._stand(now)  # the same question with the newer term
+        elif isinstance(response, PreVoteResponse):
+            if was_asking and response.asked == self.term + 1:
+                self._count(sender.name, response, now)
+        elif response.asked == self.term:
+            if response.offers is not None:
+                self._roster.peers[sender.name].learn(response.offers)
+            if self.role is Role.CANDIDATE:
+                self._count(sender.name, response, now)
+
+    def _count(self, voter: str, response: PreVoteResponse | VoteResponse, now: float) -> None:
+        if response.is_granted:
+            self._ballot.grant(voter)
+        elif response.wait_seconds > 0:
+            self._ballot.postpone(voter, now + response.wait_seconds)
+        else:
+            self._ballot.refuse(voter)
+        if len(self._ballot.refused) > len(self._roster.members) - self._roster.quorum:
+            self.give_up(now)
+        else:
+            self._ask(now)
+
+    def on_saved(self, saved: HardState | None, now: float) -> None:
+        """Count this member's own vote and entries, now that they are on disk: before, a restart could lose them."""
+        if saved is not None and self.role is Role.CANDIDATE and (saved.term, saved.vote) == (self.term, self._name):
+            self._ballot.grant(self._name)
+            self._ask(now)
+        if self.leader is not None:
+            self._advance_commit(self.leader, now)
+
+    def give_up(self, now: float) -> None:
+        """End a round that was not won; the next one begins after a random time."""
+        if self._roster.has_tentative_members:
+            # A peer that met this member before its log named it as a voter gives no vote without its introduction.
+            self._outbox.send(self._roster.other_voters, self._roster.introduce_to())
+        self._follow(None, now)
+        self.timer.retry(now)
+
+    # Leading
+
+    def _become_leader(self, now: float) -> None:
+        self.timer.lead()
+        self.role, self.leader_name = Role.LEADER, self._name
+        self.leader = Leader(self.term, self._roster, self.log, self._outbox, self.timing, now)
+        self._listener.on_elected(self.leader, now)
+
+    def propose(self, command: Command) -> Entry:
+        """Append a decision of this leader; it is sent with the next round."""
+        entry = self.log.append(self.term, command)
+        if isinstance(command, SetMembers | SetGuests):
+            self.update_members()
+        return entry
+
+    def on_append_response(self, sender: Process, response: AppendResponse, now: float) -> bool:
+        """Note a follower's progress, and commit or send more; return whether the verdict on its disk has changed."""
+        if response.term > self.term:
+            self._enter_term(response.term, None, now)
+        if (leader := self.leader) is None or response.term != self.term:
+            return False
+        is_disk_changed = leader.record_answer(sender, response, now)
+        if not self._advance_commit(leader, now):
+            leader.send_more(sender.name, now)
+        return is_disk_changed
+
+    def _advance_commit(self, leader: Leader, now: float) -> bool:
+        """Commit the entries that a majority has, and send that at once: a holder may wait for it."""
+        newly = self.commit(leader.committed(), now)
+        if not newly:
+            return False
+        if leader.members_since == math.inf or any(isinstance(entry.command, SetMembers) for entry in newly):
+            leader.members_since = now
+        leader.beat(now)
+        return True
+
+    def hand_over_if_unfit(self, leader: Leader, now: float) -> None:
+        """Pass leadership to an up-to-date candidate, if this leader offers nothing or its disk hangs.
+
+        Among guests it leads whatever it offers: it is elected to place groups on others.
+        """
+        roster = self._roster
+        stands = (roster.offers.offers or roster.leads_for_others) and self._name not in roster.witnesses
+        is_hung = leader.judge_own_disk(now)
+        if (stands and not is_hung) or self.log.commit < self.log.last_index:
+            return
+        if any(leader.followers[name].matched == self.log.last_index for name in leader.successors(now)):
+            self.resign("cannot write to its disk" if is_hung else "stands for nothing", now)
+
+    def resign(self, why: str, now: float) -> None:
+        """End this member's leadership, if it leads, and name the successor, who stands at once (3.10)."""
+        if self.leader is None:
+            return
+        successor = self.leader.choose_successor(now)
+        message = TimeoutNow(term=self.term, heir=successor, why=f"{self._name} {why}")
+        self._outbox.send(sorted(self._roster.other_voters, key=lambda name: name == successor), message)  # it is last
+        self._resigned_term = self.term
+        self._follow(None, now)
+        self.timer.wait(now + self.timing.promise_seconds, len(self._roster.members))
+
+    def step_down(self, now: float) -> None:
+        """End this member's leadership, if it leads, and stand again at once."""
+        if self.leader is not None:
+            self._follow(None, now)
+            self.timer.wait(now, 0)
+
+    # Following
+
+    def _enter_term(self, term: int, leader: str | None, now: float) -> None:
+        """Enter a newer term as follower."""
+        self._follow(leader, now)
+        self._voter.adopt(term)
+
+    def _follow(self, leader: str | None, now: float) -> None:
+        """Become a follower of `leader`, or of nobody."""
+        if self.leader is not None:
+            self._listener.on_deposed(now)
+        self.role, self.leader_name, self.leader, self._is_succession = Role.FOLLOWER, leader, None, False
+        self.timer.wait(now + self.timing.promise_seconds)
+
+    def on_append(self, sender: Process, message: AppendEntries | InstallSnapshot, now: float) -> bool:
+        """Follow `sender` and answer it, unless it is deposed; return whether it sent a heartbeat with nothing new."""
+        if message.term < self.term or message.term == self._resigned_term:
+            # An answer with the newer term frees a member that is stuck with it (thesis 9.6 and etcd's CheckQuorum).
+            self._outbox.send_after_save(sender.name, AppendResponse(term=self.term, round=message.round))
+            return False
+        if message.term > self.term:
+            self._enter_term(message.term, sender.name, now)
+        elif self.leader is not None:
+            return False  # 3.4: one leader a term; the sender is not one of us
+        elif self.role is not Role.FOLLOWER or self.leader_name != sender.name:
+            self._follow(sender.name, now)
+        self._voter.record_leader(sender.name, message.seconds, now)
+        if self._roster.removed_by is not None:  # it was added again
+            self._roster.removed_by = None
+            self.update_members()
+        self.timer.follow(message.heirs, now + message.seconds)
+        if isinstance(message, InstallSnapshot):
+            self._restore(message, now)
+            self._outbox.send_after_save(sender.name, self._respond_to(message, message.snapshot.index))
+            return False
+        is_idle = not message.entries and message.commit == self.log.commit
+        matched = self._merge(message, now)
+        if not message.entries:  # at rest
+            self.compact()
+        if self._name in message.unknown:
+            self._outbox.send((sender.name,), self._roster.offers)
+        response = self._respond_to(message, matched)
+        if matched is None:
+            index, term = self.log.hint(message.previous_index)
+            response = evolve(response, hint_index=index, hint_term=term)
+        self._outbox.send_after_save(sender.name, response)
+        if self._outbox.is_saving:
+            # That answer waits for the disk. This one vouches for no entry, and only says that this member lives.
+            self._outbox.send((sender.name,), response if matched is None else evolve(response, matched=0))
+        return is_idle
+
+    def _respond_to(self, message: AppendEntries | InstallSnapshot, matched: int | None) -> AppendResponse:
+        longest_promise = self._voter.longest_seconds
+        return AppendResponse(
+            term=self.term,
+            round=message.round,
+            matched=matched,
+            offers_version=self._roster.offers.version,
+            promise_seconds=longest_promise if longest_promise > message.seconds else 0.0,
+        )
+
+    def _merge(self, message: AppendEntries, now: float) -> int | None:
+        """Append the leader's entries; return up to where this log is now known to be the leader's."""
+        if not self.log.merge(message.previous_index, message.previous_term, message.entries):
+            return None
+        if message.entries:
+            self.update_members()
+        matched = message.previous_index + len(message.entries)
+        self.commit(min(message.commit, matched), now)
+        return matched
+
+    def _restore(self, message: InstallSnapshot, now: float) -> None:
+        before = self.log.agreed
+        if self.log.restore(message.snapshot):
+            self.update_members()
+            self._listener.on_committed(before, {**before.placements, **self.log.agreed.placements}, now)
+
+    # The log
+
+    def commit(self, index: int, now: float) -> tuple[Entry, ...]:
+        """Commit the log up to `index`; return the entries that were not committed before."""
+        before = self.log.agreed
+        if newly := self.log.commit_to(index):
+            self._listener.on_committed(before, groups_of(newly), now)
+        return newly
+
+    def compact(self) -> None:
+        """Put the committed entries into a snapshot, when they have become many."""
+        log = self.log
+        is_long = log.commit - log.snapshot.index >= MOST_COMMITTED_ENTRIES
+        if (is_long or log.committed_groups >= MOST_COMMITTED_GROUPS) and log.saved >= log.commit:
+            log.compact()

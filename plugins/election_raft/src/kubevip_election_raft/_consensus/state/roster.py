@@ -1,0 +1,251 @@
+"""The members of a group as one of them knows them: who votes, who is a guest, and what each one offers.
+
+The log names the members. Until it does, they come from the configuration, and from the introductions of peers: a new
+member founds the group or learns of it, and a removed one learns of its removal. `introductions` has the rules.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+
+from attrs import evolve
+
+from kubevip_election_raft._consensus.state.introductions import Introductions, Membership, Met
+from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
+from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Introduction, Offers
+
+
+class Roster:
+    """The voters and guests that the member `process` knows. Call `update` whenever the log names other ones.
+
+    `records` are the voters, and `members` their names. `offers` are those of this member; `peers` has the others'.
+    `deleted` are the machines that were deleted from their cluster; the owner keeps that set up to date.
+    The parameters are those of `Node`.
+    """
+
+    def __init__(
+        self,
+        process: Process,
+        log: Log,
+        seeds: tuple[MemberRecord, ...],
+        *,
+        asks: bool,
+        own: MemberRecord | None,
+        most_voters: int,
+    ) -> None:
+        self.process, self.most_voters = process, most_voters
+        self._log, self._seeds, self._asks = log, seeds, asks
+        self.members = tuple(record.name for record in seeds)
+        self.guests: Mapping[str, MemberRecord] = {}
+        self.peers, self.offers = Peers(), Offers(version=0)
+        self.introductions = Introductions(process, seeds, own)
+        self.deleted: frozenset[str] = frozenset()
+        self.removed_by: str | None = None
+        self._is_founder = any(it.name == process.name and it.birth == process.birth for it in log.agreed.members)
+        self._is_named = False  # as a voter, with this very disk, by the log of a member that may know more
+        self._newer: Introduction | None = None  # names newer members than the log of this member does
+        self._newer_index = 0
+        self.update()
+
+    def update(self) -> None:
+        """Let the members be those that the log names last, committed or not (Raft thesis 4.1)."""
+        own, (index, records) = self.process.name, self._log.members()
+        if index >= self._newer_index:
+            self._newer = None
+        before = {*self.members, *self.guests}
+        self.records = self._newer.members if self._newer is not None else records or self._seeds
+        self.members = tuple(record.name for record in self.records)
+        self._update_guests()
+        self.introductions.known = names = {*self.members, *self.guests}
+        if not self.is_new:
+            self.introductions.forget(before - names)
+        self._disk_ids = {record.name: record.birth for record in self.records}
+        if self.guests:  # a guest that lost its disk lost no vote; an outdated voter would lose guests from the log
+            outdated = [name for name in self.members if self.introductions.knows_guests(name) is False]
+            self._disk_ids |= dict.fromkeys(self.guests, 0) | dict.fromkeys(outdated, -1)
+        self.quorum = len(self.members) // 2 + 1
+        self.other_voters = tuple([name for name in self.members if name != own])
+        self.witnesses = frozenset(record.name for record in self.records if record.is_witness)
+        self.possible_successors = [name for name in self.other_voters if name not in self.witnesses]
+        # Guests have nothing to say to one another.
+        self.peers.set_names((*self.other_voters, *self.guests) if self.is_member else self.other_voters)
+
+    def _update_guests(self) -> None:
+        """Let the guests be those that the log names last, and this member itself where others say that it is one."""
+        said = self._newer.guests or () if self._newer is not None else ()
+        records = (*self._log.guests(), *[record for record in said if record.name == self.process.name])
+        guests = {record.name: record for record in records if record.name not in self.members}
+        if [*guests.items()] != [*self.guests.items()]:
+            self.guests = guests
+
+    # This member
+
+    @property
+    def is_member(self) -> bool:
+        """Whether this member votes, as far as it knows."""
+        return self.process.name in self.members
+
+    @property
+    def is_guest(self) -> bool:
+        """Whether this member is a guest, as far as it knows."""
+        return self.process.name in self.guests
+
+    @property
+    def is_new(self) -> bool:
+        """Whether this member has no state, and no entry of a leader's log."""
+        return self._asks and not self._log.members()[1]
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether a peer has named newer members than the log of this member does."""
+        return self._newer is not None
+
+    @property
+    def has_tentative_members(self) -> bool:
+        """Whether peers may not know the voters: no committed entry has set the newest list."""
+        index = self._log.members()[0]
+        return index > self._log.commit or (self._asks and index == 0)
+
+    @property
+    def membership(self) -> Membership:
+        """Whether this node is a member of its group, and if not, why."""
+        own = next((record for record in self.records if record.name == self.process.name), None)
+        if self.removed_by is not None:
+            return Membership.REMOVED
+        if self.is_guest:
+            return Membership.GUEST
+        if self.is_new and self.introductions.group is None:
+            return Membership.ASKS
+        if own is None:
+            return Membership.STRANGER
+        if own.birth == self.process.birth or (own.birth == 0 and self._is_founder):
+            return Membership.MEMBER
+        return Membership.REPLACED if own.birth else Membership.DISK_UNKNOWN
+
+    @property
+    def may_vote(self) -> bool:
+        """Whether every vote that this member has given is on its disk."""
+        # A member that begins anew in a later epoch votes for those that were kept: it has given no vote in that one.
+        begins_anew = self.membership is Membership.STRANGER and not self.is_new and self._log.members()[0] == 0
+        return self.membership is Membership.MEMBER or begins_anew or self._is_named
+
+    @property
+    def leads_for_others(self) -> bool:
+        """Whether voters lead although they hold nothing: the holders are guests, or may have to become some."""
+        return bool(self.guests or self.most_voters)
+
+    @property
+    def own_fitness(self) -> int:
+        """The fitness of this member to lead and to hold. A witness has none, whatever its own file says."""
+        is_able = self.is_member and self.process.name not in self.witnesses
+        return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NOT_STANDING
+
+    # Other members
+
+    @property
+    def agreed_voters(self) -> tuple[MemberRecord, ...]:
+        """The committed list of voters; the first list while there is none."""
+        return self._log.agreed.members or self._seeds
+
+    @property
+    def has_standing_peer(self) -> bool:
+        """Whether another voter would lead, by its last offers."""
+        return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
+
+    def position_of(self, name: str) -> int:
+        """Return the index of `name` among the voters; any other name comes last."""
+        return self.members.index(name) if name in self.members else len(self.members)
+
+    def is_known(self, sender: Process) -> bool:
+        """Return whether `sender` is the member of its name, and not one that lost its disk (or another machine)."""
+        return self._disk_ids.get(sender.name) in (0, sender.birth)
+
+    def has_known_disk(self, sender: Process) -> bool:
+        """Return whether the log names this very `sender`, so that the entries on its disk count."""
+        return self._disk_ids.get(sender.name) == sender.birth
+
+    def is_agreed_voter(self, sender: Process) -> bool:
+        """Return whether the committed list names `sender`, which has proven its name."""
+        records = [it for it in self.agreed_voters if it.name == sender.name]
+        return any(it.birth in (0, sender.birth) and self.introductions.is_proven(it) for it in records)
+
+    # Introductions
+
+    def introduce_to(self, peer: str = "") -> Introduction:
+        """Return the introduction that this member sends to `peer`; it says so if that peer is a guest."""
+        own = self.introductions.own_record
+        is_outside = not self.is_member or (self.removed_by is not None and self.most_voters > 0)
+        guests = (own,) if own is not None and is_outside else ()
+        if self.is_new:
+            return Introduction(has_state=False, members=self.introductions.listed, guests=guests)
+        if peer in self.guests and peer != self.process.name:
+            guests = (*guests, self.guests[peer])
+        members = tuple(self.introductions.located(record) for record in self.records)
+        return Introduction(members=members, members_index=self._log.agreed.members_index, guests=guests)
+
+    def object_to(self, introduction: Introduction | None) -> str:
+        """Say why this member cannot work with the sender of `introduction`; "" if it can.
+
+        A release that knows no guests would lose them from its log.
+        """
+        if not self.guests or (introduction is not None and introduction.guests is not None):
+            return ""
+        return "some members of this group do not vote, which that release does not know: install the one of the others"
+
+    def found_group(self, founders: tuple[MemberRecord, ...]) -> None:
+        """Begin the log with `founders` as its members, of which this member is one."""
+        self._log.found(founders)
+        self._is_founder = True
+
+    def adopt_seeds(self, members: tuple[MemberRecord, ...]) -> bool:
+        """Hear the members of an existing group, as a new member; return whether they are other ones than before."""
+        # Others may have been replaced since, so they are heard whatever their disk.
+        seeds = tuple(it if it.name == self.process.name else evolve(it, birth=0) for it in members)
+        before, self._seeds = self._seeds, seeds
+        return seeds != before
+
+    def confirm_own_disk(self, introduction: Introduction) -> bool:
+        """Note if a peer's log names this member as a voter with its present disk; return whether that is new."""
+        if not introduction.names(self.process):
+            return False
+        if self.membership is Membership.DISK_UNKNOWN:
+            self._is_founder = True  # or as good as one: every vote this disk gave is on it
+        elif self.is_guest and not self._is_named:
+            self._is_named = True  # the leader that appended the entry may need this vote to lead again (4.1)
+        else:
+            return False
+        return True
+
+    def learn_removal(self, met: Met) -> bool:
+        """Note if a known peer has a newer list without this member; return whether that is new."""
+        is_removed = self._is_later(met) and not self._is_listed_by(met) and self.is_member
+        if self.removed_by is not None or not is_removed or not self.is_known(met.process):
+            return False
+        self.removed_by = met.process.name
+        return True
+
+    def adopt_newer_members(self, met: Met) -> bool:
+        """Hear the members that `met` names, until a leader has updated the log; return whether they are new.
+
+        Thesis 4.1: a member follows a leader that its own list does not have. Here nobody is heard that no list has, so
+        the member adopts the list, from a peer that has proven its name or is where it is known to be.
+        """
+        newer = met.introduction
+        may_return = self.is_guest or self.most_voters > 0  # it asks to be let in, and has to find the leader
+        is_newest = self._is_later(met) and newer.members_index >= self._newer_index
+        if not is_newest or not (may_return or self._is_listed_by(met)) or newer.members == self.records:
+            return False
+        addresses = {(record.name, record.address) for record in (*self.records, *self.introductions.listed)}
+        if met.source and (met.process.name, met.source) not in addresses:
+            return False
+        self._newer, self._newer_index = newer, newer.members_index
+        return True
+
+    def _is_later(self, met: Met) -> bool:
+        return met.introduction.has_state and met.introduction.members_index > self._log.members()[0]
+
+    def _is_listed_by(self, met: Met) -> bool:
+        return any(record.name == self.process.name for record in met.introduction.records)
