@@ -41,7 +41,7 @@ async def test_follower_knows_who_holds_the_group(etcd_server: Member, tmp_path:
         now = nodes["n2"].now["api"]
         assert isinstance(now, Leading)
         assert now.cause is not None
-        assert now.cause.why == "n1 is gone"
+        assert (now.cause.why, now.cause.kind) == ("n1 is gone", "lost")
 
 
 async def test_node_is_moved_to_whom_somebody_names(etcd_server: Member, tmp_path: Path) -> None:

@@ -38,7 +38,7 @@ async def test_first_node_creates_the_lease_like_client_go(server: Leases, tmp_p
         sent_at = [at for at, method, _ in n1.way.requests if method == "PUT"][-1]
         assert leading.valid_until == pytest.approx(sent_at + 3)
         assert leading.cause is not None
-        assert leading.cause.why == "first"
+        assert (leading.cause.why, leading.cause.kind) == ("first", "first")
 
 
 async def test_holder_renews_while_followers_ask_for_nothing(server: Leases, tmp_path: Path) -> None:
@@ -76,7 +76,7 @@ async def test_follower_takes_a_released_lease_within_milliseconds(server: Lease
         assert server.objects[LEASE]["spec"]["leaseTransitions"] == 1
         cause = (await holding.leads()).cause
         assert cause is not None
-        assert cause.why == "n1 let go"
+        assert (cause.why, cause.kind) == ("n1 let go", "stopped")
 
 
 async def test_holder_names_itself_when_it_gets_its_lease_back(server: Leases, tmp_path: Path) -> None:
@@ -87,7 +87,7 @@ async def test_holder_names_itself_when_it_gets_its_lease_back(server: Leases, t
         await sleep(2)
         cause = (await n1.stand().leads()).cause
         assert cause is not None
-        assert cause.why == "nobody else took it"
+        assert (cause.why, cause.kind) == ("nobody else took it", "returned")
 
 
 async def test_restarted_node_does_not_call_itself_silent(server: Leases, tmp_path: Path) -> None:
@@ -96,7 +96,7 @@ async def test_restarted_node_does_not_call_itself_silent(server: Leases, tmp_pa
     async with running(server, "n1", tmp_path, seed=2) as n1:
         cause = (await n1.stand().leads()).cause
         assert cause is not None
-        assert cause.why == "restarted"
+        assert (cause.why, cause.kind) == ("restarted", "restarted")
 
 
 async def test_outage_counts_from_the_end_of_the_lease(server: Leases, tmp_path: Path) -> None:
@@ -116,7 +116,7 @@ async def test_outage_counts_from_the_end_of_the_lease(server: Leases, tmp_path:
         again = await first.leads()
         assert again.term == 3
         assert again.cause is not None
-        assert again.cause.why == "its lease had run out"
+        assert (again.cause.why, again.cause.kind) == ("its lease had run out", "returned")
         assert again.cause.silent_since == pytest.approx(ended)
         assert again.cause.stood_at == pytest.approx(current_time(), abs=0.1)
 
@@ -129,7 +129,7 @@ async def test_later_group_reports_no_outage(server: Leases, tmp_path: Path) -> 
         await sleep(100)
         later = (await second.node.stand("later").leads()).cause
         assert held.cause is not None
-        assert later == Cause(why=held.cause.why)
+        assert later == Cause(why=held.cause.why, kind=held.cause.kind)
         assert held.cause.silent_since is not None
 
 
@@ -160,7 +160,7 @@ async def test_lost_holder_is_succeeded_within_six_seconds(server: Leases, tmp_p
         silent_since = first.held_until
         assert current_time() - silent_since >= 1.9  # the time to withdraw
         assert taken.cause is not None
-        assert taken.cause.why == "n1 is silent"
+        assert (taken.cause.why, taken.cause.kind) == ("n1 is silent", "lost")
         first.node.way.is_cut = False
         assert await first.follows() == Following(leader="n2")
 

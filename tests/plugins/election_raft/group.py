@@ -19,7 +19,7 @@ from kubevip_election_raft._consensus.values.entries import (
     SetGuests,
     SetMembers,
 )
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, PromiseRequest
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
 
@@ -257,9 +257,7 @@ class Group:
 
 
 def receive(sender: Process, message: Message, node: Node, now: float) -> Ready:
-    """Give a message to a node as its transport does: by the short path, if the node takes that."""
-    if isinstance(message, PromiseRequest) and (response := node.renew(sender, message, now)) is not None:
-        return Ready(messages=(Outgoing(sender.name, response),))
+    """Give one message to a node."""
     return node.receive_messages(sender, (message,), now)
 
 

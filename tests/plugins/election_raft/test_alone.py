@@ -72,7 +72,7 @@ class Growing(WithGuests):
         machine.is_bystander = machine.name == "n1" and self.rng.random() < 0.5
         super()._crash_quickly(machine)
 
-    def _start(self, machine):
+    def start(self, machine):
         if self.now >= self.join_at.get(machine.name, 0.0):
             super().start(machine)
 

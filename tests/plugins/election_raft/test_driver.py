@@ -185,7 +185,6 @@ async def test_only_a_longer_promise_waits_for_the_disk() -> None:
         rig.receive(VOTE)
         rig.receive(ASK)
         rig.receive(evolve(ASK, round=2, seconds=1.0))
-        assert rig.driver.reply(N2, evolve(ASK, round=3, seconds=1.0)) is None
         rig.disk.turns.put(None)
         rig.disk.turns.put(None)
         await rig.until(5)

@@ -545,7 +545,7 @@ async def test_member_change_is_retried_when_lost_with_the_leader(
 
 async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
     """It hears no leader any more."""
-    node = SimpleNamespace(membership=Membership.MEMBER)
+    node = SimpleNamespace(roster=SimpleNamespace(membership=Membership.MEMBER))
     questions = LeaderRequests("n3", Latest(None), clock=Clock(), rng=Random(1))
     questions.driver = cast("Driver", SimpleNamespace(node=node))
     async with create_task_group() as tg:

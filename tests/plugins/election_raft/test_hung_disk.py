@@ -40,7 +40,7 @@ def start_with_two_guests():
 
 
 def wait(world, seconds):
-    World._play(world, world.now + seconds)
+    World.play(world, world.now + seconds)
 
 
 def find_leader(world):

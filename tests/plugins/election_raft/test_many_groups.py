@@ -152,7 +152,7 @@ def test_leader_places_new_groups_in_parts() -> None:
 def test_groups_leave_a_holder_that_answers_in_parts() -> None:
     group = hold_150_each()
     group.offer("n1", is_leaving=True)
-    assert group["n1"].held_by_me == 0
+    assert group["n1"].placing.placer.count_kept("n1") == 0
     group.advance(PART_SECONDS / 2)
     for left in (121, 92, 63, 34, 5, 0):  # a sixteenth of all groups at a time
         assert (count_held(group)[0], sum(count_held(group))) == (left, 450)

@@ -213,7 +213,7 @@ def test_unelected_founder_introduces_itself_again() -> None:
     save(founder, founder.tick(P), P)
     founder.tick(founder.deadline)
     assert founder.state.role is Role.PRE_CANDIDATE
-    failed = founder.tick(founder._give_up_at)
+    failed = founder.tick(founder.raft._give_up_at)
     told = [outgoing.message for outgoing in failed.early if outgoing.to == "n2"]
     assert not ask_for_vote(other, "n1", 1, 1.0).is_granted
     save(other, other.receive_messages(process("n1"), told, 1.1), 1.1)
@@ -224,7 +224,7 @@ def test_founder_remembers_the_members_after_a_restart() -> None:
     node = newcomer()
     node.meet(process("n2"), FRESH, 0.01)
     again = newcomer(saved=after(node, node.tick(P)))
-    assert again.membership is Membership.MEMBER
+    assert again.roster.membership is Membership.MEMBER
     assert again.introduction == Introduction(members=(*born("n1", "n2"), THREE[2]), guests=())
     assert (
         again.receive_messages(process("n2", birth=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P)
@@ -259,7 +259,7 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
     second = append(2, born("n1", "n2", "n3"))
     assert (node.roster.membership, ask_for_vote(node, "n1", 3, 2 * P).is_granted) == (Membership.MEMBER, True)
     again = newcomer("n3", saved=after(node, first, second))
-    assert again.membership is Membership.MEMBER
+    assert again.roster.membership is Membership.MEMBER
 
 
 @pytest.mark.parametrize(("birth", "votes"), [(11, True), (99, False)])

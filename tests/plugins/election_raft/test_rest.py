@@ -1,8 +1,6 @@
-"""A group at rest: repeated requests and frames, and renewals in step with the heartbeat."""
+"""A group at rest: repeated frames, and renewals in step with the heartbeat."""
 
 from __future__ import annotations
-
-from random import Random
 
 import pytest
 from attrs import evolve
@@ -15,46 +13,14 @@ from kubevip_election_raft._consensus.values.messages import AppendResponse
 from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError
 
 
-def play(seed, guests):
-    """Return all that members say while links break, fitness changes and groups are moved."""
-    rng, lines = Random(seed), []
-    group = Group(rng.choice((1, 3, 5)), groups=("a", "b"), told=lambda *line: lines.append(line))
-    if guests:
-        group = lead(*guests, groups=("a", "b"), told=lambda *line: lines.append(line))
-    for _ in range(20):
-        group.advance(rng.choice((0.03, 0.06, 0.2, 0.7)))
-        one, other = rng.choices([*group.members], k=2)
-        match rng.randrange(5):
-            case 0:
-                group.blocked |= {(name, one) for name in group.members}
-            case 1:
-                group.blocked.add((one, other))
-            case 2:
-                group.offer(one, rng.choice((None, 0, 50, 100)))
-            case 3:
-                for leader in group.leaders:
-                    group[leader].move("a", other, group.now)
-                    group.do(leader, node.Node.tick)
-            case _:
-                group.blocked.clear()
-    return lines
-
-
-@pytest.mark.parametrize("seed", range(12))
-def test_voter_renews_as_it_would_by_the_long_path(seed, monkeypatch):
-    guests = ("n4", "n5") if seed % 2 else ()
-    resting = play(seed, guests)
-    monkeypatch.setattr(node.Node, "renew", lambda *arguments: None)
-    assert resting == play(seed, guests)
-
-
 def test_decoder_checks_the_round_of_a_repeated_message():
     envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1), version=2), Decoder()
     first = AppendResponse(term=3, round=1, matched=7)
     frames = decoder.feed(envelope.enclose(first) + envelope.enclose_changes(first, evolve(first, round=2)))
     assert [frame.message for frame in frames] == [first, evolve(first, round=2)]
+    beyond = b'{"k":"AppendResponse","r":%d}' % (2**53 + 1)
     with pytest.raises(FrameError, match="round"):
-        decoder.feed(envelope.enclose_changes(first, evolve(first, round=2**53 + 1)))
+        decoder.feed(len(beyond).to_bytes(4, "big") + beyond)
 
 
 @pytest.mark.parametrize(("holder", "interval"), [("n2", 0.05), ("g0", 0.115)])

@@ -32,19 +32,18 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     ) -> Any:
         role = Role.LEADER if leader == "n1" else Role.FOLLOWER if leader else Role.CANDIDATE
         names = ("n1", *(name for name in heard if name not in guests))
+        timing = SimpleNamespace(promise_seconds=PROMISE)
         node = SimpleNamespace(
             members=names,
             records=(),
             epoch=None,
             process=SimpleNamespace(name="n1"),
             state=SimpleNamespace(leader=leader, term=7, role=role),
-            timing=SimpleNamespace(promise_seconds=PROMISE),
-            holding_timing=SimpleNamespace(promise_seconds=PROMISE),
+            timing=timing,
+            leases=SimpleNamespace(holding_timing=timing, holder=timing),
             guests=dict.fromkeys(guests),
-            promise_seconds=PROMISE,
             overload=SimpleNamespace(is_there=is_slow, longest_seconds=0.1),
-            has_hung_disk=lambda now: is_slow,
-            has_disk_on_probation=is_slow or has_hung,
+            outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),
         )
         link = SimpleNamespace(round_trip_seconds=lambda: None, software="", config="", problem="")
         transport = SimpleNamespace(
@@ -84,6 +83,8 @@ def test_status_names_the_missing_members_without_a_leader(
     said = described(None, n2=99.5, n3=99.0)
     assert said["quorum"] == "1/3"
     assert said["waiting"].startswith("waiting for 1 of n2 at ")
+    members = [{"name": name, "address": "None", "why": "no answer"} for name in ("n2", "n3")]
+    assert said["missing"] == {"for": 1, "members": members}
 
 
 def test_status_shows_guests_apart_from_the_quorum(described: Any) -> None:

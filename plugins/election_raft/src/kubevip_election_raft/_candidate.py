@@ -12,6 +12,20 @@ from kubevip import Candidacy, Cause, Following, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Holding, Rise, SoftState
 
+#: By `Cause.kind`, how its reasons end. The log and the wire carry only the phrase, often after a member's name.
+_PHRASES = {
+    "first": ("first",),
+    "moved": ("moved",),
+    "upgraded": ("upgraded",),
+    "preferred": ("preferred",),
+    "balanced": ("held less than others",),
+    "stopped": ("stopped",),
+    "restarted": ("was restarted", "reopened its election"),
+    "lost": ("was removed", "died", "is silent"),
+    "unfit": ("is unfit", "cannot hold all of it", "cannot write to its disk"),
+    "returned": ("its lease had run out",),
+}
+
 
 @define(kw_only=True, eq=False)
 class Candidate:
@@ -113,4 +127,5 @@ class Candidate:
 def _cause_of(rise: Rise, offset: float) -> Cause:
     """Return the same in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if rise.silent_since is None else rise.silent_since + offset
-    return Cause(why=rise.why, silent_since=silent_since, stood_at=rise.stood_at + offset)
+    kind = next((kind for kind, phrases in _PHRASES.items() if rise.why.endswith(phrases)), "other")
+    return Cause(why=rise.why, kind=kind, silent_since=silent_since, stood_at=rise.stood_at + offset)

@@ -144,7 +144,6 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             seal=will.seal,
             listed=endpoints_of(listed),
             takes_in=finds_itself,
-            reply=lambda sender, message: driver.reply(sender, message),
             complete_ping=lambda ping: gossip.complete(ping, clock.now()),
             hear_ping=gossip.hear,
         )

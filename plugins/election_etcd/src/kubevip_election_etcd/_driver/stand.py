@@ -73,9 +73,10 @@ class Stand:
         group, contender = self._candidacy.group, self._contender
         self._lease = lease
         self._term = self._last_terms[group] = max(self._last_terms.get(group, 0) + 1, created)
-        is_moved = contender.wish == contender.node
-        why = "moved" if is_moved else f"{self._before} is gone" if self._before else "first"
-        self._cause = Cause(why=why, stood_at=current_time())
+        kind = "moved" if contender.wish == contender.node else "lost" if self._before else "first"
+        self._cause = Cause(
+            why=f"{self._before} is gone" if kind == "lost" else kind, kind=kind, stood_at=current_time()
+        )
 
     def _follow(self, leader: str | None, valid_until: float = -math.inf) -> None:
         self._lease, self._leader = None, leader

@@ -108,7 +108,7 @@ class Elector:
         """Stand for a group until cancelled; the last to leave returns when the Lease is released, or in time."""
         mine = Stand(candidacy)
         cause = self._cause  # a group that comes later has not been without a holder since then
-        self._candidacies.add(mine, Cause(why=cause.why) if cause is not None else None)
+        self._candidacies.add(mine, Cause(why=cause.why, kind=cause.kind) if cause is not None else None)
         self._resting.set(False)
         self._count.set(len(self._candidacies))
         fitness = candidacy.fitness.value
@@ -328,26 +328,28 @@ class Elector:
         return self._rng.uniform(0.5, 1.0)
 
     def _note_cause(self, now: float) -> None:
-        seen = self.candidate.seen
-        if seen is None or seen.record is None or self._before is None:
-            self._cause = Cause(why="first", stood_at=in_loop_time(now, self._clock))
+        seen, before, stood_at = self.candidate.seen, self._before, in_loop_time(now, self._clock)
+        if seen is None or seen.record is None or before is None:
+            self._cause = Cause(why="first", kind="first", stood_at=stood_at)
             return
-        if self._before == self._node:
-            why = "restarted" if seen.holder else "nobody else took it"
+        if before == self._node:
+            kind, why = ("restarted", "restarted") if seen.holder else ("returned", "nobody else took it")
+        elif seen.holder:
+            kind, why = "lost", f"{before} is silent"
+        elif wish_of(seen).fitness is not None:
+            kind, why = "unfit", f"{before} is unfit"
         else:
-            is_unfit = wish_of(seen).fitness is not None and not seen.holder
-            what = "is silent" if seen.holder else "is unfit" if is_unfit else "let go"
-            why = f"{self._before} {what}"
-        self._cause = Cause(
-            why=why, silent_since=in_loop_time(seen.since, self._clock), stood_at=in_loop_time(now, self._clock)
-        )
+            kind, why = "stopped", f"{before} let go"
+        self._cause = Cause(why=why, kind=kind, silent_since=in_loop_time(seen.since, self._clock), stood_at=stood_at)
 
     def _note_return(self, now: float) -> None:
         """Note why it leads again who could not renew its Lease in time, and whose it still is."""
         until = self.candidate.valid_until
         if math.isfinite(until):
             silent_since, stood_at = in_loop_time(until, self._clock), in_loop_time(now, self._clock)
-            self._cause = Cause(why="its lease had run out", silent_since=silent_since, stood_at=stood_at)
+            self._cause = Cause(
+                why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
+            )
 
     def _report(self, now: float) -> None:
         self._before = self.candidate.holder_node or self._before

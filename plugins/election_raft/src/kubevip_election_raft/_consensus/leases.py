@@ -173,24 +173,9 @@ class Leases:
 
     def on_request(self, sender: Process, request: PromiseRequest, now: float) -> None:
         """Give or refuse the promises that a peer asks for."""
-        peer = self._roster.peers[sender.name]
-        response = self._voter.promise(sender, request, self._log.agreed.placements, now)
-        peer.promise_seconds = request.seconds
-        peer.promised = None if response is None or response.refused else request.claims
-        if response is not None:
+        self._roster.peers[sender.name].promise_seconds = request.seconds
+        if (response := self._voter.promise(sender, request, self._log.agreed.placements, now)) is not None:
             self._give_promise(sender, response, request.seconds, now)
-
-    def prolong(self, sender: Process, request: PromiseRequest, now: float) -> PromiseResponse | None:
-        """Answer a request that repeats a granted one and needs no save; None for any other request."""
-        peer = self._roster.peers[sender.name]
-        longest = min(self._voter.hard_state.promise_seconds, self._outbox.safe_promise_seconds)
-        if peer.promised is not request.claims or not peer.promise_seconds == request.seconds <= longest:
-            return None
-        response = self._voter.promise(sender, request, self._log.agreed.placements, now)
-        if response is None or response.refused:
-            return None
-        peer.heard_at = now
-        return response
 
     def on_release(self, sender: Process, message: Release, now: float) -> None:
         """End the promises that a peer gives back, and answer the requests that waited for that."""

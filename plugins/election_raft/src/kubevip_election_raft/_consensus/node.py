@@ -229,17 +229,6 @@ class Node:
             self._receive(sender, message, now)
         return self._finish_step(now)
 
-    def renew(self, sender: Process, request: wire.PromiseRequest, now: float) -> wire.PromiseResponse | None:
-        """Answer a request that repeats a granted one, as `receive_messages` would; None: call that instead.
-
-        Most messages of guests to a voter are such. The answer may leave at once; state, disk and deadline stay.
-        """
-        peer = self.roster.peers.get(sender.name)
-        if peer is None or peer.process != sender or now >= self.deadline or not self.roster.is_known(sender):
-            return None
-        is_back = self.placing is not None and sender.name in self.placing.placer.gone
-        return None if is_back else self.leases.prolong(sender, request, now)
-
     def meet(self, process: Process, introduction: wire.Introduction, now: float, source: str = "") -> Ready:
         """Handle the introduction of a member, or of a machine that wants to be one.
 

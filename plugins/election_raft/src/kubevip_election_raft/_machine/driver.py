@@ -18,7 +18,7 @@ from anyio import CapacityLimiter, Event, create_task_group, sleep, to_thread
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
-from kubevip_election_raft._consensus.values.messages import Message, Process, PromiseRequest
+from kubevip_election_raft._consensus.values.messages import Message, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
@@ -98,12 +98,6 @@ class Driver:
     def receive_messages(self, sender: Process, messages: Sequence[Message]) -> None:
         """Put a member's batch of messages to the node; the node's replies leave together."""
         self.do(partial(_deliver_messages, sender, messages))
-
-    def reply(self, sender: Process, message: Message) -> Message | None:
-        """Return the answer to a message that only prolongs promises; None: it has to be heard as any other."""
-        if not isinstance(message, PromiseRequest):
-            return None
-        return self.node.renew(sender, message, self._clock.now())
 
     async def change_timing(self, timing: Timing) -> None:
         """Go over to other time spans in two steps, so that no lease lapses between them."""

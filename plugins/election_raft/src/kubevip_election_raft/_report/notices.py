@@ -69,8 +69,8 @@ def waits(node: Node, own: Endpoint) -> str:
             )
         case Membership.REMOVED:
             return (
-                f"waiting to be added again: {name} was removed from the group, as {node.roster.removed_by} reports. Stop "
-                f"this daemon, or run on a member: {add}"
+                f"waiting to be added again: {name} was removed from the group, as {node.roster.removed_by} reports. "
+                f"Stop this daemon, or run on a member: {add}"
             )
         case _:
             return ""

@@ -39,7 +39,8 @@ def describe_members(
 
     `epoch` is how often the group was recovered. `refused` counts the connections that were turned away. `waiting`
     says for whom a node without a leader waits, and why each does not answer, or that it waits to be added or replaced,
-    or was removed; absent otherwise. `warnings` are those of this machine, of the connections, and of other members.
+    or was removed; absent otherwise. `missing` has those members as data, and how many of them a majority needs.
+    `warnings` are those of this machine, of the connections, and of other members.
     `groups_without_spare` are held here, and no other member could take them over; absent in a group of one.
     """
     state, own = node.state, node.process.name
@@ -52,25 +53,16 @@ def describe_members(
             row |= {"state": state.role.value, "heard_ms": None, "rtt_ms": None, "version": __version__}
             row["config"] = digest
         else:
-            link, heard = transport.links[name], now - transport.heard_at(name)
-            rtt = link.round_trip_seconds()
-            row |= {
-                "state": "leader" if name == state.leader else "unreachable" if name in silent else "follower",
-                "heard_ms": None if math.isinf(heard) else round(heard * 1000),
-                "rtt_ms": None if rtt is None else round(rtt * 1000, 2),
-                "version": link.software,
-                "config": link.config,
-                "problem": link.problem,
-            }
+            row["state"] = "leader" if name == state.leader else "unreachable" if name in silent else "follower"
+            row |= _describe_link(transport, name, now)
         rows.append(row)
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
     own_warnings = [*(pace.warnings if pace is not None else ()), *warnings]
-    if (
-        node.leases.holder.promise_seconds > node.leases.holding_timing.promise_seconds and is_unfenced()
-    ):  # else an upgrade asks for that
+    asked, usual = node.leases.holder.promise_seconds, node.leases.holding_timing.promise_seconds
+    if asked > usual and is_unfenced():  # else an upgrade asks for that
         own_warnings.append(
             f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "
-            f"{node.leases.holder.promise_seconds * 1000:.0f} ms, not {node.leases.holding_timing.promise_seconds * 1000:.0f}"
+            f"{asked * 1000:.0f} ms, not {usual * 1000:.0f}"
         )
     own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
     if not finds_itself and (differs := of_configuration(node)):
@@ -90,15 +82,17 @@ def describe_members(
     absent = [row["name"] for row in rows if row["state"] == "unreachable"]
     if gossip is not None and (groups := gossip.find_groups_without_spare([*map(str, absent)])) is not None:
         described["groups_without_spare"] = groups
-    if wish := waits(node, endpoints[own]):
-        described["waiting"] = wish
+    if advice := waits(node, endpoints[own]):
+        described["waiting"] = advice
         return described
     missing = len(node.members) // 2 + 1 - (len(node.members) - len(silent))
     if state.role is not Role.LEADER and state.leader is None and missing > 0:
-        peers = ", ".join(
-            f"{name} at {endpoints[name]} ({transport.links[name].problem or 'no answer'})" for name in silent
-        )
-        described["waiting"] = f"waiting for {missing} of {peers}"  # `kubevip status` says it in words
+        lacking = [
+            {"name": name, "address": str(endpoints[name]), "why": transport.links[name].problem or "no answer"}
+            for name in silent
+        ]
+        peers = ", ".join("{name} at {address} ({why})".format_map(it) for it in lacking)
+        described |= {"waiting": f"waiting for {missing} of {peers}", "missing": {"for": missing, "members": lacking}}
     return described
 
 
@@ -118,11 +112,17 @@ def _describe_guest(
 ) -> dict[str, object]:
     """Return the row of a member that does not vote; guests do not speak with one another."""
     row: dict[str, object] = {"name": name, "address": str(endpoints[name]), "is_witness": False, "state": "guest"}
-    if (link := transport.links.get(name)) is None:
+    if name not in transport.links:
         return row | {"heard_ms": None, "rtt_ms": None, "version": __version__ if name == node.process.name else ""}
+    state = "guest" if now - transport.heard_at(name) <= SILENT_SECONDS else "unreachable"
+    return row | {"state": state} | _describe_link(transport, name, now)
+
+
+def _describe_link(transport: Transport, name: str, now: float) -> dict[str, object]:
+    """Return the fields of a peer's row that its connection knows."""
+    link = transport.links[name]
     heard, rtt = now - transport.heard_at(name), link.round_trip_seconds()
-    return row | {
-        "state": "guest" if heard <= SILENT_SECONDS else "unreachable",
+    return {
         "heard_ms": None if math.isinf(heard) else round(heard * 1000),
         "rtt_ms": None if rtt is None else round(rtt * 1000, 2),
         "version": link.software,
@@ -134,7 +134,7 @@ def _describe_guest(
 def silent_members(node: Node, transport: Transport, now: float) -> list[str]:
     """Return the members that do not answer."""
     others = [name for name in node.members if name != node.process.name]
-    return [name for name in others if now - transport.heard_at(name) > _patience(node, name)]
+    return [name for name in others if now - transport.heard_at(name) > _silence_limit(node, name)]
 
 
 def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
@@ -149,7 +149,7 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
     return f"only {count_heard(len(node.members), len(silent))}"
 
 
-def _patience(node: Node, name: str) -> float:
+def _silence_limit(node: Node, name: str) -> float:
     """Return after how many seconds of silence a member counts as one that does not answer.
 
     Leader and followers speak with each heartbeat, and those that elect with each round: of them is known what counts

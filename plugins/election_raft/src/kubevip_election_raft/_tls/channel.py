@@ -129,10 +129,9 @@ class TlsChannel:
         except ssl.SSLWantReadError:
             return False
         except ssl.SSLError as error:
-            problem = _problem(error)
-            if problem == "no TLS":
+            if _is_other_protocol(error):
                 self._last_word = _NO_TLS
-            raise ChannelError(problem) from None
+            raise ChannelError(_problem(error)) from None
         certificate = self._tls.getpeercert()
         assert certificate is not None  # the context demands one
         names = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
@@ -177,10 +176,23 @@ def _problem(error: ssl.SSLError) -> str:
                 return "its certificate is not valid yet"
             case _:
                 return "wrong CA"
-    reason = error.reason or ""
-    if reason in _PROBLEMS:
-        return _PROBLEMS[reason]
-    return reason.replace("_", " ").lower() or "no TLS"
+    if _is_other_protocol(error):
+        return "no TLS"
+    return _PROBLEMS.get(error.reason) or error.reason.replace("_", " ").lower()
+
+
+def _is_other_protocol(error: ssl.SSLError) -> bool:
+    """Return whether the other side speaks no TLS at all."""
+    return not error.reason or error.reason in _OTHER_PROTOCOLS
+
+
+_OTHER_PROTOCOLS = (
+    "WRONG_VERSION_NUMBER",
+    "HTTP_REQUEST",
+    "HTTPS_PROXY_REQUEST",
+    "RECORD_LAYER_FAILURE",
+    "PACKET_LENGTH_TOO_LONG",
+)
 
 
 #: OpenSSL's name for each problem, and its meaning here. ALERT: the other side says so of this one.
@@ -195,10 +207,5 @@ _PROBLEMS = {
     "PEER_DID_NOT_RETURN_A_CERTIFICATE": "no certificate",
     "TLSV1_ALERT_PROTOCOL_VERSION": "no TLS 1.3",
     "UNSUPPORTED_PROTOCOL": "no TLS 1.3",
-    "WRONG_VERSION_NUMBER": "no TLS",
-    "HTTP_REQUEST": "no TLS",
-    "HTTPS_PROXY_REQUEST": "no TLS",
-    "RECORD_LAYER_FAILURE": "no TLS",
-    "PACKET_LENGTH_TOO_LONG": "no TLS",
     "UNEXPECTED_EOF_WHILE_READING": "it hung up",
 }

@@ -102,7 +102,6 @@ class Transport:
         seal: str = "",
         listed: Mapping[str, Endpoint] | None = None,
         takes_in: bool = False,
-        reply: Callable[[Process, Message], Message | None] = lambda sender, message: None,
         complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
         hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
     ) -> None:
@@ -119,14 +118,13 @@ class Transport:
         :param seal: by which peers are to believe that this process is dead.
         :param listed: where peers may be found that are not where `peers` has them.
         :param takes_in: the leader takes in whoever proves its name, which is refused only until it has done so.
-        :param reply: returns the answer to a repeated message that came alone; None: it goes to `receive`.
         :param complete_ping: adds to a ping that is about to be sent.
         :param hear_ping: called with the name of a peer and each of its pings.
         """
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
         self._greeting = Greeting(identity, introduce=introduce, met=met, superseded=superseded, object_to=object_to)
-        self._listed, self._takes_in, self._reply = dict(listed or {}), takes_in, reply
+        self._listed, self._takes_in = dict(listed or {}), takes_in
         self._complete_ping, self._hear_ping = complete_ping, hear_ping
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
@@ -377,9 +375,7 @@ class Transport:
                 if (message := self._message_of(sender, frame)) is not None:
                     messages.append(message)
         finally:
-            if len(messages) == 1 and (answer := self._reply(sender, messages[0])) is not None:
-                self.send(sender.name, answer)
-            elif messages:
+            if messages:
                 self._receive(sender, messages)
 
     def _message_of(self, sender: Process, frame: Frame) -> Message | None:

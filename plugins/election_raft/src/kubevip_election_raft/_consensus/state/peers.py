@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from attrs import define
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Claim, Offers
+from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Offers
 
 
 @define(kw_only=True)
@@ -23,7 +23,6 @@ class Peer:
     `fitness_among_guests` how fit it is to lead where there are guests.
     `promise_seconds`: how long the promises are that it asks for; 0 if it never did. `placed_at`: when a leader decided
     last that it is to hold something; since then it is to be heard asking for promises.
-    `promised`: the claims of its last request, if none was refused.
     """
 
     heard_at: float = -math.inf
@@ -31,7 +30,6 @@ class Peer:
     here_since: float = math.inf
     promise_seconds: float = 0.0
     placed_at: float = -math.inf
-    promised: tuple[Claim, ...] | None = None
     process: Process | None = None
     offers: Offers | None = None
     offers_version: int = 0

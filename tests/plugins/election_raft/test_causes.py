@@ -1,0 +1,19 @@
+"""Every reason for which a member comes to hold a group has a kind."""
+
+from kubevip import Cause
+from kubevip_election_raft._candidate import _cause_of
+
+from .simulator import World
+
+
+def test_every_reason_of_the_simulator_has_a_kind():
+    kinds = {}
+
+    class Watched(World):
+        def _check_holders(self, machine, state):
+            kinds.update({it.rise.why: _cause_of(it.rise, 0.0).kind for it in state.holdings.values()})
+            super()._check_holders(machine, state)
+
+    for seed in range(8):
+        Watched(seed).run()
+    assert {"first", "moved", "lost", "restarted", "returned"} <= {*kinds.values()} <= {*Cause.KINDS} - {"other"}
