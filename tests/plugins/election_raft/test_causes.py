@@ -16,4 +16,4 @@ def test_every_reason_of_the_simulator_has_a_kind():
 
     for seed in range(8):
         Watched(seed).run()
-    assert {"first", "moved", "lost", "restarted", "returned"} <= {*kinds.values()} <= {*Cause.KINDS} - {"other"}
+    assert {"first", "unfit", "lost", "restarted", "returned"} <= {*kinds.values()} <= {*Cause.KINDS} - {"other"}

@@ -97,11 +97,11 @@ def hang(world, names, seconds=1e6):
 @pytest.mark.parametrize("role", ["leader", "follower"])
 def test_member_with_a_slow_disk_keeps_and_takes_groups(role):
     world = start_three()
-    name, term = pick(world, role), find_leader(world).term
+    name, term = pick(world, role), find_leader(world).raft.term
     hang(world, [name])
     wait(world, HUNG_SECONDS - 0.1)
     assert world.machines[name].is_syncing
-    assert (count_held(world)[name], count_held(world).total(), find_leader(world).term) == (3, 6, term)
+    assert (count_held(world)[name], count_held(world).total(), find_leader(world).raft.term) == (3, 6, term)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -230,7 +230,7 @@ def test_leader_blames_no_disk_for_a_member_that_was_away(fault, seconds):
 def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
     """Few offers reach a new leader with the votes, many beforehand."""
     world = start(World(1, weather=Weather(members=5, **CALM | {"groups": groups})))
-    hang(world, [name := find_leader(world).other_voters[-1]])
+    hang(world, [name := find_leader(world).roster.other_voters[-1]])
     wait(world, 4.0)
     world.crash(world.machines[pick(world, "leader")])
     wait(world, 1.0)
@@ -301,7 +301,7 @@ def test_holders_keep_their_groups_while_most_disks_hang(names):
         assert count_held(world) == before
     wait(world, 3.0)
     assert sorted(count_held(world).values()) == [1, 2, 3]  # only the one group has moved
-    assert find_leader(world).term == 1
+    assert find_leader(world).raft.term == 1
 
 
 def test_slow_disks_delay_a_takeover_by_one_save():
@@ -309,7 +309,7 @@ def test_slow_disks_delay_a_takeover_by_one_save():
     world.weather = evolve(world.weather, disk=(HUNG_SECONDS + 0.5,))
     world.crash(world.machines[pick(world, "follower")])
     wait(world, HUNG_SECONDS + 1.0)
-    assert (count_held(world).total(), find_leader(world).term) == (6, 1)
+    assert (count_held(world).total(), find_leader(world).raft.term) == (6, 1)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
