@@ -141,7 +141,9 @@ class WithGuests(World):
         for other in self.machines.values():
             if other.node is not None and self.rng.random() < 0.8:
                 other.node.roster.deleted |= {machine.name}
-                self.at(max(self.now, self.weather.seconds), partial(setattr, other.node.roster, "deleted", frozenset()))
+                self.at(
+                    max(self.now, self.weather.seconds), partial(setattr, other.node.roster, "deleted", frozenset())
+                )
 
     def _appoint(self, machine: Machine) -> None:
         """Have a stranger be a guest, a guest vote, and a voter be a guest."""
