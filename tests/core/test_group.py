@@ -11,7 +11,8 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Candidacy, Event, Group, Health, Leading, Level
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.group import ASIDE_SECONDS, GroupTask, Standing
 from kubevip._runtime.slot import Slot
 from kubevip.abc import Announcer, Election
@@ -66,6 +67,7 @@ class Rig:
         async with create_task_group() as tg:
             tg.start_soon(self.observers.follow, "ear", self)
             tg.start_soon(task.run)
+            tg.start_soon(self.context.queue.run)
             await sleep(0.1)
             yield
             tg.cancel_scope.cancel()

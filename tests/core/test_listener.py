@@ -13,7 +13,8 @@ from anyio import CancelScope, create_task_group, current_time, sleep
 from attrs import evolve
 
 from kubevip import Backend, Health, Level, Listener, ListenerHealth, LoadBalancer, Serving
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.listener import ListenerTask
 from kubevip._runtime.slot import Slot
 from kubevip.abc import Proxy

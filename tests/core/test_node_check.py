@@ -12,7 +12,8 @@ from anyio import create_task_group, current_time, sleep, sleep_forever
 from anyio.lowlevel import checkpoint
 
 from kubevip import CheckResult, Event, Group, Leading, NodeCheck, Target
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.fitness import RISE_SECONDS, Fitness
 from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.leadership.node_check import HERE, NodeCheckTask, Tally

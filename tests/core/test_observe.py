@@ -8,7 +8,7 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Event
-from kubevip._runtime.board import Observers
+from kubevip._runtime.context import Observers
 
 pytestmark = pytest.mark.anyio
 

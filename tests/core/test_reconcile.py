@@ -36,9 +36,11 @@ from kubevip import (
     VirtualIP,
 )
 from kubevip._config.resolved import Resolved, ResolvedInstance
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._contract.toolbox.sizes import REST_SECONDS
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.fitness import PARTLY_FIT, RISE_SECONDS
-from kubevip._runtime.reconciler import QUIET_SECONDS, RELIEF_SECONDS, STOP_DRAIN_SECONDS, Reconciler
+from kubevip._runtime.reconciler import RELIEF_SECONDS, STOP_DRAIN_SECONDS, Reconciler
 from kubevip.errors import AnnounceError, ElectionError, Permanent, ProxyError
 from kubevip.testing import FakeAnnouncer, FakeProxy, ManualElection, Recorder, make_host
 
@@ -207,7 +209,7 @@ async def test_node_is_quiet_after_it_gave_everything_away(rig: Rig) -> None:
         began = current_time()
         await rig.reconciler.relieve()
         assert rig.record.words == ["arp withdraw api", "address withdraw api"]
-        assert current_time() - began == pytest.approx(0.1 + QUIET_SECONDS)  # the address takes 0.1 s to leave
+        assert current_time() - began == pytest.approx(0.1 + REST_SECONDS)  # the address takes 0.1 s to leave
 
 
 class MarkedElection(ManualElection):

@@ -22,7 +22,8 @@ from kubevip._daemon.control_socket import Request
 from kubevip._daemon.requests import Requests
 from kubevip._plugins.plugin import built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip.errors import AnnounceError, ControlError, ElectionError
 from kubevip.testing import FakeAnnouncer, ManualElection, Recorder, make_host

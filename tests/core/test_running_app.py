@@ -179,7 +179,7 @@ async def test_observers_hear_what_can_be_counted(tmp_path: Path) -> None:
         announcer.reports["api"](Health(level=Level.DEGRADED, reason="claimed by another machine"))
     leading, announced, fitness, health = heard[:4]
     assert (fitness.message, fitness.fields) == ("vip api: claimed by another machine", {"group": "api", "fitness": 50})
-    assert leading.fields == {"group": "api", "term": 1, "why": "n3 is silent"}
+    assert leading.fields == {"group": "api", "term": 1, "why": "n3 is silent", "kind": "other"}
     assert [round(part) for part in announced.fields["outage_ms"]] == [160, 10, 0, 0]
     assert health.fields == {"vip": "api", "level": "degraded"}
 

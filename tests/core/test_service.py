@@ -15,7 +15,8 @@ from attrs import frozen
 
 from kubevip import Host, Kind, Provider
 from kubevip._config.resolved import ResolvedInstance
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.service import ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip.testing import Recorder, make_host

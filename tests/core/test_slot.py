@@ -9,7 +9,9 @@ from anyio import CancelScope, create_task_group, current_time, move_on_after, s
 from anyio.lowlevel import checkpoint
 
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._runtime.slot import USERS_PER_TURN, Slot
+from kubevip._contract.toolbox.sizes import PER_TURN
+from kubevip._runtime.slot import Slot
+from kubevip._runtime.work_queue import WorkQueue
 from kubevip.testing import Recorder
 
 pytestmark = pytest.mark.anyio
@@ -35,14 +37,6 @@ class User:
             with CancelScope(shield=True):
                 await sleep(self._unwind_seconds)
             self.record(f"let go {thing}")
-
-
-async def keep_ushering(slot: Slot[str]) -> None:
-    """Tell the users of each change, as the owner of a slot does."""
-    seen: object = slot
-    while True:
-        seen = await slot.content.wait_for_change(seen)
-        await slot.usher()
 
 
 async def test_slot_empties_when_every_user_has_let_go() -> None:
@@ -153,7 +147,7 @@ async def test_work_that_returns_too_early_is_an_error() -> None:
 
 
 async def test_slot_tells_only_some_users_in_each_turn() -> None:
-    slot, using = Slot[str](), Latest(0)
+    slot, using = Slot[str](queue := WorkQueue()), Latest(0)
 
     async def use(thing: str) -> None:
         using.set(using.value + 1)
@@ -172,38 +166,38 @@ async def test_slot_tells_only_some_users_in_each_turn() -> None:
         return most
 
     async with create_task_group() as tg:
-        tg.start_soon(keep_ushering, slot)
+        tg.start_soon(queue.run)
         for _ in range(1000):
             tg.start_soon(slot.while_filled, use)
         await sleep(1)
         slot.put("one")
-        assert 0 < await most_in_a_turn(1000) <= 2 * USERS_PER_TURN
+        assert 0 < await most_in_a_turn(1000) <= 2 * PER_TURN
         slot.put(None)
-        assert 0 < await most_in_a_turn(0) <= 2 * USERS_PER_TURN
+        assert 0 < await most_in_a_turn(0) <= 2 * PER_TURN
         slot.put("two")
-        await slot.empty()  # ushers as well
+        await slot.empty()
         assert using.value == 0
         slot.put("three")
-        await using.wait_until(lambda count: count == 1000)  # whoever ushered before
+        await using.wait_until(lambda count: count == 1000)
         tg.cancel_scope.cancel()
 
 
 async def test_slot_waits_for_users_that_were_not_told_yet() -> None:
-    slot, user = Slot[str](), User()
+    slot, user = Slot[str](queue := WorkQueue()), User()
     async with create_task_group() as tg:
-        tg.start_soon(keep_ushering, slot)
-        for _ in range(3 * USERS_PER_TURN):
+        tg.start_soon(queue.run)
+        for _ in range(3 * PER_TURN):
             tg.start_soon(slot.while_filled, user.use)
         await sleep(1)
         slot.put("one")
         await sleep(1)
         await slot.empty()
-        assert user.record.words.count("let go one") == 3 * USERS_PER_TURN
+        assert user.record.words.count("let go one") == 3 * PER_TURN
         tg.cancel_scope.cancel()
 
 
 async def test_replaced_content_is_used_by_nobody_later() -> None:
-    slot, used = Slot[str](), list[str]()
+    slot, used = Slot[str](queue := WorkQueue()), list[str]()
 
     async def use(thing: str) -> None:
         assert thing == slot.content.value
@@ -211,13 +205,13 @@ async def test_replaced_content_is_used_by_nobody_later() -> None:
         await sleep_forever()
 
     async with create_task_group() as tg:
-        tg.start_soon(keep_ushering, slot)
-        for _ in range(5 * USERS_PER_TURN):
+        tg.start_soon(queue.run)
+        for _ in range(5 * PER_TURN):
             tg.start_soon(slot.while_filled, use)
         await sleep(1)
         for thing in ("one", None, "two", None, "three"):
             slot.put(thing)
             await checkpoint()
         await sleep(1)
-        assert used.count("three") == 5 * USERS_PER_TURN
+        assert used.count("three") == 5 * PER_TURN
         tg.cancel_scope.cancel()

@@ -14,14 +14,16 @@ import pytest
 from anyio import create_task_group, current_time, get_running_tasks, sleep
 
 from kubevip import Group, Latest, Leading, Lease, LoadBalancer, Placement, Tenure, VirtualIP
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
 from kubevip._runtime.bound_listeners import BoundListener
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.slot import Slot
+from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
-from kubevip.abc import Announcer, SupportsBatches
+from kubevip.abc import Announcer
 from kubevip.testing import FakeAnnouncer, FakeStandbyProxy, ManualElection, Recorder
 
 pytestmark = pytest.mark.anyio
@@ -64,7 +66,8 @@ class Rig:
         self.announcer = announcer(self.record, enter_seconds=0.01, leave_seconds=0.01)
         self.context = Context(board=Board(node="n1", instance="test"), observers=Observers(), rng=Random(1))
         self.groups = [f"g{number}" for number in range(groups)]
-        self.campaigns = {name: Campaign(name, self.context.takeovers) for name in self.groups}
+        self.takeovers = Takeovers(self.context.queue)
+        self.campaigns = {name: Campaign(name, self.takeovers) for name in self.groups}
         self._slot: Slot[Announcer] = Slot()
         self._slot.put(self.announcer)
 
@@ -80,8 +83,7 @@ class Rig:
 
     @asynccontextmanager
     async def running(self, count: int = COUNT) -> AsyncGenerator[None]:
-        async with create_task_group() as tg:
-            tg.start_soon(self.context.takeovers.run)
+        async with self.takeovers.running(), create_task_group() as tg:
             for number in range(count):
                 tg.start_soon(self.task(number).run)
             for group in self.groups:
@@ -94,10 +96,6 @@ class Rig:
     def lead(self) -> None:
         for group in self.groups:
             self.election.lead(group, 1000)
-
-
-def test_announcer_of_the_test_can_do_batches() -> None:
-    assert isinstance(BatchingAnnouncer(lambda word: None), SupportsBatches)
 
 
 @pytest.mark.parametrize("groups", [1, COUNT])
@@ -137,7 +135,7 @@ async def test_people_hear_of_many_groups_after_the_network() -> None:
     rig = Rig(COUNT)
     async with rig.running():
         rig.lead()
-        rig.context.takeovers.tell_people("g0", lambda: rig.record("news"))
+        rig.context.queue.call_later([lambda: rig.record("news")], is_cheap=True)
         await sleep(1)
         assert rig.record.words[:2] == [f"raise {COUNT} of {COUNT}", "news"]
 
@@ -280,8 +278,7 @@ async def test_many_groups_are_released_without_a_pause() -> None:
 async def test_ending_campaign_releases_as_soon_as_all_is_silent(is_silent: bool) -> None:
     rig = Rig()
     rig.announcer.is_silent = is_silent
-    async with create_task_group() as tg:
-        tg.start_soon(rig.context.takeovers.run)
+    async with rig.takeovers.running(), create_task_group() as tg:
         for number in range(COUNT):
             tg.start_soon(rig.task(number).run)
         async with create_task_group() as standing:
@@ -291,6 +288,7 @@ async def test_ending_campaign_releases_as_soon_as_all_is_silent(is_silent: bool
             await sleep(1)
             rig.record.clear()
             standing.cancel_scope.cancel()
+        await sleep(1)
         verbs, withdrawals = [word.split()[0] for word in rig.record.words], ["withdraw"] * COUNT
         assert verbs == (["silence", "release", *withdrawals] if is_silent else ["silence", *withdrawals, "release"])
         tg.cancel_scope.cancel()
@@ -382,7 +380,7 @@ async def test_new_listener_ignores_a_short_tenure_that_is_over(groups) -> None:
 @pytest.mark.parametrize("announcer", [FakeAnnouncer, BatchingAnnouncer])
 async def test_observers_hear_of_a_leadership_before_its_address(announcer) -> None:
     rig, events = Rig(10), []
-    standings = {name: Standing(name, rig.context.takeovers) for name in rig.groups}
+    standings = {name: Standing(name, rig.takeovers) for name in rig.groups}
     rig.campaigns = {name: standing.campaign for name, standing in standings.items()}
     election = filled(rig.election)
     rig.stand = lambda name: GroupTask(Group(name=name, election="e"), standings[name], election, [], rig.context).run()

@@ -10,16 +10,19 @@ from typing import Any
 
 import pytest
 from anyio import CancelScope, Event, create_task_group, fail_after, sleep, sleep_forever
+from anyio.abc import TaskGroup
 from anyio.lowlevel import checkpoint
 from attrs import evolve
 
 from kubevip import Health, Latest, Leading, Level, LoadBalancer, Placement, Tenure, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
 from kubevip._runtime.bound_listeners import LISTEN_SECONDS, BoundListener
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
 from kubevip._runtime.slot import Slot
+from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Proxy
 from kubevip.errors import AnnounceError, Permanent, ProxyError
@@ -49,7 +52,6 @@ class Rig:
     def __init__(self, proxy: type[FakeProxy] = FakeProxy) -> None:
         self.record = Recorder()
         self.election = ManualElection(self.record)
-        self.campaign, self.fitness = Campaign("api"), Fitness()
         self.address = FakeAnnouncer(self.record, enter_seconds=0.02, leave_seconds=0.01, name="address")
         self.arp = FakeAnnouncer(self.record, enter_seconds=0.02, leave_seconds=0.01, name="arp")
         self.proxy = proxy(self.record, enter_seconds=0.02)
@@ -60,6 +62,12 @@ class Rig:
         self.proxies.put(self.proxy)
         self.board = Board(node="n1", instance="test")
         self.context = Context(board=self.board, observers=Observers(), rng=Random(1))
+        self.campaign, self.fitness = Campaign("api", Takeovers(self.context.queue)), Fitness()
+
+    @asynccontextmanager
+    async def tasks(self) -> AsyncGenerator[TaskGroup]:
+        async with self.campaign.takeovers.running(), create_task_group() as tg:
+            yield tg
 
     def bound(self, balancer: LoadBalancer = PORT) -> BoundListener:
         return BoundListener(balancer=balancer, proxy=self.proxies)
@@ -75,7 +83,7 @@ class Rig:
 
     @asynccontextmanager
     async def leading(self, *tasks: VirtualIPTask, seconds: float = 1000) -> AsyncGenerator[None]:
-        async with create_task_group() as tg:
+        async with self.tasks() as tg:
             tg.start_soon(self.fitness.run)
             tg.start_soon(self.stand)
             async with create_task_group() as items:
@@ -127,7 +135,7 @@ def assert_unwound(words: list[str]) -> None:
 
 @pytest.mark.parametrize("milliseconds", range(0, 80, 3))
 async def test_cancelled_address_is_withdrawn_before_the_release(any_rig: Rig, milliseconds: int) -> None:
-    async with create_task_group() as tg:
+    async with any_rig.tasks() as tg:
         tg.start_soon(any_rig.stand)
         tg.start_soon(any_rig.task(API, PORT).run)
         await sleep(0.01)
@@ -153,7 +161,7 @@ async def test_tenure_that_ends_early_leaves_nothing(any_rig: Rig, milliseconds:
 async def test_cancelled_address_is_withdrawn_in_order_at_any_step(any_rig: Rig, passes: int) -> None:
     for fake in (any_rig.address, any_rig.arp, any_rig.proxy):
         fake._enter = 0.0  # all that is left are the steps of the scheduler
-    async with create_task_group() as tg:
+    async with any_rig.tasks() as tg:
         tg.start_soon(any_rig.stand)
         tg.start_soon(any_rig.task(API, PORT).run)
         await sleep(0.01)
@@ -346,7 +354,7 @@ async def test_standby_listener_relays_when_the_address_is_there(
 ) -> None:
     rig = ready_rig
     task = rig.task(API, PORT)
-    async with create_task_group() as tg:
+    async with ready_rig.tasks() as tg:
         tg.start_soon(task.run)
         await sleep(1)
         assert rig.record.words == ["ready port"]
@@ -370,7 +378,7 @@ async def test_standby_listener_relays_when_the_address_is_there(
 async def test_node_is_less_fit_when_a_listener_cannot_stand_by(ready_rig: Rig) -> None:
     rig = ready_rig
     rig.proxy.refusal = ProxyError("192.0.2.1:6443 is taken")
-    async with create_task_group() as tg:
+    async with ready_rig.tasks() as tg:
         tg.start_soon(rig.task(API, PORT).run)
         await sleep(1)
         assert (rig.fitness.value.value, rig.fitness.reason) == (
@@ -385,7 +393,7 @@ async def test_listener_that_cannot_listen_delays_nothing(ready_rig: Rig) -> Non
     assert isinstance(rig.proxy, FakeStandbyProxy)
     rig.proxy.deafness = ProxyError("192.0.2.1:6443 is taken")
     task = rig.task(API, PORT)
-    async with create_task_group() as tg:
+    async with ready_rig.tasks() as tg:
         tg.start_soon(task.run)
         await sleep(1)
         tg.start_soon(rig.stand)
@@ -543,7 +551,7 @@ async def test_election_waits_for_the_withdrawal(rig: Rig) -> None:
             withdrawn.append(list(rig.record.words))
             await sleep_forever()
 
-    async with create_task_group() as tg:
+    async with rig.tasks() as tg:
         tg.start_soon(rig.task(API, PORT).run)
 
         async def stand() -> None:
@@ -561,7 +569,7 @@ async def test_stop_ends_in_bounded_time(rig: Rig) -> None:
     """An announcer that takes its time leaving is waited for, but no longer than it says."""
     rig.address._leave = 0.9
     scope = CancelScope()
-    async with create_task_group() as tg:
+    async with rig.tasks() as tg:
 
         async def run() -> None:
             with scope:

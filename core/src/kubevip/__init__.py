@@ -43,14 +43,14 @@ if TYPE_CHECKING:
         VirtualIP,
     )
     from kubevip._contract.drained import DrainedBackends
-    from kubevip._contract.election import Candidacy, Cause, Following, Leadership, Leading
+    from kubevip._contract.election import Candidacy, Following, Leadership, Leading
     from kubevip._contract.handover import Handover
     from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth, RequestCounts
     from kubevip._contract.machine import Interface, Machine
     from kubevip._contract.places import Place, Places, Problem, Severity
     from kubevip._contract.scalars import Duration, IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
-    from kubevip._contract.tenure import Lease, Tenure
+    from kubevip._contract.tenure import Cause, Lease, Tenure
     from kubevip._contract.toolbox.background import in_background
     from kubevip._contract.toolbox.latencies import Latencies
     from kubevip._contract.toolbox.latest import Latest
@@ -160,7 +160,7 @@ _HOMES = {
             "AgentItem Backend Desired Group Instance Kind LoadBalancer Member NodeCheck Placement Section VirtualIP"
         ),
         "kubevip._contract.drained": "DrainedBackends",
-        "kubevip._contract.election": "Candidacy Cause Following Leadership Leading",
+        "kubevip._contract.election": "Candidacy Following Leadership Leading",
         "kubevip._contract.handover": "Handover",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts",
         "kubevip._contract.toolbox.latencies": "Latencies",
@@ -169,7 +169,7 @@ _HOMES = {
         "kubevip._contract.toolbox.persistent_map": "PersistentMap",
         "kubevip._contract.places": "Place Places Problem Severity",
         "kubevip._contract.snapshot": "Snapshot",
-        "kubevip._contract.tenure": "Lease Tenure",
+        "kubevip._contract.tenure": "Cause Lease Tenure",
         "kubevip._contract.toolbox.background": "in_background",
         "kubevip._contract.toolbox.turns": "in_turns",
         "kubevip._contract.usable": "why_unusable",

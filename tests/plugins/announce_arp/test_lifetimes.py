@@ -7,7 +7,7 @@ import math
 import pytest
 from attrs import define
 
-from kubevip_announce_arp._upkeep.kernel import RENEWED_AT_ONCE
+from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
 
 

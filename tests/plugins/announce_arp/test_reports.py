@@ -7,7 +7,8 @@ from collections import Counter
 import pytest
 from anyio import create_task_group, current_time, sleep
 
-from kubevip_announce_arp._upkeep.reports import AT_ONCE, PASSING_SECONDS, Reports
+from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_announce_arp._upkeep.reports import PASSING_SECONDS, Reports
 
 pytestmark = pytest.mark.anyio
 
@@ -42,7 +43,7 @@ async def test_all_are_reported_and_never_many_at_once(count, may_pass, first):
     told = await told_at([Address() for _ in range(count)], *may_pass)
     assert len(told) == count
     assert min(told.values()) == pytest.approx(first)
-    assert max(Counter(told.values()).values()) <= AT_ONCE
+    assert max(Counter(told.values()).values()) <= PER_TURN
 
 
 async def test_address_that_left_meanwhile_is_not_reported():

@@ -17,10 +17,12 @@ from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import Node, opened
 
 from kubevip import Group, Health, Latest, Level, Tenure, VirtualIP
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
 from kubevip._runtime.bound_listeners import BoundListener
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.leadership.group import GroupTask, Standing
 from kubevip._runtime.slot import Slot
+from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Election
 from kubevip.errors import AnnounceError
@@ -82,19 +84,26 @@ class Machine:
 
     def __init__(self, node: Node, ground: Ground, tasks: TaskGroup) -> None:
         self.name, self.ground = node.name, ground
-        self.standing = Standing("g")
         self.board = Board(node=node.name, instance="test")
         context = Context(board=self.board, observers=Observers(), rng=Random(1))
+        takeovers = Takeovers(context.queue)
+        self.standing = Standing("g", takeovers)
         election, announcer = Slot[Election](), Slot[Announcer]()
         election.put(node.election)
         announcer.put(ground)
+        units: list[VirtualIPTask | GroupTask] = []
         for vip in VIPS:
             none: Latest[tuple[BoundListener, ...]] = Latest(())
             fitness = self.standing.fitness
-            task = VirtualIPTask(vip, self.standing.campaign, [announcer], none, fitness, context)
-            tasks.start_soon(task.run)
-        group = GroupTask(Group(name="g", election="k8s"), self.standing, election, [announcer], context)
-        tasks.start_soon(group.run)
+            units.append(VirtualIPTask(vip, self.standing.campaign, [announcer], none, fitness, context))
+        units.append(GroupTask(Group(name="g", election="k8s"), self.standing, election, [announcer], context))
+
+        async def run() -> None:
+            async with takeovers.running(), create_task_group() as tg:
+                for unit in units:
+                    tg.start_soon(unit.run)
+
+        tasks.start_soon(run)
 
     @property
     def fitness(self) -> int:

@@ -19,6 +19,7 @@ from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.desired import Desired
 from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._contract.toolbox.sizes import PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 
 if TYPE_CHECKING:
@@ -28,10 +29,6 @@ if TYPE_CHECKING:
     from kubevip._config.resolved import PartName, Resolved
     from kubevip._contract.desired import LoadBalancer
     from kubevip._plugins.registry import PluginRegistry
-
-#: More virtual IPs and load balancers than these in the frame, each of which takes 0.1 ms, are resolved in a thread: a
-#: renewal of a lease must not wait for them.
-MOST_ITEMS_AT_ONCE = 50
 
 
 class Resolution:
@@ -133,9 +130,9 @@ class Resolution:
             evolve(desired, parts=pooled.get(source, PersistentMap())) for source, desired in self._snapshots.items()
         ]
         make = partial(resolve_frame, snapshots, self._registry)
-        if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._pool) <= MOST_ITEMS_AT_ONCE:
+        if sum(len(it.vips) + len(it.load_balancers) for it in snapshots) + len(self._pool) <= PER_TURN:
             return make()
-        return await in_background(make, self._limiter)
+        return await in_background(make, self._limiter)  # no renewal of a lease waits for it
 
     def _resolve_part(self, name: PartName) -> None:
         assert self._frame is not None  # it is resolved first

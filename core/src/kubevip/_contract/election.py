@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from typing import TYPE_CHECKING, ClassVar
+from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
@@ -13,35 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection
 
     from kubevip._contract.desired import Placement, VirtualIP
-    from kubevip._contract.tenure import Lease
-
-
-@frozen(kw_only=True)
-class Cause:
-    """Why this node leads: `why` is a few words for people ("n3 is silent"), `kind` one of `KINDS` for programs.
-
-    `silent_since` and `stood_at` are readings of `anyio.current_time()`: when the leader before was last heard or said
-    goodbye, and when this node stood; None where there was none or it is not known.
-    """
-
-    KINDS: ClassVar[tuple[str, ...]] = (
-        "first",  # the group had no holder before
-        "moved",  # by hand
-        "upgraded",  # this node's previous version held it
-        "preferred",  # the group went back to a preferred node
-        "balanced",  # this node held less than others
-        "stopped",  # the holder stopped, or let the group go
-        "restarted",  # the holder's process was restarted
-        "lost",  # the holder died, is silent, or was removed
-        "unfit",  # the holder is unfit for the group, or for a part of it
-        "returned",  # this node held the group before, and no other node took it
-        "other",
-    )
-
-    why: str
-    kind: str = "other"
-    silent_since: float | None = None
-    stood_at: float | None = None
+    from kubevip._contract.tenure import Cause, Lease
 
 
 @frozen(kw_only=True)

@@ -7,17 +7,44 @@ from __future__ import annotations
 
 import math
 from functools import partial
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 from anyio import CancelScope, Event, current_time, sleep_forever
+from attrs import frozen
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip._contract.election import Cause
-
 
 FollowerT = TypeVar("FollowerT")
+
+
+@frozen(kw_only=True)
+class Cause:
+    """Why this node leads: `why` is a few words for people ("n3 is silent"), `kind` one of `KINDS` for programs.
+
+    `silent_since` and `stood_at` are readings of `anyio.current_time()`: when the leader before was last heard or said
+    goodbye, and when this node stood; None where there was none or it is not known.
+    """
+
+    KINDS: ClassVar[tuple[str, ...]] = (
+        "first",  # the group had no holder before
+        "moved",  # by hand
+        "upgraded",  # this node's previous version held it
+        "preferred",  # the group went back to a preferred node
+        "balanced",  # this node held less than others
+        "stopped",  # the holder stopped, or let the group go
+        "restarted",  # the holder's process was restarted
+        "lost",  # the holder died, is silent, or was removed
+        "unfit",  # the holder is unfit for the group, or for a part of it
+        "returned",  # this node held the group before, and no other node took it
+        "other",
+    )
+
+    why: str
+    kind: str = "other"
+    silent_since: float | None = None
+    stood_at: float | None = None
 
 
 class Lease:

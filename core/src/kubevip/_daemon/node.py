@@ -28,6 +28,7 @@ from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Place, Problem
 from kubevip._contract.toolbox.background import in_background
+from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
 from kubevip._daemon.handover import read_handed_over, rehearsal
@@ -35,12 +36,13 @@ from kubevip._daemon.identity import Identification, SharedLink
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
-from kubevip._daemon.scheduling.large_start import MANY_ADDRESSES, ease_large_start
+from kubevip._daemon.scheduling.large_start import ease_large_start
 from kubevip._daemon.scheduling.realtime import Urgency
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
 from kubevip._daemon.upgrades import Upgrades
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.supervise import causes, supervise
 from kubevip._version import __version__
@@ -173,7 +175,7 @@ class _Node:
         whole = link.whole if isinstance(link, SharedLink) else link
         self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._urgency.pause)
         self._status_code = 0
-        self._is_large = len(first.vips) > MANY_ADDRESSES
+        self._is_large = len(first.vips) > MANY
         self._garbage = GarbageCollection(items=self._board.count_items)
         self._status_thread = CapacityLimiter(1)
 

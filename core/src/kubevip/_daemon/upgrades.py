@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from anyio import Event
 
     from kubevip._daemon.keeper import NoKeeper
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.reconciler import Reconciler
 
 logger = logging.getLogger("kubevip.app")

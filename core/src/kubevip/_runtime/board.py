@@ -1,33 +1,25 @@
-"""The state that all tasks of the core share: the board they write to, and the observers that are told of events.
+"""The status of all items of this process, which their tasks write.
 
-Writing is cheap. A snapshot is made when somebody asks, and published at most every tenth of a second for those who
-wait for changes. An observer that fails harms nobody else.
+Writing is cheap. A snapshot is made on request, and published at most every tenth of a second for readers that wait.
 """
 
 from __future__ import annotations
 
-import logging
 from collections import defaultdict
-from random import Random
 from typing import TYPE_CHECKING, Generic, TypeVar
 
-from anyio import sleep, sleep_forever
-from attrs import Factory, field, frozen
+from anyio import sleep
 
-from kubevip._contract.calls import Event
 from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.persistent_map import PersistentMap
+from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, FEW
 from kubevip._contract.toolbox.turns import in_turns
-from kubevip._runtime.takeovers import Takeovers
-from kubevip._runtime.vacancies import VacancyLog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping
 
-    from kubevip._contract.handover import Handover
     from kubevip._contract.places import Problem
-    from kubevip.abc import Observer
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -40,7 +32,6 @@ SETTLE_SECONDS = 0.01
 
 #: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.
 SECONDS_PER_GROUP = 0.0003
-ROWS_PER_TURN = 100
 
 
 class Rows(Generic[K, V]):
@@ -96,7 +87,7 @@ class Board:
 
     async def take_snapshot(self) -> Snapshot:
         """Do the same; other tasks have their turns while it looks at many groups."""
-        looks = in_turns(tuple(self.groups.values()), ROWS_PER_TURN)
+        looks = in_turns(tuple(self.groups.values()), CHEAP_PER_TURN)
         return self._snapshot_with(tuple([status() async for status in looks]))
 
     def _snapshot_with(self, groups: tuple[GroupStatus, ...]) -> Snapshot:
@@ -114,6 +105,11 @@ class Board:
             config_digest=self.config_digest,
         )
 
+    @property
+    def has_many_addresses(self) -> bool:
+        """Whether the log sums up the addresses of a takeover, and has no line for each."""
+        return len(self.vips.now) > FEW
+
     def count_items(self) -> int:
         """Return how many addresses, groups and listeners there are."""
         return len(self.vips.now) + len(self.groups) + len(self.listeners.now)
@@ -121,7 +117,7 @@ class Board:
     async def addresses(self) -> Mapping[str, Collection[str]]:
         """Return the addresses of each group."""
         found: defaultdict[str, list[str]] = defaultdict(list)
-        async for vip in in_turns(self.vips.now.values(), ROWS_PER_TURN):
+        async for vip in in_turns(self.vips.now.values(), CHEAP_PER_TURN):
             found[vip.group].append(str(vip.address))
         return found
 
@@ -134,51 +130,3 @@ class Board:
             seen = self._touched.value
             self.published.set(await self.take_snapshot())
             await sleep(PUBLISH_SECONDS)
-
-
-logger = logging.getLogger("kubevip.observe")
-
-
-class Observers:
-    """The observers that are open now, by instance name."""
-
-    def __init__(self) -> None:
-        self._observers: dict[str, Observer] = {}
-
-    async def follow(self, name: str, observer: Observer) -> None:
-        """Tell `observer` everything from now on, until cancelled."""
-        self._observers[name] = observer
-        try:
-            await sleep_forever()
-        finally:
-            self._observers.pop(name, None)
-
-    def notify(self, name: str, message: str, **fields: object) -> None:
-        """Tell all observers; log and ignore their exceptions."""
-        if not self._observers:
-            return
-        event = Event(name=name, message=message, fields=fields)
-        for observer_name, observer in tuple(self._observers.items()):
-            try:
-                observer.notify(event)
-            except Exception:  # a failure stays with its observer
-                logger.exception("observer %s failed on event %s", observer_name, name)
-
-
-@frozen(kw_only=True, eq=False)
-class Context:
-    """The objects that all tasks share.
-
-    The board to write to, the observers to tell, the source of randomness (seeded in tests), the takeovers, the log of
-    groups without a holder, and the previous version's handover to each instance, by kind and name, until that instance
-    is open.
-    """
-
-    board: Board
-    observers: Observers
-    rng: Random
-    takeovers: Takeovers = field(factory=Takeovers)
-    vacancies: VacancyLog = field(
-        default=Factory(lambda self: VacancyLog(self.board.addresses, self.board.node), takes_self=True)
-    )
-    handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip._contract.health import Health
     from kubevip._contract.tenure import Tenure
     from kubevip._contract.toolbox.latest import Latest
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Proxy
 

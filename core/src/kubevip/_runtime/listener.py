@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kubevip._contract.desired import Backend, LoadBalancer
     from kubevip._contract.scalars import IPAddress
     from kubevip._contract.tenure import Tenure
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip.abc import Proxy
 
 logger = logging.getLogger("kubevip.listener")
@@ -57,7 +57,6 @@ class ListenerTask:
         self.backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
         self._balancer, self._address, self._proxy = balancer, address, proxy
         self._board, self._rng, self._report_health = context.board, context.rng, report
-        self._takeovers = context.takeovers
         host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
         self._on = f"{host}:{balancer.port}"
         self._scope = CancelScope()
@@ -194,7 +193,7 @@ class ListenerTask:
                 self._show(is_listening=False, health=ListenerHealth())
 
     def _serves(self) -> None:
-        level = logging.DEBUG if self._address is not None and self._takeovers.has_many else logging.INFO
+        level = logging.DEBUG if self._address is not None and self._board.has_many_addresses else logging.INFO
         logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
         self._report(self._health)  # it may have said something while it was entered
         self.settled.set()

@@ -18,6 +18,7 @@ from attrs import define, evolve, field
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
+from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
@@ -39,6 +40,7 @@ from kubevip._runtime.plan import (
 )
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
+from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import SupportsMarks, SupportsRelief
 
@@ -50,17 +52,13 @@ if TYPE_CHECKING:
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls import Host
     from kubevip._contract.desired import Backend, LoadBalancer
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Key, Unit
 
 logger = logging.getLogger("kubevip.reconcile")
 
 #: How long a replaced virtual IP waits for its successor to come up before it goes all the same.
 REPLACE_SECONDS = 3.0
-
-#: For so long after this node gave an address away it does nothing but vote: the next holder may share its processors,
-#: and each millisecond of tidying up would be one without an answer.
-QUIET_SECONDS = 0.05
 
 #: How long others may take to take over, when everything stops, before it is withdrawn all the same. Many groups go in
 #: parts, and have longer.
@@ -70,10 +68,8 @@ RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP = 1.5, 0.001
 #: stop, or they would be cut all the same and the stop count as failed.
 STOP_DRAIN_SECONDS = 5.0
 
-COMPARED_PER_TURN, STARTED_PER_TURN, STOPPED_PER_TURN = 200, 10, 8
-
-#: Where more units start at once, each stage has so long to get ready before the next one starts.
-MANY_UNITS, STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 200, 1.0, 0.002
+#: Where many units start at once, each stage has so long to get ready before the next one starts.
+STAGE_SECONDS, STAGE_SECONDS_PER_UNIT = 1.0, 0.002
 
 Task = ServiceTask | GroupTask | NodeCheckTask | VirtualIPTask | ListenerTask | AgentTask
 
@@ -132,19 +128,14 @@ class Reconciler:
         self._units = Units()
         self._running: dict[Key, Running] = {}
         self._leaving: list[Running] = []  # listeners that nobody wants any more, and whose connections drain
-        self._slots: defaultdict[Key, Slot[Any]] = defaultdict(Slot)  # Any: one per kind of service
-        self._standings = Standings(context.takeovers)
+        self._slots: defaultdict[Key, Slot[Any]] = defaultdict(lambda: Slot(context.queue))  # Any: each kind's own
+        self._takeovers = Takeovers(context.queue, context.adopting)
+        self._standings = Standings(self._takeovers)
         self._bound: dict[str, Latest[tuple[BoundListener, ...]]] = {}
         self.is_drained = False
 
     async def run(self, wanted: Latest[Resolved | None]) -> None:
         """Follow `wanted` until cancelled; leaves with everything stopped, in order."""
-        taking_over = CancelScope(shield=True)  # to the end: everything that is held is given away then
-
-        async def take_over() -> None:
-            with taking_over:
-                await self._context.takeovers.run()
-
         # At each turn of the loop anyio goes through all scopes right below a cancelled one. So the units run behind
         # one shield: the stop of thousands would else take a time that grows with the square of their number.
         stopped = Event()
@@ -159,8 +150,7 @@ class Reconciler:
                     if not stopped.is_set():  # a unit has raised: the others stop in order
                         tg.cancel_scope.cancel()
 
-        async with create_task_group() as tg:
-            tg.start_soon(take_over)
+        async with self._takeovers.running(), create_task_group() as tg:
             tg.start_soon(self._context.vacancies.run)
             tg.start_soon(self._follow_drained_backends)
             try:
@@ -177,16 +167,15 @@ class Reconciler:
             finally:
                 with CancelScope(shield=True):  # bounded by the grace of each part; the keeper has the hard limit
                     await self._stop_all()
-                taking_over.cancel()
                 stopped.set()
 
     async def _find_touched(self, resolved: Resolved) -> dict[Key, None]:
         """Take over what is wanted; return the keys of what may have changed: all else runs as it should."""
-        return {key: None async for key in in_turns(self._units.apply_resolved(resolved), COMPARED_PER_TURN)}
+        return {key: None async for key in in_turns(self._units.apply_resolved(resolved), CHEAP_PER_TURN)}
 
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
         wanted, running = dict["Key", "Unit"](), dict["Key", "Unit"]()
-        async for key in in_turns(touched, COMPARED_PER_TURN):
+        async for key in in_turns(touched, CHEAP_PER_TURN):
             new, old = self._units.wanted.get(key), self._running.get(key)
             if old is not None and old.unit == new:  # nearly all, when a large file has changed
                 continue
@@ -213,8 +202,8 @@ class Reconciler:
         Beside the work for thousands of addresses an election would find its disk slow, and lose what it has won.
         """
         for _, keys in groupby(sorted(units, key=start_stage), start_stage):
-            tasks = [self._start(tg, key, units[key]).task async for key in in_turns(keys, STARTED_PER_TURN)]
-            if len(units) > MANY_UNITS:
+            tasks = [self._start(tg, key, units[key]).task async for key in in_turns(keys, TASKS_PER_TURN)]
+            if len(units) > MANY:
                 with move_on_after(STAGE_SECONDS + STAGE_SECONDS_PER_UNIT * len(tasks)):
                     for task in tasks:
                         if isinstance(task, ServiceTask):
@@ -267,15 +256,14 @@ class Reconciler:
 
     async def relieve(self) -> None:
         """Let others take over what is held here before it is withdrawn, where the elections can; bounded."""
-        was_leading = self.leads
         with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * len(self._standings))):
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
                     election = self._slots[key].content.value
                     if supports(election, SupportsRelief):
                         tg.start_soon(_relieve, key[2], election)
-        if was_leading and not self.leads:
-            await sleep(max(QUIET_SECONDS, self._context.takeovers.quiet_seconds))
+        if not self.leads:
+            await sleep(self._takeovers.rest_seconds)
 
     @property
     def leads(self) -> bool:
@@ -343,21 +331,14 @@ class Reconciler:
             await old.stop()  # also when everything is stopped meanwhile: nobody else knows of it any more
 
     async def _stop_all(self) -> None:
-        """Stop addresses and agents first, then candidacies, then unbound listeners, which drain, then services."""
-        was_leading = self.leads
-        if was_leading and self._context.takeovers.has_many:  # silenced in one go and released, before each unwinds
-            groups = [running for key, running in self._running.items() if key[0] == "group"]
-            async for running in in_turns(groups):
-                running.cancel()
-            for running in groups:
-                await running.done.wait()
-        for rank in (("vip", "agent"), ("group", "check"), ("listener",), ("service",)):
+        """Stop candidacies, which silences and releases; then addresses, unbound listeners, which drain, services."""
+        for rank in (("group",), ("vip", "agent", "check"), ("listener",), ("service",)):
             keys = [key for key in self._running if key[0] in rank]
             leaving = self._leaving if "listener" in rank else []
             for running in leaving:
                 if isinstance(running.task, ListenerTask):
                     running.task.cut(STOP_DRAIN_SECONDS)
-            async for key in in_turns(keys, STOPPED_PER_TURN):  # this node still votes
+            async for key in in_turns(keys, PER_TURN if "group" in rank else TASKS_PER_TURN):  # this node still votes
                 if isinstance(task := self._running[key].task, ListenerTask):
                     task.leave(STOP_DRAIN_SECONDS)
                 else:
@@ -365,9 +346,9 @@ class Reconciler:
             for running in (*leaving, *(self._running.pop(key) for key in keys)):
                 await running.done.wait()
             if "group" in rank:
+                await sleep(self._takeovers.rest_seconds)
+            if "vip" in rank:
                 self._released()
-                if was_leading:
-                    await sleep(QUIET_SECONDS)
 
     def _task(self, unit: Unit) -> Task:
         match unit:
@@ -422,14 +403,14 @@ class Reconciler:
         while True:
             text = await drained.text.wait_for_change(text)
             changed, names = names ^ drained.names, drained.names
-            async for key in in_turns(tuple(self._running), COMPARED_PER_TURN):
+            async for key in in_turns(tuple(self._running), CHEAP_PER_TURN):
                 if (running := self._running.get(key)) and not changed.isdisjoint(map(str, backends_of(running.unit))):
                     self._update(key, running.unit)
 
     async def backends(self) -> list[Backend]:
         """Return the backends of all load balancers, whichever node holds their addresses."""
         units = [running.unit for running in self._running.values()]
-        return [backend async for unit in in_turns(units, COMPARED_PER_TURN) for backend in backends_of(unit)]
+        return [backend async for unit in in_turns(units, CHEAP_PER_TURN) for backend in backends_of(unit)]
 
     def _proxy(self, balancer: LoadBalancer) -> Slot[Any]:
         return self._slots[service_key(Kind.PROXY, balancer.proxy)]

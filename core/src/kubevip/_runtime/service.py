@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip._contract.calls import Host
     from kubevip._contract.desired import AgentItem
     from kubevip._contract.tenure import Tenure
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Agent
@@ -56,7 +56,7 @@ class ServiceTask:
         self.refused: BaseException | None = None
         self._instance, self._slot, self._host = instance, slot, host
         self._board, self._rng, self._inside = context.board, context.rng, inside
-        self._handed_over, self._takeovers = context.handed_over, context.takeovers
+        self._handed_over, self._adopting = context.handed_over, context.adopting
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
 
     def reconfigure(self, instance: ResolvedInstance) -> bool:
@@ -111,20 +111,19 @@ class ServiceTask:
             async with self._instance.provider.open(self._instance.config, host) as service:
                 scope.shield = True  # only opening may be cut short
                 if self._handed_over.pop(key, None) is not None and isinstance(service, SupportsBatches):
-                    self._takeovers.heirs.append(service)
+                    self._adopting.append(service)
                 logger.debug("%s is open", self._what)
                 self._show("open")
                 self._slot.put(service)
                 self.settled.set()
                 try:
-                    await self._slot.usher()
                     if self._inside is not None:
                         await self._inside(service)
                     await sleep_forever()
                 finally:
                     await self._slot.empty()
-                    if service in self._takeovers.heirs:
-                        self._takeovers.heirs.remove(service)
+                    if service in self._adopting:
+                        self._adopting.remove(service)
 
     def _failed(self, error: BaseException) -> None:
         if is_permanent(error):

@@ -1,335 +1,309 @@
-"""Addresses that are taken over, or given away, at the same moment: first in one go all that the network sees.
+"""Raises and silences addresses. Every address goes this way, in a batch with all others that move at the same moment.
 
-Each address has a task of its own, which opens listeners, enters announcers, reports and writes the log. For a thousand
-that is a second of work, and the network would wait for the last of them. So where announcers can
-(`kubevip.abc.SupportsBatches`), they first raise or silence all addresses of all groups that one decision moved. The
-tasks follow, some in each turn of the event loop, and find their work done.
+In: the listeners listen, each announcer raises the batch (`kubevip.abc.SupportsBatches`), the listeners relay. Then the
+queue wakes the task of each address, which enters `announce` to hold it, and reports.
+
+Out: the announcers silence the batch, and the election may release. Then the queue wakes the task of each address,
+which closes its listeners and leaves `announce`.
+
+The tasks need half a millisecond each; with a thousand, the network would else wait for the last one.
 """
 
 from __future__ import annotations
 
 import logging
+import math
 from collections import defaultdict
-from contextlib import contextmanager
+from contextlib import asynccontextmanager, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import Event, Lock, create_task_group, current_time, sleep
-from attrs import define
+from anyio import CancelScope, Event, Lock, create_task_group, current_time
+from attrs import define, field
 
+from kubevip._contract.toolbox import sizes
 from kubevip._contract.toolbox.turns import in_turns
-from kubevip._runtime.chores import Chores
+from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.expiries import Expiries
-from kubevip._runtime.leadership.summary import FEW, Summary
+from kubevip._runtime.leadership.summary import Summary
+from kubevip._runtime.slot import Slot
+from kubevip.abc import SupportsBatches
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Collection, Generator, Iterable, Sequence
 
     from anyio.abc import TaskGroup
 
     from kubevip._contract.desired import VirtualIP
     from kubevip._contract.tenure import Tenure
     from kubevip._runtime.bound_listeners import BoundListeners
-    from kubevip.abc import SupportsBatches
+    from kubevip._runtime.work_queue import WorkQueue
+    from kubevip.abc import Announcer
 
 logger = logging.getLogger("kubevip.takeover")
 
-#: So many addresses go from one announcer to the next at a time: while the first are announced, more are put up.
-ADDRESSES_AT_ONCE = 128
 
-#: For so long addresses that get ready one after the other are collected.
-COLLECT_SECONDS = 0.02
+class _OneByOne:
+    """The adapter for announcers that have only `announce`: it leaves each address of a batch to the address's task."""
 
-#: For so long after everything is silent here its connections are left alone: clients that are told to connect again
-#: then find the next holder.
-RESET_SECONDS = 0.05
+    async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
+        return ()
 
-#: The next holder needs about so much longer for each address, and for each group.
-SECONDS_PER_ADDRESS, SECONDS_PER_GROUP = 0.00015, 0.0003
+    async def silence_all(self, tenures: Collection[Tenure]) -> bool:
+        return False
+
+
+_ONE_BY_ONE = (_OneByOne(),)
+
+
+def as_batches(announcers: Sequence[Announcer]) -> tuple[SupportsBatches, ...]:
+    """Return the announcers of an address for batches. One adapter stands for all if one lacks them: order counts."""
+    batching = tuple(it for it in announcers if supports(it, SupportsBatches))
+    return batching if len(batching) == len(announcers) else _ONE_BY_ONE
 
 
 @define(kw_only=True, eq=False)
 class ReadyAddress:
-    """A virtual IP whose announcers are open and ready for it, and its listeners."""
+    """A virtual IP whose announcers are open and prepared, and its listeners."""
 
     vip: VirtualIP
     announcers: tuple[SupportsBatches, ...]
     listeners: BoundListeners
+    tenure: Slot[Tenure] = field(factory=Slot["Tenure"])
+    """The tenure in which its task is to hold it."""
     raised_in: Tenure | None = None
-    """The tenure in which all announcers raised it last, together with others."""
+    """The last tenure in which all announcers raised it."""
     raised_at: Sequence[float] = ()
     """When each of them had done that."""
-    attempt: _Attempt | None = None
-    """The last request by which it was to be raised together with others."""
-
-    def listen_at_once(self, tenure: Tenure) -> bool:
-        """Have its listeners listen, unless a newer tenure asks for it; return whether they do."""
-        return self.attempt is not None and self.attempt.tenure is tenure and self.listeners.listen_at_once(tenure)
 
 
-#: An address that is ready, and the tenure in which it is to be raised.
 _Led = tuple[ReadyAddress, "Tenure"]
 
 
-@define(eq=False)
-class _Attempt:
-    """A request to raise addresses of a tenure; `waiting` are called in their turns when that was tried."""
-
-    tenure: Tenure
-    waiting: list[Callable[[], None]]
-    is_done: bool = False
-
-    def finish(self) -> None:
-        self.is_done = True
-        while self.waiting:
-            self.waiting.pop(0)()
-
-    async def wait(self) -> None:
-        self.waiting.append((done := Event()).set)
-        await done.wait()
-
-
 class Takeovers:
-    """Knows all addresses that are ready here. It works while `run` runs; without that every address is on its own."""
+    """Knows the ready addresses and the tenures of this node, and moves the addresses while `running`.
 
-    def __init__(self) -> None:
-        self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
-        self._count = 0
-        self.heirs: list[SupportsBatches] = []
-        """Announcers that the version before has left addresses: these may be up before they are ready here."""
+    :param adopting: the announcers that took over addresses in an upgrade, which may be up before they are ready here.
+    """
+
+    def __init__(self, queue: WorkQueue, adopting: Collection[SupportsBatches] = ()) -> None:
         self.expiries: Expiries | None = None
-        """The timers that all groups share, while `run` runs."""
-        self._is_running = False
-        self._begun: list[_Attempt] = []
-        self._ended: list[tuple[Tenure, Callable[[bool], None]]] = []
-        self._late: list[tuple[ReadyAddress, _Attempt]] = []
-        self._has_begun, self._has_ended, self._has_late = Event(), Event(), Event()
-        self._chores, self._summary = Chores(lambda: self.has_many), Summary()
+        """The timers that all groups share, while this is running."""
+        self._queue, self._adopting, self._summary = queue, adopting, Summary()
+        self._ready: defaultdict[str, dict[ReadyAddress, None]] = defaultdict(dict)  # by group
+        self._tenures: dict[str, Tenure] = {}  # by group
+        self._to_raise: dict[ReadyAddress, Tenure] = {}
+        self._to_silence: list[Tenure] = []
+        self._silencing: dict[str, dict[Tenure, Event]] = {}  # by group: ended tenures whose addresses may still answer
+        self._has_raising, self._has_silencing = Event(), Event()
+        self._is_raising, self._rests_until = False, -math.inf
 
     @property
-    def quiet_seconds(self) -> float:
-        """For how long the next holder of the addresses that were silenced here may still be raising them."""
-        return self._chores.quiet_seconds
+    def rest_seconds(self) -> float:
+        """For how long the next holder may still be raising the addresses that were silenced here."""
+        return max(self._rests_until - current_time(), 0.0)
 
-    @property
-    def has_many(self) -> bool:
-        """Whether there are so many addresses that each of them is not worth a line in the log."""
-        return self._is_running and self._count > FEW
+    @asynccontextmanager
+    async def running(self) -> AsyncGenerator[None]:
+        """Work while the body runs, also after a cancellation: a body that unwinds gives addresses away."""
+        scope = CancelScope(shield=True)
 
-    @property
-    def has_many_groups(self) -> bool:
-        """Whether the addresses belong to so many groups that each of them is not worth a line in the log."""
-        return self._is_running and len(self._ready) > FEW
+        async def work() -> None:
+            with scope:
+                async with create_task_group() as tasks:
+                    self.expiries = Expiries(tasks)
+                    tasks.start_soon(self._queue.run)
+                    tasks.start_soon(self._summary.run)
+                    tasks.start_soon(self._keep_silencing, tasks)
+                    await self._keep_raising(tasks)
+
+        async with create_task_group() as tg:
+            tg.start_soon(work)
+            try:
+                yield
+            finally:
+                scope.cancel()
 
     @contextmanager
     def ready(self, address: ReadyAddress) -> Generator[None]:
-        """Count an address among those that can be raised in one go, while the body runs."""
-        group = self._ready[address.vip.group]
-        group[address] = None
-        self._count += 1
+        """Raise an address in each tenure of its group while the body runs, beginning with the current one."""
+        group = address.vip.group
+        self._ready[group][address] = None
+        self._ask_to_raise(group, [address])
         try:
             yield
         finally:
-            self._count -= 1
-            del group[address]
-            if not group:
-                self._ready.pop(address.vip.group, None)
+            self._to_raise.pop(address, None)
+            del self._ready[group][address]
+            if not self._ready[group]:
+                del self._ready[group]
 
-    async def run(self) -> None:
-        """Raise and silence what is asked for, until cancelled."""
-        self._is_running = True
-        try:
-            async with create_task_group() as tg:
-                self.expiries = Expiries(tg)
-                tg.start_soon(self._keep_raising, tg)
-                tg.start_soon(self._keep_catching_up, tg)
-                tg.start_soon(self._chores.run)
-                tg.start_soon(self._summary.run)
-                tg.start_soon(self._keep_silencing, tg)
-        finally:
-            self._is_running, self.expiries = False, None
-            while self._ended:
-                self._ended.pop(0)[1](False)
-            for attempt in (*self._begun, *(attempt for _, attempt in self._late)):
-                attempt.finish()
-            self._chores.finish()
+    def begin(self, tenure: Tenure) -> None:
+        """Raise the addresses of a group that this node leads from now on."""
+        self._tenures[tenure.group] = tenure
+        self._sum_up_group(tenure, is_taking=True)
+        self._ask_to_raise(tenure.group, self._ready.get(tenure.group, ()))
 
-    def call_in_turn(self, calls: Iterable[Callable[[], None]]) -> None:
-        """Call each when there is time for work that the network does not wait for. Only while `run` runs."""
-        self._chores.add(calls)
+    def end(self, tenure: Tenure) -> None:
+        """Silence the addresses of a tenure that has ended."""
+        del self._tenures[tenure.group]
+        self._sum_up_group(tenure, is_taking=False)
+        if tenure.group in self._ready or self._adopting:
+            self._silencing.setdefault(tenure.group, {})[tenure] = Event()
+            self._to_silence.append(tenure)
+            self._has_silencing.set()
 
-    def tell_people(self, group: str, tell: Callable[[], None]) -> None:
-        """Call `tell()`: at once, or with many groups when the network has seen the takeover."""
-        if self.has_many_groups:
-            self._chores.add_news(group, tell)
-        else:
-            tell()
+    async def wait_until_silent(self, group: str) -> None:
+        """Return, also under cancellation, when no address answers any more for an ended tenure of the group."""
+        while ended := self._silencing.get(group):
+            with CancelScope(shield=True):  # bounded by the grace of each announcer
+                await next(iter(ended.values())).wait()
 
-    def tell_people_now(self, group: str) -> None:
-        """Tell the news of a group that still wait: people hear of a leadership before they hear of its addresses."""
-        self._chores.tell_news(group)
+    def _sum_up_group(self, tenure: Tenure, *, is_taking: bool) -> None:
+        if len(self._ready) > sizes.FEW:
+            self._summary.add_group(tenure.group, is_taking=is_taking)
 
-    async def wait_for_turn(self) -> None:
-        """Return when there is time for work that the network does not wait for."""
-        if self._is_running:
-            self.call_in_turn([(turn := Event()).set])
-            await turn.wait()
+    # In
 
-    def raise_all(self, tenure: Tenure, tried: Callable[[], None]) -> None:
-        """Have the addresses raised of a group that is led from now on; call `tried()` afterwards, in its turn."""
-        if self._is_running:
-            self._begun.append(_Attempt(tenure, [tried]))
-            self._has_begun.set()
-        else:
-            tried()
-
-    async def catch_up(self, address: ReadyAddress, tenure: Tenure) -> None:
-        """Return when an address was tried together with others; at once, unless it or its task came out of turn."""
-        if not self._is_running or tenure.remaining_seconds <= 0:
-            return
-        if address.attempt is None or address.attempt.tenure is not tenure:
-            address.attempt = late = _Attempt(tenure, [])
-            self._late.append((address, late))
-            self._has_late.set()
-            await late.wait()
-        elif not address.attempt.is_done:
-            await address.attempt.wait()
-            await self.wait_for_turn()
-
-    def silence_all(self, tenure: Tenure, tried: Callable[[bool], None]) -> None:
-        """Have all silenced that `tenure` guarded; then tell `tried` whether the silence can be promised."""
-        if self._is_running:
-            self._ended.append((tenure, tried))
-            self._has_ended.set()
-        else:
-            tried(False)
+    def _ask_to_raise(self, group: str, addresses: Collection[ReadyAddress]) -> None:
+        """Put addresses into the next batch, if their group is led and its last tenure is silent."""
+        if addresses and group in self._tenures and group not in self._silencing:
+            self._to_raise |= dict.fromkeys(addresses, self._tenures[group])
+            self._has_raising.set()
+            if not self._is_raising:
+                self._is_raising = True
+                self._queue.pause_reports(math.inf)
 
     async def _keep_raising(self, tasks: TaskGroup) -> None:
+        async def raise_slow(slow: Sequence[_Led]) -> None:
+            left_out = await self._raise(slow, len(slow))  # together, as all of them wait for the same
+            self._queue.call_soon(partial(self._start_holding, *each) for each in left_out)
+
         while True:
-            await self._has_begun.wait()
-            self._has_begun = Event()
-            begun, self._begun = self._begun, []  # all that one decision moved was told in one turn
-            now = current_time()
-            live = [each for each in begun if each.tenure.valid_until > now]
-            if live and self.has_many_groups:
-                self._summary.add_groups([each.tenure.group for each in live], is_taking=True)
-            led: list[_Led] = []
-            for each in live:
-                for address in self._ready.get(each.tenure.group, ()):
-                    if address.attempt is None or address.attempt.tenure is not each.tenure:
-                        address.attempt = each
-                        led.append((address, each.tenure))
-            await self._raise_for(begun, led, tasks)
+            await self._has_raising.wait()
+            self._has_raising = Event()
+            led, self._to_raise = list(self._to_raise.items()), {}  # one decision is reported in one turn
+            if slow := await self._raise(led, sizes.BATCH):
+                tasks.start_soon(raise_slow, slow)
+            if not self._has_raising.is_set():
+                self._is_raising = False
+                self._queue.pause_reports(sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0)
 
-    async def _keep_catching_up(self, tasks: TaskGroup) -> None:
-        while True:
-            await self._has_late.wait()
-            await sleep(COLLECT_SECONDS)
-            self._has_late = Event()
-            late, self._late = self._late, []
-            led = [(address, each.tenure) for address, each in late]
-            await self._raise_for([each for _, each in late], led, tasks)
+    async def _raise(self, led: Sequence[_Led], at_once: int) -> list[_Led]:
+        """Raise addresses, so many at once, and let their listeners relay; return the addresses that are left out."""
+        began = current_time()
+        by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Led]] = defaultdict(list)
+        for address, tenure in led:
+            by_announcers[address.announcers].append((address, tenure))
+        try:
+            for announcers, some in by_announcers.items():
+                await self._raise_in_stages(announcers, some, at_once)
+        except Exception:  # a mistake in a plugin; its `announce` may still work
+            logger.exception("addresses cannot be raised in one go")
+        raised = [(address, tenure) for address, tenure in led if address.raised_in is tenure]
+        self._summary.add_addresses(len(raised), began, is_taking=True)
+        # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
+        async for address, tenure in in_turns(each for each in raised if each[0].listeners.has_any):
+            address.listeners.relay_for(tenure)
+        self._queue.call_later(partial(self._start_holding, *each) for each in raised)
+        return [(address, tenure) for address, tenure in led if address.raised_in is not tenure]
 
-    async def _raise_for(self, waiting: Sequence[_Attempt], led: Sequence[_Led], tasks: TaskGroup) -> None:
-        """Raise addresses, then give those who wait their turns. Slow addresses hold up only their own tenures."""
+    async def _raise_in_stages(self, announcers: Sequence[SupportsBatches], led: Sequence[_Led], at_once: int) -> None:
+        """Let the listeners listen, then pass the addresses from one announcer to the next.
 
-        async def raise_slow() -> None:
-            await _raise(slow, len(slow), self._summary)  # together, as all of them wait for the same
-            self.call_in_turn(each.finish for each in waiting if each.tenure in delayed)
+        While the first addresses are with the second announcer, the next ones are with the first.
+        """
+        stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
 
-        with self._chores.put_off():
-            slow = await _raise(led, ADDRESSES_AT_ONCE, self._summary)
-        if delayed := {tenure for _, tenure in slow}:
-            tasks.start_soon(raise_slow)
-        self.call_in_turn(each.finish for each in waiting if each.tenure not in delayed)
+        async def pass_stages(some: Sequence[_Led], times: list[float], end: int) -> Sequence[_Led]:
+            for announcer, turn in stages[len(times) : end]:
+                async with turn:
+                    names = await announcer.raise_all([(address.vip, tenure) for address, tenure in some])
+                times.append(current_time())
+                some = [(address, tenure) for address, tenure in some if address.vip.name in names]
+            return some
+
+        async def finish(some: Sequence[_Led], times: list[float]) -> None:
+            for address, tenure in await pass_stages(some, times, len(stages)):
+                address.raised_in, address.raised_at = tenure, times
+
+        async with create_task_group() as tg:
+            async for start in in_turns(range(0, len(led), at_once), 1):
+                now, times = current_time(), list[float]()
+                listening = [
+                    (address, tenure)
+                    for address, tenure in led[start : start + at_once]
+                    if self.is_current(tenure) and tenure.valid_until > now and address.listeners.listen_at_once(tenure)
+                ]
+                if listening:
+                    tg.start_soon(finish, await pass_stages(listening, times, 1), times)
+
+    def is_current(self, tenure: Tenure) -> bool:
+        """Return whether a tenure has not ended. It may have run out all the same."""
+        return self._tenures.get(tenure.group) is tenure
+
+    def _start_holding(self, address: ReadyAddress, tenure: Tenure) -> None:
+        if self.is_current(tenure):
+            address.tenure.put(tenure)
+
+    # Out
 
     async def _keep_silencing(self, tasks: TaskGroup) -> None:
-        def close_listeners(address: ReadyAddress, ended: Tenure) -> None:
-            if self._is_running:
-                tasks.start_soon(address.listeners.close_unattended, ended)
-
         while True:
-            await self._has_ended.wait()
-            self._has_ended = Event()
-            ended, is_silent = tuple(self._ended), False
-            tenures = [tenure for tenure, _ in ended]
-            try:
-                if self.has_many_groups:
-                    self._summary.add_groups([tenure.group for tenure in tenures], is_taking=False)
-                is_silent = await self._silence(tenures)
-            except Exception:  # a mistake in a plugin; then each address is waited for
-                logger.exception("addresses cannot be silenced in one go")
-            del self._ended[: len(ended)]  # not sooner: `run` tells them if this is cancelled
-            for _, tried in ended:
-                tried(is_silent)
-            self.call_in_turn(
-                partial(close_listeners, address, tenure)
-                for tenure in tenures
-                for address in self._ready.get(tenure.group, ())
-                if address.listeners.unattended_in is tenure
-            )
+            await self._has_silencing.wait()
+            self._has_silencing = Event()
+            tenures, self._to_silence = self._to_silence, []
+            failed = await self._silence(tenures)
+            slow: list[tuple[Tenure, Sequence[ReadyAddress]]] = []
+            for tenure in tenures:
+                addresses = tuple(self._ready.get(tenure.group, ()))
+                self._queue.call_later(partial(self._stop_holding, it, tenure, tasks) for it in addresses)
+                if failed and (loud := [it for it in addresses if failed & {*it.announcers, *self._adopting}]):
+                    slow.append((tenure, loud))
+                else:
+                    self._note_silent(tenure)
+            self._queue.call_soon(partial(tasks.start_soon, self._withdraw, *each) for each in slow)
 
-    async def _silence(self, tenures: list[Tenure]) -> bool:
-        """Return whether nothing of these tenures answers any more."""
-        began = current_time()
+    async def _silence(self, tenures: Sequence[Tenure]) -> set[SupportsBatches]:
+        """Silence the addresses of these tenures; return the announcers that cannot promise it."""
+        began, failed = current_time(), set[SupportsBatches]()
         addresses = [address for tenure in tenures for address in self._ready.get(tenure.group, ())]
-        announcers = dict.fromkeys(announcer for address in addresses for announcer in reversed(address.announcers))
-        announcers |= dict.fromkeys(self.heirs)
-        is_silent = bool(announcers) and all([await announcer.silence_all(tenures) for announcer in announcers])
-        needed = SECONDS_PER_ADDRESS * len(addresses) + SECONDS_PER_GROUP * len(tenures)
-        self._chores.keep_quiet(until=began + RESET_SECONDS + needed)
-        if is_silent and self.has_many:
+        stacks = dict.fromkeys(address.announcers for address in addresses)
+        for announcer in dict.fromkeys((*(it for stack in stacks for it in reversed(stack)), *self._adopting)):
+            try:
+                if not await announcer.silence_all(tenures):
+                    failed.add(announcer)
+            except Exception:  # a mistake in a plugin; its `announce` may still withdraw
+                logger.exception("addresses cannot be silenced in one go")
+                failed.add(announcer)
+        if not failed:
             self._summary.add_addresses(len(addresses), began, is_taking=False)
-        return is_silent
+        needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
+        self._rests_until = max(self._rests_until, began + sizes.REST_SECONDS + needed)
+        if not self._is_raising:
+            self._queue.pause_reports(self.rest_seconds)
+        return failed
 
+    async def _withdraw(self, tenure: Tenure, addresses: Iterable[ReadyAddress]) -> None:
+        """Wait until the tasks have withdrawn the addresses that no batch could silence."""
+        async for address in in_turns(addresses):
+            address.tenure.put(None)
+        for address in addresses:
+            await address.tenure.unwound()
+            await address.listeners.close()  # the task may have had no turn in this tenure
+        self._rests_until = max(self._rests_until, current_time() + sizes.REST_SECONDS)
+        self._note_silent(tenure)
 
-async def _raise(led: Sequence[_Led], at_once: int, summary: Summary) -> list[_Led]:
-    """Raise addresses, so many at once, and have their listeners relay; return those that are not up."""
-    began = current_time()
-    by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Led]] = defaultdict(list)
-    for address, tenure in led:
-        by_announcers[address.announcers].append((address, tenure))
-    try:
-        for announcers, some in by_announcers.items():
-            await _raise_in_stages(announcers, some, at_once)
-    except Exception:  # a mistake in a plugin; the task of each address goes the long way
-        logger.exception("addresses cannot be raised in one go")
-        return []
-    missing = [(address, tenure) for address, tenure in led if address.raised_in is not tenure]
-    summary.add_addresses(len(led) - len(missing), began, is_taking=True)
-    # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
-    async for address, tenure in in_turns(each for each in led if each[0].listeners.has_any):
-        if address.raised_in is tenure:
-            address.listeners.relay_for(tenure)
-    return missing
+    def _note_silent(self, tenure: Tenure) -> None:
+        tenure._move(-math.inf)  # others may lead from now on: nothing may defend what they announce
+        ended = self._silencing[tenure.group]
+        ended.pop(tenure).set()
+        if not ended:
+            del self._silencing[tenure.group]
+            self._ask_to_raise(tenure.group, self._ready.get(tenure.group, ()))
 
-
-async def _raise_in_stages(announcers: Sequence[SupportsBatches], led: Sequence[_Led], at_once: int) -> None:
-    """Have listeners listen, then addresses raised by one announcer after the other, and note it in each.
-
-    While the first addresses are with the second announcer, the next ones are with the first.
-    """
-    stages = [(announcer, Lock(fast_acquire=True)) for announcer in announcers]
-
-    async def pass_stages(some: Sequence[_Led], times: list[float], end: int) -> Sequence[_Led]:
-        for announcer, turn in stages[len(times) : end]:
-            async with turn:
-                names = await announcer.raise_all([(address.vip, tenure) for address, tenure in some])
-            times.append(current_time())
-            some = [(address, tenure) for address, tenure in some if address.vip.name in names]
-        return some
-
-    async def finish(some: Sequence[_Led], times: list[float]) -> None:
-        for address, tenure in await pass_stages(some, times, len(stages)):
-            address.raised_in, address.raised_at = tenure, times
-
-    async with create_task_group() as tg:
-        async for start in in_turns(range(0, len(led), at_once), 1):
-            now, times = current_time(), list[float]()
-            listening = [
-                (address, tenure)
-                for address, tenure in led[start : start + at_once]
-                if tenure.valid_until > now and address.listen_at_once(tenure)
-            ]
-            if listening:
-                tg.start_soon(finish, await pass_stages(listening, times, 1), times)
+    def _stop_holding(self, address: ReadyAddress, ended: Tenure, tasks: TaskGroup) -> None:
+        if address.tenure.content.value is ended:
+            address.tenure.put(None)
+        if address.listeners.unattended_in is ended:
+            tasks.start_soon(address.listeners.close_unattended, ended)

@@ -1,9 +1,8 @@
-"""One virtual IP: while this node leads its group, its listeners listen and its announcers make it reachable.
+"""The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-Order in: the listeners listen, then the address, then the announcement, so that nobody who finds the address finds a
-closed port. Order out, also under hard cancellation: the listeners reset their connections and close, because clients
-must hear that while the address is still there to say it; then the announcers withdraw, last first; only then does
-the election release (`campaign.py`).
+Order in: the listeners listen, then the address, then the announcement, so that no client finds a closed port. Order
+out, also under hard cancellation: the listeners reset their connections and close, because clients must hear that while
+the address is still there to say it; then the announcers withdraw, last first. `takeovers.py` says when.
 """
 
 from __future__ import annotations
@@ -24,8 +23,8 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
 from kubevip._runtime.supervise import causes, describe_error, supervise
-from kubevip._runtime.takeovers import ReadyAddress
-from kubevip.abc import SupportsBatches, SupportsPreparation
+from kubevip._runtime.takeovers import ReadyAddress, as_batches
+from kubevip.abc import SupportsPreparation
 from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
@@ -33,8 +32,8 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import VirtualIP
     from kubevip._contract.tenure import Tenure
-    from kubevip._runtime.board import Context
     from kubevip._runtime.bound_listeners import BoundListener
+    from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.leadership.fitness import Fitness
     from kubevip._runtime.slot import Slot
@@ -129,13 +128,15 @@ class VirtualIPTask:
         self._is_ready = True
         self.prepared.set()
         self._report_standby()
-        batching = tuple(announcer for announcer in opened if supports(announcer, SupportsBatches))
-        if len(batching) < len(opened):
-            await self._campaign.while_leading(partial(self._hold, opened, None))
-            return
-        ready = ReadyAddress(vip=self._vip, announcers=batching, listeners=self._bound)
-        with self._context.takeovers.ready(ready):
-            await self._campaign.while_holding(partial(self._hold, opened, ready))
+        ready = ReadyAddress(vip=self._vip, announcers=as_batches(opened), listeners=self._bound)
+        with self._campaign.takeovers.ready(ready):
+            try:
+                await ready.tenure.while_filled(partial(self._hold, opened, ready), test=self._is_leading)
+            finally:
+                await self._bound.close()  # a batch may have opened them before this task had its turn
+
+    def _is_leading(self, tenure: Tenure) -> bool:
+        return self._campaign.tenure.value is tenure and tenure.remaining_seconds > 0
 
     @contextmanager
     def _following(self, outlook: Latest[Health] | None) -> Generator[None]:
@@ -162,9 +163,8 @@ class VirtualIPTask:
         else:
             self._report(health)
 
-    async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress | None, tenure: Tenure) -> None:
-        if ready is not None:
-            await self._context.takeovers.catch_up(ready, tenure)
+    async def _hold(self, announcers: tuple[Announcer, ...], ready: ReadyAddress, tenure: Tenure) -> None:
+        """Hold the address until cancelled. Its announcers raise it now, if its batch has left it out."""
         announcing, is_over = CancelScope(shield=True), False
 
         async def see_to_the_end() -> None:
@@ -193,18 +193,18 @@ class VirtualIPTask:
                             await stack.enter_async_context(announcer.announce(self._vip, tenure, self._report))
                             entered.append(current_time())
                         if not is_over:
-                            if ready is not None and ready.raised_in is tenure:  # before this task had its turn
+                            if ready.raised_in is tenure:  # before this task had its turn
                                 entered[:] = ready.raised_at
                             self._bound.relay()
                             self._raised(tenure, entered)
                         await sleep_forever()
         except* AnnounceError:
-            if tenure.remaining_seconds > 0 and self._campaign.tenure.value is tenure:
+            if self._is_leading(tenure):
                 raise
             # it was not raised because the tenure ended meanwhile, which is nobody's fault
         finally:
             if self._is_held:
-                self._context.takeovers.tell_people_now(tenure.group)
+                self._campaign.flush_reports()
                 logger.log(self._log_level, "withdrawn vip=%s address=%s", self._vip.name, self._vip.address)
                 self._observers.notify("withdrawn", f"{self._vip.address} withdrawn", vip=self._vip.name)
             self._show(is_held=False)
@@ -212,8 +212,7 @@ class VirtualIPTask:
                 self._fitness.lowered(self._part)
             self._is_in_tenure = False
             self._report_standby()  # the problems of this tenure say nothing about the next
-        if self._campaign.tenure.value is tenure:
-            await sleep_forever()  # the campaign is about to take the tenure away
+        await sleep_forever()  # until the ended tenure leaves the slot
 
     def _raised(self, tenure: Tenure, entered: Sequence[float]) -> None:
         outage = None if self._is_late(tenure) else _outage(tenure, entered)
@@ -223,7 +222,7 @@ class VirtualIPTask:
             self._board.vips[self._vip.name] = evolve(shown, why=why, last_outage=outage or shown.last_outage)
             self._fitness.raised(self._part)
         self._last_raised_in = tenure
-        self._context.takeovers.tell_people_now(tenure.group)
+        self._campaign.flush_reports()
         logger.log(
             self._log_level,
             "announced vip=%s address=%s group=%s term=%d",
@@ -245,7 +244,7 @@ class VirtualIPTask:
     @property
     def _log_level(self) -> int:
         """Of many addresses that move together the log has one line for all."""
-        return logging.DEBUG if self._context.takeovers.has_many else logging.INFO
+        return logging.DEBUG if self._board.has_many_addresses else logging.INFO
 
     def _is_late(self, tenure: Tenure) -> bool:
         """Return whether it is younger than the tenure, or was up in it before: then it is no takeover that ended."""

@@ -15,7 +15,8 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._daemon.status import status_of
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
-from kubevip._runtime.board import Board, Context, Observers
+from kubevip._runtime.board import Board
+from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip.abc import Provider
 from kubevip.testing._duty import plain_failures

@@ -6,13 +6,12 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from anyio.lowlevel import checkpoint
 
+from kubevip._contract.toolbox.sizes import PER_TURN
+
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterable
 
 T = TypeVar("T")
-
-#: Two milliseconds of work, for items that take a tenth of one.
-PER_TURN = 20
 
 
 def in_turns(items: Iterable[T], per_turn: int = PER_TURN) -> AsyncIterator[T]:

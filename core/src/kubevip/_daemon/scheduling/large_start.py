@@ -12,8 +12,6 @@ from kubevip._daemon.scheduling.garbage import without_collection
 if TYPE_CHECKING:
     from kubevip._daemon.scheduling.realtime import Urgency
 
-MANY_ADDRESSES = 200
-
 #: The start is over when the process has used less than this part of a processor for so long; or after the limit.
 _CALM_PART, _CALM_SECONDS, _LONGEST_SECONDS = 0.15, 1.0, 20.0
 

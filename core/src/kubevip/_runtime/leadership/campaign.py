@@ -10,18 +10,17 @@ One decision may move a thousand groups. So a report wakes no task of its campai
 from __future__ import annotations
 
 import math
-from functools import partial
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, Event, create_task_group, current_time, sleep, sleep_forever
+from anyio import CancelScope, create_task_group, current_time, sleep_forever
 
 from kubevip._contract.election import Candidacy, Following, Leading
 from kubevip._contract.tenure import Tenure
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._runtime.chores import PAUSE_SECONDS
 from kubevip._runtime.leadership.expiries import Expiries
 from kubevip._runtime.slot import Slot
-from kubevip._runtime.takeovers import RESET_SECONDS, Takeovers
+from kubevip._runtime.takeovers import Takeovers
+from kubevip._runtime.work_queue import WorkQueue
 from kubevip.errors import ElectionError
 
 if TYPE_CHECKING:
@@ -51,19 +50,14 @@ class Campaign:
     `tenure` changes when leadership begins or ends, never on a renewal. `leadership` is what the election last
     reported.
 
-    :param takeovers: raises and silences addresses in one go.
+    :param takeovers: raises and silences the group's addresses; None: the group has none.
     """
 
     def __init__(self, group: str, takeovers: Takeovers | None = None) -> None:
-        self._group, self._takeovers = group, takeovers or Takeovers()
+        self._group, self.takeovers = group, takeovers or Takeovers(WorkQueue())
+        self.flush_reports: Callable[[], None] = lambda: None
+        """Reports the queued changes of leadership now: people hear of a leadership before its addresses."""
         self._tenures: Slot[MovableTenure] = Slot()
-        self._addresses: Slot[MovableTenure] = Slot()  # the same, for addresses that can be silenced in one go
-        self._silencing = 0  # how many tenures have ended, and wait for their addresses to be silenced
-        self._silenced: Event | None = None  # while somebody waits for that
-        self._is_silent = False  # whether the addresses are silent, although some may still be there
-        self._is_planned = False  # whether the last tenure was given away before it ended
-        self._changes = 0  # how often a tenure began or ended
-        self._ushering: CancelScope | None = None  # of the task that tells the addresses of the last change
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node stands
         self.leadership: Latest[Leadership] = Latest(Following())
@@ -131,17 +125,10 @@ class Campaign:
                 await sleep_forever()  # until cancelled, or campaign() fails
             finally:
                 standing, self._tasks = False, None
-                self._end()  # every guarded body unwinds, bounded by the announcers' own grace
-                is_in_one_go = self._silencing > 0 and self._takeovers.has_many
-                await self._tenures.unwound()
-                await self._wait_for_silencing()
-                if is_in_one_go and self._is_silent:
-                    scope.cancel()  # the next holder need not wait until each address has unwound
-                    with CancelScope(shield=True):  # bounded: a moment for each group
-                        await self._takeovers.wait_for_turn()
-                await self._addresses.unwound()
+                self._end()
+                await self._wait_until_silent()
                 self.leadership.set(Following())
-                scope.cancel()  # addresses are gone: release
+                scope.cancel()  # no address answers: release
 
     async def while_leading(self, guarded: Callable[[Tenure], Awaitable[None]]) -> None:
         """Run `guarded(tenure)` in each tenure; cancel it when the tenure ends.
@@ -151,13 +138,6 @@ class Campaign:
         :raises RuntimeError: when `guarded` returns although the tenure goes on.
         """
         await self._tenures.while_filled(guarded, test=lambda tenure: tenure.remaining_seconds > 0)
-
-    async def while_holding(self, guarded: Callable[[Tenure], Awaitable[None]]) -> None:
-        """Do the same for an address that `takeovers` knows: it may unwind after the election has released the group.
-
-        By then it is silent.
-        """
-        await self._addresses.while_filled(guarded, test=lambda tenure: tenure.remaining_seconds > 0)
 
     def _report(self, now: Leadership) -> None:
         held = self.tenure.value
@@ -175,8 +155,7 @@ class Campaign:
             )
             begun.copy_rank(now)
             self._put(begun)
-            if not self._silencing:
-                self._see_to_addresses()
+            self.takeovers.begin(begun)
         self.leadership.set(now)
 
     def _end(self, valid_until: float = -math.inf) -> None:
@@ -184,21 +163,12 @@ class Campaign:
         if (held := self.tenure.value) is not None:
             # first: a kernel lease need not wait for thousands to be told
             held.move(min(held.valid_until, valid_until))
-            self._is_silent, self._is_planned = False, held.remaining_seconds > 0
             self._put(None)
-            if self._tasks is not None or self._silencing or self._takeovers.has_many:  # else a few unwind at once
-                self._silencing += 1
-                self._takeovers.silence_all(held, partial(self._note_silenced, held))
+            self.takeovers.end(held)
 
     def _put(self, tenure: MovableTenure | None) -> None:
-        self._changes += 1
-        if self._ushering is not None:
-            self._ushering.cancel()
         self._tenures.put(tenure)
-        self._addresses.put(tenure, tell_now=False)
         self._set_timer(tenure)
-        if self._tenures.is_behind and self._tasks is not None:
-            self._tasks.start_soon(self._tenures.usher)
 
     def _set_timer(self, tenure: Tenure | None) -> None:
         """Have the tenure ended at its time, in the place of any earlier timer."""
@@ -206,55 +176,9 @@ class Campaign:
             self._stop_timer()
             self._stop_timer = None
         if tenure is not None and self._tasks is not None:
-            self._stop_timer = (self._takeovers.expiries or Expiries(self._tasks)).watch(tenure, self._end)
-
-    def _note_silenced(self, ended: MovableTenure, is_silent: bool) -> None:
-        if is_silent:
-            ended.move(-math.inf)  # others may lead from now on: nothing may defend what they announce
-        self._silencing -= 1
-        if not self._silencing:
-            self._is_silent = is_silent
-            if self._silenced is not None:
-                self._silenced.set()
-                self._silenced = None
-            if self._tasks is not None:
-                self._see_to_addresses()
-
-    def _see_to_addresses(self) -> None:
-        """Have the addresses raised in one go, if this node leads; their tasks are told when there is time for it."""
-        usher = partial(self._start_ushering, self._changes)
-        if (tenure := self.tenure.value) is not None:
-            self._takeovers.raise_all(tenure, usher)
-        elif self._is_silent and self._takeovers.has_many:
-            self._takeovers.call_in_turn([usher])
-        else:  # connections are reset when the next holder answers
-            usher(RESET_SECONDS if self._is_silent and self._is_planned else 0.0)
-
-    def _start_ushering(self, change: int, delay_seconds: float = 0.0) -> None:
-        """Tell the tasks of the addresses of a change, until there is a newer one."""
-
-        async def usher() -> None:
-            if delay_seconds:
-                await sleep(delay_seconds)
-            if change == self._changes:
-                with CancelScope() as self._ushering:
-                    await self._addresses.usher(pause_seconds=PAUSE_SECONDS)
-
-        if change == self._changes and self._tasks is not None:
-            if delay_seconds or self._addresses.is_far_behind:
-                self._tasks.start_soon(usher)
-            else:
-                self._addresses.tell_some()
-
-    async def _wait_for_silencing(self) -> None:
-        while self._silencing:
-            self._silenced = self._silenced or Event()
-            with CancelScope(shield=True):  # bounded: one transaction
-                await self._silenced.wait()
+            self._stop_timer = (self.takeovers.expiries or Expiries(self._tasks)).watch(tenure, self._end)
 
     async def _wait_until_silent(self) -> None:
         """Return, also under cancellation, when nothing answers any more that an earlier report guarded."""
-        await self._wait_for_silencing()
-        if not self._is_silent:
-            await self._addresses.unwound()
+        await self.takeovers.wait_until_silent(self._group)
         await self._tenures.unwound()

@@ -9,13 +9,14 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, create_task_group, move_on_after, sleep
 
-from kubevip._contract.election import Cause, Following, Leading
+from kubevip._contract.election import Following, Leading
 from kubevip._contract.health import Health
 from kubevip._contract.snapshot import GroupStatus
+from kubevip._contract.tenure import Cause
+from kubevip._contract.toolbox.sizes import FEW
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.leadership.campaign import Campaign
 from kubevip._runtime.leadership.fitness import Fitness
-from kubevip._runtime.leadership.summary import FEW
 from kubevip._runtime.supervise import describe_error, supervise
 from kubevip.abc import SupportsFitness, SupportsReasons
 
@@ -24,7 +25,7 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import Group, VirtualIP
     from kubevip._contract.election import Leadership
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.slot import Slot
     from kubevip._runtime.takeovers import Takeovers
     from kubevip.abc import Announcer, Election
@@ -92,13 +93,14 @@ class GroupTask:
     ) -> None:
         self._group, self._standing, self._election, self._announcers = group, standing, election, tuple(announcers)
         self._board, self._observers, self._rng = context.board, context.observers, context.rng
-        self._vacancies, self._takeovers, self._vips = context.vacancies, context.takeovers, vips
+        self._vacancies, self._queue, self._vips = context.vacancies, context.queue, vips
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
         self._told: Leadership = Following()
         self._untold: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
         self._board.groups[group.name] = self._status
+        standing.campaign.flush_reports = self._tell_news
 
     async def run(self) -> None:
         """Stand until cancelled; leaves with everything withdrawn, then released."""
@@ -206,7 +208,7 @@ class GroupTask:
     def _note_leadership(self, now: Leadership) -> None:
         if not self.is_stopping:
             self._untold.append((now, self._why_not_standing()))
-            self._takeovers.tell_people(self._group.name, self._tell_news)
+            self._queue.call_later([self._tell_news], is_cheap=True)
 
     def _tell_news(self) -> None:
         while self._untold:

@@ -13,7 +13,7 @@ from kubevip._runtime.supervise import describe_error, supervise
 
 if TYPE_CHECKING:
     from kubevip._contract.desired import NodeCheck
-    from kubevip._runtime.board import Context
+    from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.fitness import Fitness
     from kubevip._runtime.slot import Slot
     from kubevip.abc import Check

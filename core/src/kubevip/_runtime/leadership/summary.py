@@ -4,17 +4,12 @@ from __future__ import annotations
 
 import logging
 import math
-from typing import TYPE_CHECKING
 
 from anyio import Event, current_time, sleep
 
-if TYPE_CHECKING:
-    from collections.abc import Iterable
+from kubevip._contract.toolbox.sizes import FEW
 
 logger = logging.getLogger("kubevip.takeover")
-
-#: Of so few addresses, or groups, each is worth lines of its own in the log.
-FEW = 4
 
 #: A takeover is over when no part has come for so long. One that goes on is summed up after so many such times.
 OVER_SECONDS, MOST_WAITS = 0.15, 20
@@ -29,10 +24,10 @@ class Summary:
         self._addresses, self._began, self._ended = 0, math.inf, -math.inf
         self._has_more = Event()
 
-    def add_groups(self, names: Iterable[str], *, is_taking: bool) -> None:
-        """Take note of groups that this node leads now, or leads no longer."""
+    def add_group(self, name: str, *, is_taking: bool) -> None:
+        """Note a group that this node leads now, or leads no longer."""
         self._go_on(is_taking)
-        self._groups += names
+        self._groups.append(name)
 
     def add_addresses(self, count: int, began: float, *, is_taking: bool) -> None:
         """Take note that so many addresses were raised, or silenced, between `began` and now."""

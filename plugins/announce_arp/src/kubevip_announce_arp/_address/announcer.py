@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from weakref import WeakSet
 
 from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep
+from attrs import define
 
 from kubevip import Backoff, Handover, Health, Level
 from kubevip.errors import AddressInUse, AnnounceError
@@ -16,6 +17,7 @@ from kubevip_announce_arp._address.parked import ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
+from kubevip_announce_arp._sizes import BATCH, FEW
 from kubevip_announce_arp._upkeep.belongings import Belongings
 from kubevip_announce_arp._upkeep.held import Held
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT, Place
@@ -31,15 +33,20 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._netlink.route import AddressEvent
     from kubevip_announce_arp._upkeep.kernel import Kernel
 
-#: Of so few addresses each is worth lines of its own in the log.
-_FEW = 4
+
+@define(eq=False)
+class _Prepared:
+    """A prepared address: its place, and what a batch found out about it."""
+
+    place: Place
+    deferred_in: Tenure | None = None
+    """The tenure in which `raise_all` left it out, to ask the network for it the next time."""
+    refusal: tuple[Tenure, AnnounceError] | None = None
+    """The network's answer in a tenure, until `announce` raises it."""
+
 
 #: A virtual IP that is to be put on a device in a tenure.
-_Raising = tuple["VirtualIP", "Tenure", "Device", Place]
-
-#: The thread that puts addresses up also renews the fence, after each so many. The kernel goes through all addresses
-#: of a device for each new one: beside three thousand that takes 10 ms.
-_RAISED_AT_ONCE = 128
+_Raising = tuple["VirtualIP", "Tenure", "Device", _Prepared]
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -89,9 +96,7 @@ class AddressAnnouncer:
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
         self._inquiry, self._raising, self._rng = inquiry, Lock(fast_acquire=True), host.rng
-        self._prepared: dict[IPAddress, Place] = {}
-        self._left_out: dict[IPAddress, Tenure] = {}  # in which tenure `raise_all` left each to be asked for later
-        self._refused: dict[IPAddress, tuple[Tenure, AnnounceError]] = {}  # its errors, until `announce` raises them
+        self._prepared: dict[IPAddress, _Prepared] = {}
         self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
 
     def status(self) -> Mapping[str, object]:
@@ -169,13 +174,12 @@ class AddressAnnouncer:
                     await told.wait()
                     await self._occupants.refuse_of_instances(vip)
                 self._kernel.prepare(vip.address, device)
-                self._prepared[vip.address] = place
+                self._prepared[vip.address] = _Prepared(place)
                 try:
                     with self._standby.watching(vip, device) as outlook:
                         yield outlook
                 finally:
-                    for known in (self._prepared, self._left_out, self._refused):
-                        known.pop(vip.address, None)
+                    self._prepared.pop(vip.address, None)
                     held = self._upkeep.held.get(vip.address)
                     if held is not None and held in self._upkeep.unclaimed:
                         self._upkeep.lower_unclaimed(held)
@@ -184,12 +188,13 @@ class AddressAnnouncer:
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
         """Hold the address on its device while the body runs; see `kubevip.abc.Announcer`.
 
+        An address that `raise_all` left out is a batch of its own, and its failure is an error.
+
         :raises AnnounceError: when there is no device for it, it is there already, or somebody else has it.
         """
         held = self._upkeep.held.get(vip.address)
         if held is not None and held in self._upkeep.unclaimed and held.tenure is tenure:
             del self._upkeep.unclaimed[held]
-            held.report = report
         else:
             device = await self._devices.find(vip)
             vip = placed(vip, device)
@@ -197,7 +202,8 @@ class AddressAnnouncer:
             await self._ask_network(vip, tenure, device, report)
             if tenure in self._silenced:
                 raise AnnounceError(f"virtual IP {vip.name}: {OVER}")
-            held = self._upkeep.hold(vip, tenure, device, report)
+            held = self._upkeep.hold(vip, tenure, device)
+        held.report = report
         try:
             if held.problem:
                 await self._raise(held)
@@ -228,25 +234,26 @@ class AddressAnnouncer:
         """
         free, to_ask = list[_Raising](), list[_Raising]()
         for vip, tenure in led:
-            place = self._prepared.get(vip.address)
-            if place is None or (device := self._devices.device(place.index)) is None or device.trouble:
+            prepared = self._prepared.get(vip.address)
+            if prepared is None or (device := self._devices.device(prepared.place.index)) is None or device.trouble:
                 continue
             if self._inquiry is None or not self._inquiry.has_to_ask(vip, tenure, device):
-                free.append((vip, tenure, device, place))
-            elif self._left_out.get(vip.address) is not tenure:
-                self._left_out[vip.address] = tenure
+                free.append((vip, tenure, device, prepared))
+            elif prepared.deferred_in is not tenure:
+                prepared.deferred_in = tenure
             elif self._is_free(vip):
-                to_ask.append((vip, tenure, device, place))
+                to_ask.append((vip, tenure, device, prepared))
         if to_ask and self._inquiry is not None:
             refused = await self._inquiry.ask((vip, tenure, device) for vip, tenure, device, _ in to_ask)
-            self._refused |= {
-                vip.address: (tenure, refused[vip.address]) for vip, tenure, _, _ in to_ask if vip.address in refused
-            }
-            free += [each for each in to_ask if each[0].address not in refused]
+            for vip, tenure, device, prepared in to_ask:
+                if vip.address in refused:
+                    prepared.refusal = tenure, refused[vip.address]
+                else:
+                    free.append((vip, tenure, device, prepared))
         raised: set[str] = set()
         while free:
             async with self._raising:
-                some, free = free[:_RAISED_AT_ONCE], free[_RAISED_AT_ONCE:]
+                some, free = free[:BATCH], free[BATCH:]
                 raised.update(await self._raise_free(some))
             if to_ask and self._inquiry is not None:  # or a lease that lapses now would have the network asked again
                 for address in [vip.address for vip, *_ in some if vip.name in raised]:
@@ -255,23 +262,17 @@ class AddressAnnouncer:
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
         """Put up those of the addresses that are still wanted, and that nothing on this machine has."""
-        began, tried = current_time(), Event()
         raising = [
-            self._upkeep.hold(vip, tenure, device, _tell_nobody, tried, place)
-            for vip, tenure, device, place in free
-            if tenure not in self._silenced and self._prepared.get(vip.address) is place and self._is_free(vip)
+            self._upkeep.hold(vip, tenure, device, prepared.place)
+            for vip, tenure, device, prepared in free
+            if tenure not in self._silenced and self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
         self._upkeep.unclaimed.update(dict.fromkeys(raising))
-        self._upkeep.putting.update(dict.fromkeys(raising))
-        await self._upkeep.have_done()
+        await self._upkeep.put_up(raising)
         for held in raising:
             if held.problem:
                 self._upkeep.lower_unclaimed(held)
-        raised = frozenset(held.vip.name for held in raising if not held.problem)
-        if raised:
-            devices = ", ".join(sorted({held.place.device for held in raising}))
-            _logger.debug("raised %d addresses on %s in %.0f ms", len(raised), devices, 1000 * (current_time() - began))
-        return raised
+        return [held.vip.name for held in raising if not held.problem]
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Close the fence for all of these; see `kubevip.abc.SupportsBatches`.
@@ -321,14 +322,17 @@ class AddressAnnouncer:
 
     async def _refusal(self, vip: VirtualIP, tenure: Tenure, device: Device) -> AnnounceError | None:
         """Return why the network does not let this node have an address; None: it is free."""
-        asked_in, refusal = self._refused.pop(vip.address, (None, None))
-        if self._inquiry is None or asked_in is tenure:
-            return refusal
+        if (prepared := self._prepared.get(vip.address)) is not None and prepared.refusal is not None:
+            (asked_in, refusal), prepared.refusal = prepared.refusal, None
+            if asked_in is tenure:
+                return refusal
+        if self._inquiry is None:
+            return None
         return (await self._inquiry.ask([(vip, tenure, device)])).get(vip.address)
 
     @property
     def _log_level(self) -> int:
-        return logging.DEBUG if len(self._prepared) > _FEW else logging.INFO
+        return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
     def _is_free(self, vip: VirtualIP) -> bool:
         """Return whether nothing on this machine has an address."""
@@ -347,10 +351,7 @@ class AddressAnnouncer:
         """
         give_up_at = current_time() + _RAISE_SECONDS
         while True:
-            held.put = Event()
-            self._upkeep.ask(self._upkeep.putting, held)
-            if not held.put.is_set():
-                await held.put.wait()
+            await self._upkeep.put_up([held])
             if held.problem not in (OVER, SHUT) or current_time() >= give_up_at or held.tenure.remaining_seconds <= 0:
                 return
             await sleep(_FIRST_PAUSE_SECONDS)
@@ -378,7 +379,7 @@ class AddressAnnouncer:
         """
         give_up_at, pause, told, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
         while True:
-            if not held.is_lowering:
+            if not held.is_lowering or held.lowered is None:
                 held.lowered = Event()
                 self._upkeep.ask(self._upkeep.lowering, held)
             held.is_lowering = False
@@ -397,7 +398,3 @@ class AddressAnnouncer:
                 return
             await sleep(min(pause, left))
             pause = min(2 * pause, CHECK_SECONDS)
-
-
-def _tell_nobody(health: Health) -> None:
-    """Be the report of an address that nobody has come to announce yet."""

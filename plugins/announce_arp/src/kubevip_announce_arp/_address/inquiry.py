@@ -31,6 +31,7 @@ from kubevip_announce_arp._address.questions import Question, ask
 from kubevip_announce_arp._arp.frames import question
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
+from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, PER_TURN
 from kubevip_announce_arp._upkeep import records
 
 if TYPE_CHECKING:
@@ -46,15 +47,12 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-_BUILT_PER_TURN = 250  # questions
 _RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
 #: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
 #: after some questions, since the holder announces an address for each.
-_STANDBY_DELAY_SECONDS, _STANDBY_AT_ONCE, _STANDBY_PAUSE_SECONDS = 0.5, 20, 0.01
+_STANDBY_DELAY_SECONDS, _STANDBY_PAUSE_SECONDS = 0.5, 0.01
 #: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
 _UNHEARD_SECONDS = 0.2
-#: It asks for so many addresses of a group, and for the rest when it has heard that the group has a holder.
-_STANDBY_SAMPLE = 50
 #: The record is written whole. While thousands of addresses are learned, it rests for so long for each that it has.
 _RECORD_PAUSE_SECONDS = 0.001
 #: Where a member has most likely announced the address: a machine that has it answers within a millisecond.
@@ -106,7 +104,8 @@ class Inquiry:
             except OSError as error:  # asking says so, should it come to that
                 _logger.debug("device=%s: no raw socket: %s", device.name, error)
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
-            if vip.group in self._holders or len(self._standing_by[vip.group]) <= _STANDBY_SAMPLE:
+            # Ask for a sample of a group, and for the rest when the group is known to have a holder.
+            if vip.group in self._holders or len(self._standing_by[vip.group]) <= PER_TURN:
                 self._wonder_about(vip.group, (vip.address,))
         try:
             yield
@@ -146,7 +145,7 @@ class Inquiry:
         if not wanted:
             return {}
         new, known = list[Question](), list[Question]()
-        async for vip, tenure, device in in_turns(wanted, _BUILT_PER_TURN):
+        async for vip, tenure, device in in_turns(wanted, BATCH):
             frame = question(vip.address, device.hardware_address)
             is_known = tenure.needs_probes or str(vip.address) in self._announced
             (known if is_known else new).append(Question(vip, tenure, device, frame))
@@ -194,13 +193,13 @@ class Inquiry:
                     continue
                 with suppress(OSError):
                     segment = self._segments.opened(device)
-                    if len(wanted) <= _STANDBY_AT_ONCE or "arp" not in vip.announcers:
+                    if len(wanted) <= ASKED_AT_ONCE or "arp" not in vip.announcers:
                         segment.watch(vip.address)  # a kernel answers at once; a new announcement may take a second
                         stack.callback(segment.unwatch, vip.address)
                     mark = self._marks.own(vip.group)[-1]
                     segment.send(vip.address, question(vip.address, device.hardware_address, mark=mark))
                     asked[vip.address] = vip
-                if number % _STANDBY_AT_ONCE == 0:
+                if number % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS)
             with move_on_after(_LOOK_SECONDS if asked else 0):
                 await has_all.wait()
@@ -236,7 +235,7 @@ class Inquiry:
                     self._segments.opened(device).send(address, frame)
                 except OSError as error:  # then the claim takes longer
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
-                if (asked := asked + 1) % _STANDBY_AT_ONCE == 0:
+                if (asked := asked + 1) % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._wondering else _UNHEARD_SECONDS)
             self._wonders = Event()
 

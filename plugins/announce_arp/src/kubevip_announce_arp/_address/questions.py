@@ -12,6 +12,7 @@ from attrs import define
 from kubevip import Latest
 from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._arp.frames import show
+from kubevip_announce_arp._sizes import PER_TURN
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -23,8 +24,8 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._arp.segment import Segment, Segments
     from kubevip_announce_arp._netlink.devices import Device
 
-#: So many questions are sent in a row, each in some ten microseconds. Then others have the processor for a moment.
-_ASKED_PER_TURN, _PAUSE_SECONDS = 64, 0.001
+#: After each turn of questions others have the processor for a moment.
+_PAUSE_SECONDS = 0.001
 
 
 @define(eq=False)
@@ -106,8 +107,8 @@ async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *
 
 
 async def _send(segment: Segment, questions: list[Question]) -> None:
-    for start in range(0, len(questions), _ASKED_PER_TURN):
-        some = questions[start : start + _ASKED_PER_TURN]
+    for start in range(0, len(questions), PER_TURN):
+        some = questions[start : start + PER_TURN]
         await sleep(max(segment.delay(len(some)), _PAUSE_SECONDS))
         for each in some:
             try:

@@ -12,6 +12,7 @@ from anyio import Event, sleep
 from kubevip import Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._sizes import PER_TURN
 
 if TYPE_CHECKING:
     from collections.abc import Generator
@@ -24,8 +25,6 @@ _logger = logging.getLogger("kubevip.address")
 
 #: The pause between the kernel's news and the look at it. A link that is back by then was never reported.
 SETTLE_SECONDS = 0.5
-
-_LOOKED_AT_PER_TURN = 50
 
 
 class StandbyWatch:
@@ -70,7 +69,7 @@ class StandbyWatch:
             self._changed, self._has_trouble = Event(), True
             troubles, news = 0, Counter[bool]()
             example = ""
-            async for outlook in in_turns(tuple(self._watched), _LOOKED_AT_PER_TURN):
+            async for outlook in in_turns(tuple(self._watched), PER_TURN):
                 trouble = await self._find_trouble(outlook)
                 troubles += bool(trouble)
                 if trouble != outlook.value.reason:

@@ -24,6 +24,7 @@ from kubevip_announce_arp._arp.timetable import Timetable
 from kubevip_announce_arp._config import OnConflict
 from kubevip_announce_arp._netlink.devices import Device, Devices, placed
 from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._sizes import FEW, PER_TURN
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -40,9 +41,6 @@ _logger = logging.getLogger("kubevip.arp")
 # An address that is put back sooner is not reported: its owner does so at once, and what is told at the beginning of
 # a tenure may still be about the end of the one before.
 _GONE_SECONDS = 0.1
-
-_REPEATED_PER_TURN = 32
-_FEW = 4  # addresses, of which each is worth a line in the log
 
 #: Frames are built once, at best long before a takeover.
 _announcement = lru_cache(maxsize=10_000)(announcement)
@@ -147,7 +145,7 @@ class ArpAnnouncer:
             self._changed = Event()
             for number, announced in enumerate(self._timetable.take_due(current_time()), start=1):
                 await self._do_what_is_due(announced)
-                if number % _REPEATED_PER_TURN == 0:
+                if number % PER_TURN == 0:
                     await sleep(PAUSE_SECONDS)
 
     @asynccontextmanager
@@ -252,7 +250,7 @@ class ArpAnnouncer:
 
     @property
     def _log_level(self) -> int:
-        return logging.DEBUG if len(self._prepared) > _FEW else logging.INFO
+        return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
     def _look_at(self, announced: _Announced) -> None:
         """Have `run` see at once what there is to do about an address."""

@@ -10,6 +10,8 @@ from weakref import WeakSet
 
 from anyio import Event, current_time, sleep
 
+from kubevip_announce_arp._sizes import PER_TURN
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Container, Sequence
 
@@ -17,9 +19,6 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._arp.segment import Segment
 
 _logger = logging.getLogger("kubevip.arp")
-
-#: So many addresses are announced before others have their turn: each takes some ten microseconds.
-ANNOUNCED_PER_TURN = 64
 
 #: A takeover comes in parts. It counts as over when no part has come for so long.
 _OVER_SECONDS = 0.05
@@ -53,7 +52,7 @@ class Bursts:
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
         """Announce addresses; return the names of those that failed. Of many, `run` sends the second frames."""
         refused = await _send(burst, 0, self.silenced)
-        if len(burst) <= ANNOUNCED_PER_TURN:
+        if len(burst) <= PER_TURN:
             return refused | await _send(burst, 1, self.silenced)
         self._unfinished += burst
         self._has_more.set()
@@ -67,8 +66,8 @@ class Bursts:
                 self._has_more = Event()
                 await sleep(_OVER_SECONDS)
             while self._unfinished and not self._has_more.is_set():
-                some = self._unfinished[:ANNOUNCED_PER_TURN]
-                del self._unfinished[:ANNOUNCED_PER_TURN]
+                some = self._unfinished[:PER_TURN]
+                del self._unfinished[:PER_TURN]
                 await _send([each for each in some if self._is_wanted(each)], 1, self.silenced)
                 await sleep(PAUSE_SECONDS)
 
@@ -77,8 +76,8 @@ async def _send(burst: Sequence[Announcement], number: int, silenced: Container[
     """Send the frame with this number of each announcement; return the names of the addresses for which that failed."""
     refused: set[str] = set()
     burst = [each for each in burst if number < len(each.frames)]
-    for start in range(0, len(burst), ANNOUNCED_PER_TURN):
-        some = burst[start : start + ANNOUNCED_PER_TURN]
+    for start in range(0, len(burst), PER_TURN):
+        some = burst[start : start + PER_TURN]
         await sleep(max(segment.delay(count) for segment, count in Counter(each.segment for each in some).items()))
         # The event loop's clock is slow to read. A stall between these two readings ends tenures early, never late.
         offset = -time.monotonic() + current_time()

@@ -29,12 +29,11 @@ class Held:
 
     vip: VirtualIP
     tenure: Tenure
-    report: Callable[[Health], None]
     place: Place
-    put: Event
-    """Set when putting it up has been tried."""
-    lowered: Event
-    """Set when taking it off has been tried. An event of its own: putting up may still be under way by then."""
+    report: Callable[[Health], None] = lambda health: None
+    """The core's callback, once `announce` is entered."""
+    lowered: Event | None = None
+    """Set when taking it off has been tried; None until that is asked for."""
     is_entered: bool = False
     is_leaving: bool = False
     """Whether it is no longer to be up, and its group needs no open fence for it."""
@@ -47,6 +46,11 @@ class Held:
     advice: str = ""
     """A change to recommend although all is well; "" for nothing."""
     health: Health | None = None
+
+    def note_lowered(self) -> None:
+        """Wake the task that waits for the address to be taken off."""
+        if self.lowered is not None:
+            self.lowered.set()
 
     def rename(self, device: str, other_names: Collection[str] = ()) -> None:
         """Stay on the device, which is called `device` now; say so if the next takeover would not find it."""

@@ -20,6 +20,7 @@ from attrs import asdict, field, frozen
 from kubevip import IPAddress
 from kubevip_announce_arp._fence.tables import LAYOUT, key_of
 from kubevip_announce_arp._netlink.route_socket import MESSAGES_AT_ONCE, encode_ahead
+from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 from kubevip_announce_arp._upkeep import records
 
 if TYPE_CHECKING:
@@ -65,8 +66,6 @@ class Place:
 
 #: Why an address is not put up that may be the next time, if it is still to be: it took too long.
 OVER, SHUT = "the leadership ended meanwhile", "the fence did not open in time"
-#: So many addresses have their lifetime renewed at a time, where a fence keeps silent what nobody renews.
-RENEWED_AT_ONCE = 100
 #: How often to look whether the fence is there, and to try again what failed.
 CHECK_SECONDS = 0.5
 #: An address as the fence knows it: its group and its key.

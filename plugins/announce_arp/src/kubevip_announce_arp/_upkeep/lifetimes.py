@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._upkeep.kernel import RENEWED_AT_ONCE
+from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable

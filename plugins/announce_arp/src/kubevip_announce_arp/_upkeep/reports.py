@@ -7,13 +7,14 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import Event, move_on_after, sleep
 
+from kubevip_announce_arp._sizes import PER_TURN
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from kubevip_announce_arp._upkeep.held import Held
 
-#: A report takes the core some ten microseconds.
-AT_ONCE, _PAUSE_SECONDS = 64, 0.002
+_PAUSE_SECONDS = 0.002
 
 #: A fence that was late opens with the next renewal. To report that of many addresses would move all of them away from
 #: a node that is only busy, and make the next one busy.
@@ -38,7 +39,7 @@ class Reports:
 
     def tell(self, addresses: Collection[Held], *, may_pass: bool) -> None:
         """Report a few addresses now, and many soon; a while later if their trouble `may_pass` by itself."""
-        if len(addresses) <= AT_ONCE:
+        if len(addresses) <= PER_TURN:
             for held in addresses:
                 self._report(held)
             return
@@ -53,7 +54,7 @@ class Reports:
             await self._has_any.wait()
             with move_on_after(PASSING_SECONDS):
                 await self._is_urgent.wait()
-            while some := tuple(islice(self._waiting, AT_ONCE)):
+            while some := tuple(islice(self._waiting, PER_TURN)):
                 for held in some:
                     del self._waiting[held]
                     if not held.is_leaving:

@@ -15,6 +15,7 @@ from attrs import evolve
 from kubevip import Latest
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._sizes import BATCH, PER_TURN
 from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
 from kubevip_announce_arp._upkeep.held import CarrierFilter, Held
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Place, Work
@@ -24,10 +25,10 @@ from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
 from kubevip_announce_arp._upkeep.reports import Reports, Troubles
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+    from collections.abc import AsyncGenerator, Collection, Iterable
     from ipaddress import IPv4Network, IPv6Network
 
-    from kubevip import Health, IPAddress, Tenure, VirtualIP
+    from kubevip import IPAddress, Tenure, VirtualIP
     from kubevip_announce_arp._netlink.devices import Device, Devices
     from kubevip_announce_arp._netlink.route import LinkEvent
     from kubevip_announce_arp._upkeep.belongings import Belongings
@@ -36,8 +37,6 @@ _logger = logging.getLogger("kubevip.address")
 
 #: For so long addresses are collected for the fence. The kernel checks all of it at each change, so a large one waits.
 _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
-#: While the fence has to be renewed, its thread takes so many addresses in at a time, and so many off their devices.
-_FENCED_AT_ONCE, _LOWERED_AT_ONCE = 250, 50
 
 
 class Upkeep:
@@ -71,7 +70,8 @@ class Upkeep:
         self.guards = Guards(lambda: self._guarding.set())
         self._thread = KernelThread(kernel, self._renewal_failed)
         self.leaders = Leaders(self._thread, is_fenced=bool(table), offset=self.offset, wake=lambda: self._wake.set())
-        self._turns: list[Event] = []  # of those who wait for what is asked for now
+        self._turns: list[Event] = []  # of the tasks that wait for the next work
+        self._turns_in_hand: list[Event] = []  # of the tasks that wait for the current work
         self._is_working, self._idle = False, Event()  # of the thread
         self._in_hand: tuple[Held, ...] = ()  # the addresses that it works on, or will never get to
         self._idle.set()
@@ -106,9 +106,8 @@ class Upkeep:
             self.is_over = True
             for held in (*self._in_hand, *self.putting, *self.lowering, *self.held.values()):
                 held.problem = held.problem or "the announcer has ended"
-                held.put.set()
-                held.lowered.set()  # an address that is still up is taken off when the instance closes
-            for turn in self._turns:
+                held.note_lowered()  # an address that is still up is taken off when the instance closes
+            for turn in (*self._turns, *self._turns_in_hand):
                 turn.set()
             self.guards.stop()
             self.leaders.stop()
@@ -182,25 +181,22 @@ class Upkeep:
         if not done.is_set():
             await done.wait()
 
-    def hold(
-        self,
-        vip: VirtualIP,
-        tenure: Tenure,
-        device: Device,
-        report: Callable[[Health], None],
-        tried: Event | None = None,
-        place: Place | None = None,
-    ) -> Held:
-        """Take an address among those that are to be up from now on; `tried` is set when it was tried.
+    async def put_up(self, batch: Iterable[Held]) -> None:
+        """Try once to put held addresses on their devices; `Held.problem` says why that failed."""
+        self.putting.update(dict.fromkeys(batch))
+        await self.have_done()
+
+    def hold(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Place | None = None) -> Held:
+        """Add an address to those that are to be up from now on.
 
         :param place: made ahead of the takeover; used if it is still right.
         """
-        tried, subnet = tried or Event(), self._subnet_to_lead(vip, device)
+        subnet = self._subnet_to_lead(vip, device)
         if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
             place = Place(
                 address=vip.address, group=tenure.group, index=device.index, device=device.name, subnet=subnet
             )
-        held = self.held[vip.address] = Held(vip, tenure, report, place, tried, tried)
+        held = self.held[vip.address] = Held(vip, tenure, place)
         self.leaders.join(tenure)
         if device.index not in self.carriers:
             self.carriers[device.index] = CarrierFilter(device.trouble)
@@ -232,8 +228,7 @@ class Upkeep:
     def ask(self, where: dict[Held, None], held: Held) -> None:
         if self.is_over:
             held.problem = held.problem or "the announcer has ended"
-            held.put.set()
-            held.lowered.set()
+            held.note_lowered()
         elif held not in where:
             where[held] = None
             self.work()
@@ -271,7 +266,7 @@ class Upkeep:
                 turn.set()
             return
         self._is_working, self._idle = True, Event()
-        self._in_hand = (*putting, *lowering)
+        self._in_hand, self._turns_in_hand = (*putting, *lowering), turns
 
         def done(outcome: Outcome) -> None:
             self._is_working, self._in_hand = False, ()
@@ -292,11 +287,11 @@ class Upkeep:
         """Take out of `lowering` what is to be taken off now: all, unless the fence keeps the rest silent."""
         waiting, self.lowering, lowering = self.lowering, {}, list[Held]()
         for held in waiting:
-            if len(lowering) >= _LOWERED_AT_ONCE and not (held.is_lowering or self.fence.problem):
+            if len(lowering) >= PER_TURN and not (held.is_lowering or self.fence.problem):
                 self.lowering[held] = None
             elif self._is_held_again(held):
                 held.problem = ""
-                held.lowered.set()
+                held.note_lowered()
             else:
                 lowering.append(held)
         return lowering
@@ -331,7 +326,7 @@ class Upkeep:
             if turn.openers.get(held.place.group, held.place.group) in turn.renew
         ]
         self._leave_out_downed(putting)
-        guard, unguard = self.guards.next_changes(_FENCED_AT_ONCE if self.held else None)
+        guard, unguard = self.guards.next_changes(BATCH if self.held else None)
         return Work(
             guard=guard,
             unguard=unguard,
@@ -359,11 +354,9 @@ class Upkeep:
             held.problem, held.put_in_reading = problem, self._devices.readings
             if held.is_entered and self._is_held(held):
                 (self.missing.add if problem else self.missing.discard)(held)
-        for tried in {held.put for held in putting}:
-            tried.set()
         for held in lowering:
             held.problem = outcome.still_up.get(held.place.address, "")
-            held.lowered.set()
+            held.note_lowered()
         self.belongings.remove((held.place.address for held in lowering if not held.problem), self.held)
 
     def _renewal_failed(self, outcome: Outcome) -> None:
@@ -383,7 +376,6 @@ class Upkeep:
             putting[:] = [held for held in putting if held.place.index != index]
             for held in downed:
                 held.problem = device.trouble if device is not None else f"the device {held.place.device} is gone"
-                held.put.set()
             self._reports.tell(downed, may_pass=False)
 
     def _is_held_again(self, held: Held) -> bool:

@@ -1,0 +1,65 @@
+"""The objects that all tasks of the core share, among them the observers. A failing observer harms nobody else."""
+
+from __future__ import annotations
+
+import logging
+from random import Random
+from typing import TYPE_CHECKING
+
+from anyio import sleep_forever
+from attrs import Factory, field, frozen
+
+from kubevip._contract.calls import Event
+from kubevip._runtime.vacancies import VacancyLog
+from kubevip._runtime.work_queue import WorkQueue
+
+if TYPE_CHECKING:
+    from kubevip._contract.handover import Handover
+    from kubevip._runtime.board import Board
+    from kubevip.abc import Observer, SupportsBatches
+
+logger = logging.getLogger("kubevip.observe")
+
+
+class Observers:
+    """The observers that are open now, by instance name."""
+
+    def __init__(self) -> None:
+        self._observers: dict[str, Observer] = {}
+
+    async def follow(self, name: str, observer: Observer) -> None:
+        """Tell `observer` everything from now on, until cancelled."""
+        self._observers[name] = observer
+        try:
+            await sleep_forever()
+        finally:
+            self._observers.pop(name, None)
+
+    def notify(self, name: str, message: str, **fields: object) -> None:
+        """Tell all observers; log and ignore their exceptions."""
+        if not self._observers:
+            return
+        event = Event(name=name, message=message, fields=fields)
+        for observer_name, observer in tuple(self._observers.items()):
+            try:
+                observer.notify(event)
+            except Exception:  # a failure stays with its observer
+                logger.exception("observer %s failed on event %s", observer_name, name)
+
+
+@frozen(kw_only=True, eq=False)
+class Context:
+    """The objects that all tasks share."""
+
+    board: Board
+    observers: Observers
+    rng: Random
+    """Seeded in tests."""
+    queue: WorkQueue = field(factory=WorkQueue)
+    vacancies: VacancyLog = field(
+        default=Factory(lambda self: VacancyLog(self.board.addresses, self.board.node), takes_self=True)
+    )
+    handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
+    """The previous version's handover to each instance, by kind and name, until that instance is open."""
+    adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])
+    """The open announcers that took over addresses in an upgrade."""
