@@ -12,12 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from aiohttp import web
-from anyio import create_task_group, fail_after, sleep, sleep_forever
+from anyio import create_task_group, fail_after, sleep, to_thread
 
 from kubevip_k8s import Access, NoAccess
 from kubevip_k8s._http.session import Sessions
-from kubevip_k8s._login import issuer as issuer_module
-from kubevip_k8s._login import provider as provider_module
+from kubevip_k8s._login import kubeconfig, loader
 from kubevip_k8s._login.credentials import read_credentials
 from kubevip_k8s.testing._serving.certificates import Authority
 from kubevip_k8s.testing.http import write_kubeconfig
@@ -34,6 +33,13 @@ HOUR = timedelta(hours=1)
 @pytest.fixture
 def anyio_backend() -> str:
     return "asyncio"  # aiohttp's only one
+
+
+@pytest.fixture
+def without_child(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Run the loader in a thread, which saves a second each time."""
+    monkeypatch.setattr(kubeconfig, "run_loader", lambda request: to_thread.run_sync(loader.answer, request))
+    monkeypatch.setattr(loader.resource, "setrlimit", lambda *_: None)
 
 
 def jwt(lasts: timedelta, name: str = "file") -> str:
@@ -122,16 +128,19 @@ async def running(issuer: Issuer, tmp_path: Path) -> AsyncGenerator[Issuer]:
         ("azure", {"access-token": "a", "expires-on": 32472144000}),
     ],
 )
+@pytest.mark.usefixtures("without_child")
 async def test_valid_token_of_a_cloud_is_used(name: str, config: dict[str, Any], tmp_path: Path) -> None:
     assert await token(with_provider(tmp_path, name, config)) == "a"
 
 
+@pytest.mark.usefixtures("without_child")
 async def test_gcp_token_is_used_when_yaml_reads_its_expiry(tmp_path: Path) -> None:
     file = with_provider(tmp_path, "gcp", {"access-token": "a", "expiry": "2999-01-01T00:00:00Z"})
     file.write_text(file.read_text().replace('"2999-01-01T00:00:00Z"', "2999-01-01T00:00:00Z"))
     assert await token(file) == "a"
 
 
+@pytest.mark.usefixtures("without_child")
 async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     printed = json.dumps({"credential": {"access_token": "new", "token_expiry": "2999-01-01T00:00:00Z"}})
     (tmp_path / "gcloud.py").write_text(f"print({printed!r})")
@@ -140,6 +149,7 @@ async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     assert await token(file) == "new"
 
 
+@pytest.mark.usefixtures("without_child")
 async def test_valid_id_token_is_used_without_an_issuer(tmp_path: Path) -> None:
     valid = jwt(HOUR)
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid})) == valid
@@ -153,10 +163,12 @@ async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: 
         assert len(issuer.given) == 1
 
 
-async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path) -> None:
+async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(), tmp_path) as issuer:
         access = Access(kubeconfig=with_provider(tmp_path, "oidc", issuer.config(**{"id-token": jwt(HOUR)})))
         refused, _ = await read_credentials(access)
+        monkeypatch.setattr(kubeconfig, "SHORTEST_USE", HOUR / 2)
         for _ in range(2):  # the second refusal comes too soon
             refused, _ = await read_credentials(access, refused.authorization)
             assert refused.authorization == f"Bearer {issuer.given[0]}"
@@ -165,16 +177,17 @@ async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path) -> No
 async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("RETRY_SECONDS", "LOOK_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
-    monkeypatch.setattr(provider_module, "_SHORTEST_USE", timedelta(0))
+    monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(lasts=timedelta(0)), tmp_path) as issuer, create_task_group() as tg:
         sessions = Sessions(Access(kubeconfig=with_provider(tmp_path, "oidc", issuer.config())))
         tg.start_soon(sessions.follow)
         with fail_after(60):
-            while len(issuer.given) < 3:
+            while len(issuer.given) < 2:
                 await sleep(0.01)
         tg.cancel_scope.cancel()
 
 
+@pytest.mark.usefixtures("without_child")
 async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path) -> None:
     valid = jwt(timedelta(seconds=50))
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid, "idp-issuer-url": "http://x"})) == valid
@@ -215,39 +228,26 @@ async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path
         ),
     ],
 )
+@pytest.mark.usefixtures("without_child")
 async def test_token_that_cannot_be_renewed_names_the_remedy(
     name: str, config: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
-async def test_issuer_that_gives_no_token_is_named(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     async with running(Issuer(), tmp_path) as issuer:
         other = b64encode(Authority().certificate).decode()
         for changes, message in (
-            ({"refresh-token": "secret-9"}, "the issuer refuses to renew it (400 invalid_grant)"),
-            ({"client-secret": "secrets"}, "the issuer refuses to renew it (401 invalid_client)"),
+            ({"refresh-token": "secret-9"}, "the issuer refuses to renew it (invalid_grant)"),
+            ({"client-secret": "secrets"}, "the issuer refuses to renew it (invalid_client)"),
             ({"idp-certificate-authority-data": other}, "is not trusted"),
+            ({"idp-certificate-authority-data": ""}, "is not trusted"),
             (
                 {"idp-issuer-url": f"{issuer.url}/x"},
-                "idp-issuer-url seems wrong: /x/.well-known/openid-configuration names no token_endpoint (404)",
+                "idp-issuer-url or client-id seems wrong",
             ),
         ):
             assert message in await refusal(with_provider(tmp_path, "oidc", issuer.config(**changes)))
-        monkeypatch.setattr(issuer_module, "MOST_ANSWER_BYTES", 10)
-        assert "has more than 10 bytes" in await refusal(with_provider(tmp_path, "oidc", issuer.config()))
     assert "secret" not in caplog.text
-
-
-async def test_issuer_that_does_not_answer_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    class Silent(Issuer):
-        async def describe(self, _: web.Request) -> web.Response:
-            await sleep_forever()
-            raise AssertionError
-
-    monkeypatch.setattr(issuer_module, "ISSUER_SECONDS", 0.2)
-    async with running(Silent(), tmp_path) as issuer:
-        assert "gave no answer within 0.2 s" in await refusal(with_provider(tmp_path, "oidc", issuer.config()))

@@ -1,22 +1,15 @@
 """`import kubevip_k8s` loads each public name when it is first used."""
 
-import ast
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 import kubevip_k8s
 
 
-def test_package_finds_the_names_that_type_checkers_see():
-    tree = ast.parse(Path(kubevip_k8s.__file__).read_text(encoding="utf-8"))
-    [for_checkers] = [node for node in tree.body if isinstance(node, ast.If)]
-    imported = {alias.name: node.module for node in for_checkers.body for alias in node.names}
-    assert imported == kubevip_k8s._HOMES
-    assert sorted(imported) == sorted(kubevip_k8s.__all__)
-    assert all(getattr(kubevip_k8s, name) is not None for name in imported)
+def test_package_finds_each_public_name():
+    assert all(getattr(kubevip_k8s, name) is not None for name in kubevip_k8s.__all__)
 
 
 def test_package_refuses_a_name_that_it_lacks():

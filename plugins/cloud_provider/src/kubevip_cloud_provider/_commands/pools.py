@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import sys
 from pathlib import Path
 from random import Random
@@ -38,7 +39,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--kubeconfig",
         metavar="FILE",
         type=Path,
-        help="a file of kubectl's format (default: that of KUBECONFIG, else the service account of the Pod)",
+        help="a file of kubectl's format (default: that of KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
     )
     parser.add_argument("--context", metavar="NAME", help="one of its contexts (default: its current one)")
     parser.add_argument(
@@ -63,7 +64,7 @@ def run_pools(args: argparse.Namespace) -> int:
             namespace=args.namespace,
             config_maps=tuple(args.configmap or CONFIG_MAPS),
             entries=False,
-            kubeconfig=args.kubeconfig,
+            kubeconfig=args.kubeconfig or _default_kubeconfig(),
             context=args.context,
         )
         found = run(_ask, config)
@@ -75,6 +76,13 @@ def run_pools(args: argparse.Namespace) -> int:
     else:
         print("\n".join(as_lines(found, config.pool_names)))
     return 0
+
+
+def _default_kubeconfig() -> Path | None:
+    """Return kubectl's default file; None where KUBECONFIG or a Pod's service account gives the access."""
+    if os.environ.get("KUBECONFIG") or os.environ.get("KUBERNETES_SERVICE_HOST"):
+        return None
+    return Path(os.path.expanduser("~/.kube/config"))
 
 
 async def _ask(config: CloudProviderConfig) -> Overview:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
@@ -14,12 +13,12 @@ from attrs import define
 
 from kubevip_k8s._errors import NoAccess
 from kubevip_k8s._login.credentials import read_credentials
+from kubevip_k8s._login.kubeconfig import file_states
 from kubevip_k8s._reachability import reachability_of
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import AsyncGenerator, Sequence
-    from pathlib import Path
+    from collections.abc import AsyncGenerator
 
     import aiohttp
 
@@ -31,11 +30,8 @@ logger = logging.getLogger("kubevip.k8s")
 CONNECT_SECONDS = 5.0
 #: Files are looked at so often; so soon after a failed reading it is tried again.
 LOOK_SECONDS, RETRY_SECONDS = 5.0, 1.0
-#: Without a change of files credentials are read again after this time: a token from a command has an end of its own,
-#: 14 minutes at the shortest among the big clouds.
+#: Without a change of files credentials are read again after this time.
 STALE_SECONDS = 300.0
-
-_FileState = tuple[tuple[int, int] | None, ...]
 
 
 @define(eq=False)
@@ -129,7 +125,7 @@ class Sessions:
     async def _read(self) -> None:
         before, refused = self._session, None
         if before is not None and self._is_doubted.is_set():
-            refused = before.credentials.authorization
+            refused = before.credentials.authorization or ""
         self._is_doubted = Event()
         try:
             credentials, context = await read_credentials(self._access, refused)
@@ -150,7 +146,7 @@ class Sessions:
 
     async def _wait_until_due(self) -> None:
         """Wait until files have changed, a server has doubted, or the time has come."""
-        seen = _look_at(self._session.credentials.files) if self._session is not None else ()
+        seen = file_states(self._session.credentials.files) if self._session is not None else ()
         await self._pause(RETRY_SECONDS)  # also when every request is refused
         if self._session is None:
             return
@@ -158,7 +154,7 @@ class Sessions:
             not self._is_doubted.is_set()
             and current_time() - self._read_at < STALE_SECONDS
             and (self._renew_at is None or datetime.now(UTC) < self._renew_at)
-            and _look_at(self._session.credentials.files) == seen
+            and file_states(self._session.credentials.files) == seen
         ):
             with move_on_after(LOOK_SECONDS):
                 await self._is_doubted.wait()
@@ -178,15 +174,3 @@ def _open(context: ssl.SSLContext) -> aiohttp.ClientSession:
         auto_decompress=False,  # nothing is asked to be compressed, and so every answer is as large as it says
         skip_auto_headers=("Accept-Encoding", "User-Agent"),
     )
-
-
-def _look_at(files: Sequence[Path]) -> _FileState:
-    """Return what tells whether a file changed; the links that Kubernetes swaps are followed."""
-    found: list[tuple[int, int] | None] = []
-    for file in files:
-        try:
-            status = os.stat(file)
-            found.append((status.st_ino, status.st_mtime_ns))
-        except OSError:
-            found.append(None)
-    return tuple(found)

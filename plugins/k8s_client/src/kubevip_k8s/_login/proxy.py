@@ -19,10 +19,10 @@ def proxy_for(server: str, environment: Mapping[str, str]) -> str | None:
     address = urlsplit(server)
     host = (address.hostname or "").rstrip(".")
     proxy = _variable(environment, f"{address.scheme}_proxy")
-    if not proxy or host == "localhost" or host.endswith(".localhost"):
+    if not proxy or is_this_machine(server):
         return None
     excepted = [word.strip().lower() for word in _variable(environment, "no_proxy").split(",") if word.strip()]
-    if any(_stands_for(word, host, address.port) for word in excepted) or _is_loopback(host):
+    if any(_stands_for(word, host, address.port) for word in excepted):
         return None
     return proxy if "://" in proxy else f"http://{proxy}"
 
@@ -31,11 +31,13 @@ def _variable(environment: Mapping[str, str], name: str) -> str:
     return environment.get(name) or environment.get(name.upper()) or ""
 
 
-def _is_loopback(host: str) -> bool:
+def is_this_machine(url: str) -> bool:
+    """Return whether a URL names a loopback address, or localhost."""
+    host = (urlsplit(url).hostname or "").rstrip(".")
     try:
         return ip_address(host).is_loopback
     except ValueError:
-        return False
+        return host == "localhost" or host.endswith(".localhost")
 
 
 def _stands_for(word: str, host: str, port: int | None) -> bool:

@@ -1,4 +1,4 @@
-"""Explains why a certificate is not trusted or credentials are missing, and names the remedy."""
+"""Explains why a certificate is not trusted, and names the remedy."""
 
 from __future__ import annotations
 
@@ -26,13 +26,3 @@ def describe_distrust(error: ssl.SSLCertVerificationError, credentials: Credenti
                 f"{what} by the CAs of {credentials.trust}: put the cluster's own CA there (kubeadm has it in "
                 "/etc/kubernetes/pki/ca.crt), or ask another server"
             )
-
-
-#: The remedy for a Pod that has no service account.
-NO_TOKEN = "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig`"
-
-
-def describe_no_pod() -> str:
-    """Return why there is no service account outside of a Pod, and what to do."""
-    what = "this is no Pod (KUBERNETES_SERVICE_HOST or KUBERNETES_SERVICE_PORT is not set)"
-    return f"{what}: name a file of kubectl's format with `kubeconfig` or --kubeconfig, or run it in a Pod"
