@@ -32,6 +32,8 @@ RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt 
 COPY --from=wheels /opt/dist /opt/dist
 RUN /opt/kubevip/bin/python -m pip install --quiet --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,tcp,http,nft,k8s,apiserver,cloud-provider,etcd,starboard,checks,exec,webhook,metrics,web]'
 RUN /opt/kubevip/bin/python -m pip uninstall --quiet --yes pip
+# Of the package kubernetes only the reader of kubeconfigs is used; its asynchronous client is 68 MB.
+RUN rm -r /opt/kubevip/lib/python3*/site-packages/kubernetes/aio
 RUN /opt/kubevip/bin/python -m compileall -q /opt/kubevip/lib
 
 FROM ${BASE}

@@ -41,7 +41,7 @@ def checkout(tmp_path: Path) -> Path:
 @pytest.fixture
 def small(tmp_path: Path) -> Path:
     """A copy with few plugins, where it does not matter how many there are."""
-    return copied(tmp_path, "commands", "source_file", "election_raft")
+    return copied(tmp_path, "commands", "netfilter", "source_file", "election_raft")
 
 
 @pytest.fixture
@@ -93,7 +93,7 @@ def test_setup_installs_every_plugin_of_the_checkout(small: Path, index: None) -
 
 
 def test_setup_without_ensurepip_runs_again_after_a_change(index: None, tmp_path: Path) -> None:
-    small = copied(tmp_path, "commands", "source_file")
+    small = copied(tmp_path, "commands", "netfilter", "source_file")
     env = without(tmp_path, "ensurepip")
     assert run(env["PYTHON"], "-m", "ensurepip", "--version", env=env).returncode != 0, "it is not missing"
     result = set_up(small, env)
@@ -135,7 +135,14 @@ def test_pip_installs_the_checkout_part_by_part(checkout: Path) -> None:
     """pip finds that the parts named here are those that the root distribution requires; what it does then, it does
     for every package.
     """
-    parts = ("./core", "./plugins/commands", "./plugins/source_file", "./plugins/election_raft", ".")
+    parts = (
+        "./core",
+        "./plugins/commands",
+        "./plugins/netfilter",
+        "./plugins/source_file",
+        "./plugins/election_raft",
+        ".",
+    )
     editable = [argument for part in parts for argument in ("-e", part)]
     pip = (sys.executable, "-m", "pip", "install", "--dry-run", "--no-build-isolation")
     result = run(*pip, "-c", "constraints.txt", *editable, cwd=checkout)

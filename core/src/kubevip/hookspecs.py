@@ -1,6 +1,6 @@
 """The hooks that a plugin module may implement.
 
-All are synchronous, take no arguments, are called once at start and return an iterable of one descriptor type. Names
+All but `kubevip_machine` take no arguments, are called once at start and return descriptors of one type. Names
 are unique per kind; a duplicate is an error that names both distributions. A plugin is a module that an entry point
 of the group `kubevip` names; it imports kubevip, the standard library and its own configuration class only.
 """
@@ -14,6 +14,7 @@ import pluggy
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
+    from kubevip._contract.machine import Machine
     from kubevip.abc import (
         AgentProvider,
         AnnouncerProvider,
@@ -143,5 +144,21 @@ def kubevip_commands() -> Iterable[Command]:
         @hookimpl
         def kubevip_commands():
             yield Command(name="hello", summary="Say hello", configure=add_arguments, run=say_hello)
+    """
+    raise NotImplementedError
+
+
+@hookspec(firstresult=True)
+def kubevip_machine() -> Machine | None:
+    """Return this machine's devices and addresses as they are now; None on a system that the plugin cannot read.
+
+    It is called whenever the core needs them, also in threads. Only modules of the entry point group `kubevip.machine`
+    are asked, whatever `--plugins` selects. kubevip-netfilter, which is always installed, answers on Linux.
+
+    Example::
+
+        @hookimpl
+        def kubevip_machine():
+            return read_with_ifconfig() if sys.platform == "freebsd14" else None
     """
     raise NotImplementedError

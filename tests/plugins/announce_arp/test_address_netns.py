@@ -151,7 +151,7 @@ async def test_node_holds_one_link_local_address_on_two_devices(wire: Wire, shel
 
 
 async def test_address_bears_the_protocol_number_of_kubevip(wire: Wire, tmp_path: Path) -> None:
-    from kubevip_announce_arp._netlink.inventory import read_devices
+    from kubevip_netfilter.devices import read_devices
 
     async with leading(Recorded(tmp_path), VIP4):
         _, entries = await run_sync(read_devices)

@@ -11,7 +11,8 @@ from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 from kubevip_announce_arp._netlink import route as rt
 from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
 from kubevip_netfilter import netlink
-from kubevip_netfilter.netlink import numbered
+from kubevip_netfilter.devices import DefaultRoute, default_routes, events
+from kubevip_netfilter.netlink import messages, numbered
 
 
 def decoded(data: bytes) -> ifaddrmsg:
@@ -64,7 +65,7 @@ def test_label_has_at_most_fifteen_characters(device: str, label: str) -> None:
 def test_reader_finds_the_address_in_an_event() -> None:
     data = rt.set_address(ip_address("2001:db8::1"), 7, "e0", lifetime_seconds=2, is_new=True)
     gone = rt.delete_address(ip_address("192.0.2.1"), 3)
-    assert list(rt.events(data + gone)) == [
+    assert list(events(data + gone)) == [
         AddressEvent(7, ip_address("2001:db8::1"), 128, False, False, 107),
         AddressEvent(3, ip_address("192.0.2.1"), 32, True, False, 0),
     ]
@@ -82,18 +83,18 @@ def link(family: int = 0, kind: bytes = b"", more: bytes = b"") -> bytes:
 
 def test_link_is_read_with_its_master_and_kind() -> None:
     expected = LinkEvent(4, "e0", 0x11043, 1, bytes.fromhex("020000000001"), 9, "bond", False)
-    assert list(rt.events(link(kind=b"bond\0"))) == [expected]
+    assert list(events(link(kind=b"bond\0"))) == [expected]
 
 
 def test_link_is_read_with_its_other_names() -> None:
     names = netlink.attribute(53, b"enp3s0\0") + netlink.attribute(53, b"lan\0")
-    (event,) = rt.events(link(more=netlink.attribute(52 | 0x8000, names)))
+    (event,) = events(link(more=netlink.attribute(52 | 0x8000, names)))
     assert isinstance(event, LinkEvent)
     assert event.other_names == ("enp3s0", "lan")
 
 
 def test_reader_ignores_what_a_bridge_says_of_its_port() -> None:
-    assert list(rt.events(link(family=7))) == []
+    assert list(events(link(family=7))) == []
 
 
 def route(*attributes: tuple[int, bytes], prefix_length: int = 0, table: int = 254, kind: int = 1) -> bytes:
@@ -118,14 +119,14 @@ def test_reader_finds_default_routes_of_the_main_table() -> None:
         route((6, number(5))),
         route((9, two_paths), (15, number(254))),
     )
-    assert list(rt.default_routes(b"".join(listed))) == [rt.DefaultRoute(100, 7), rt.DefaultRoute(0, 5)]
+    assert list(default_routes(messages(b"".join(listed)))) == [DefaultRoute(100, 7), DefaultRoute(0, 5)]
 
 
 @given(st.binary(max_size=200))
 def test_reader_never_raises_for_noise(data: bytes) -> None:
-    list(rt.events(data))
-    list(rt.default_routes(data))
-    list(rt.default_routes(route()[:16] + data))
+    list(events(data))
+    list(default_routes(messages(data)))
+    list(default_routes(messages(route()[:16] + data)))
     list(rt.acknowledgements(data))
 
 
@@ -134,4 +135,4 @@ def test_reader_never_raises_for_a_damaged_message(data: st.DataObject) -> None:
     whole = bytearray(rt.set_address(ip_address("192.0.2.1"), 7, "e0", lifetime_seconds=2, is_new=True) + link())
     for _ in range(data.draw(st.integers(0, 4))):
         whole[data.draw(st.integers(0, len(whole) - 1))] = data.draw(st.integers(0, 255))
-    list(rt.events(bytes(whole[: data.draw(st.integers(0, len(whole)))])))
+    list(events(bytes(whole[: data.draw(st.integers(0, len(whole)))])))

@@ -134,3 +134,13 @@ async def test_pools_say_beforehand_which_addresses_would_change():
         {"service": "shop/k3s", "from": ["192.168.0.70"], "to": ["192.168.0.200"], "reason": why}
     ]
     assert [*as_lines(found, "")][-1] == f"shop/k3s      192.168.0.70  192.168.0.200  {why}"
+
+
+def test_pools_command_reads_the_kubeconfig_of_the_home(tmp_path, monkeypatch, capsys):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):
+        monkeypatch.delenv(name, raising=False)
+    (tmp_path / ".kube").mkdir()
+    (tmp_path / ".kube/config").write_text("current-context: lost")
+    assert main(["pools"]) == 1
+    assert f"{tmp_path}/.kube/config: it has no context 'lost'" in capsys.readouterr().err

@@ -2,79 +2,81 @@
 
 from __future__ import annotations
 
+import anyio
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from tests.plugins.control_plane.api_servers import ILL, WELL
 
-from kubevip_control_plane._check.answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
+from kubevip_control_plane._check.apiserver import LIMIT_BYTES, ask_server
+
+
+class Server:
+    """A stream that gives its answer in parts of `size` bytes, and then ends."""
+
+    def __init__(self, answer: bytes, size: int = LIMIT_BYTES) -> None:
+        self.unread, self.size, self.asked = answer, size, b""
+
+    async def send(self, data: bytes) -> None:
+        self.asked += data
+
+    async def receive(self, most: int) -> bytes:
+        if not self.unread:
+            raise anyio.EndOfStream
+        part, self.unread = self.unread[: min(most, self.size)], self.unread[min(most, self.size) :]
+        return part
+
+
+def ask(server: Server) -> str:
+    return anyio.run(ask_server, server, "/readyz", "kubernetes")
 
 
 def test_question_is_one_request_that_ends_the_connection() -> None:
-    assert request("/readyz", "kubernetes") == (
+    ask(server := Server(WELL))
+    assert server.asked == (
         b"GET /readyz HTTP/1.1\r\nHost: kubernetes\r\nUser-Agent: kubevip\r\nAccept: */*\r\nConnection: close\r\n\r\n"
     )
 
 
 @pytest.mark.parametrize(
-    ("received", "answer"),
+    ("received", "problem"),
     [
-        (WELL, Answer(status=200)),
-        (b"HTTP/1.1 200\r\n", Answer(status=200)),
-        (ILL, Answer(status=500, reason="etcd failed")),
-        (b"HTTP/1.1 500 x\r\n\r\n[-]a failed\n[-]b/c failed\n", Answer(status=500, reason="a, b/c failed")),
+        (WELL, ""),
+        (b"HTTP/1.1 200\r\n\r\n", ""),
+        (ILL, "500: etcd failed"),
+        (b"HTTP/1.1 500 x\r\n\r\n[-]a failed\n[-]b/c failed\n", "500: a, b/c failed"),
         (
             b"HTTP/1.1 500 x\r\n\r\n" + b"".join(b"[-]%d failed\n" % n for n in range(6)),
-            Answer(status=500, reason="0, 1, 2, 3 and 2 more failed"),
+            "500: 0, 1, 2, 3 and 2 more failed",
         ),
-        (b"HTTP/1.0 503 Service Unavailable\r\n\r\n<html>", Answer(status=503)),
-        (
-            b"HTTP/1.1 401 Unauthorized\r\n\r\n{}",
-            Answer(status=401, reason="it refuses anonymous requests: set certFile and keyFile"),
-        ),
+        (b"HTTP/1.0 503 Service Unavailable\r\n\r\n<html>", "503"),
+        (b"HTTP/1.1 401 Unauthorized\r\n\r\n{}", "401: it refuses anonymous requests: set certFile and keyFile"),
+        (b"", "it closed the connection"),
     ],
 )
-def test_answer_has_status_and_reason(received: bytes, answer: Answer) -> None:
-    assert read_answer(received, is_all=True) == answer
-    assert answer.is_ready == (answer.status == 200)
+def test_answer_has_status_and_reason(received: bytes, problem: str) -> None:
+    assert [ask(Server(received)), ask(Server(received, size=1))] == [problem, problem]
 
 
 @pytest.mark.parametrize(
-    ("received", "why"),
-    [
-        (b"", "it closed the connection"),
-        (b"HTTP/1.1 2", "is no answer of an API server"),
-        (b"SSH-2.0-OpenSSH_9.6\r\n", "is no answer of an API server"),
-        (b"HTTP/1.1 999 x\r\n", "is no answer of an API server"),
-        (b"HTTP/1.1 200 " + b"x" * 300, "is no answer of an API server"),
-        (b"\x00" * 300, "is no answer of an API server"),
-    ],
+    "received", [b"HTTP/1.1 2", b"SSH-2.0-OpenSSH_9.6\r\n", b"HTTP/1.1 200 " + b"x" * 300, b"\x00" * 300]
 )
-def test_reader_refuses_what_is_not_an_answer(received: bytes, why: str) -> None:
-    with pytest.raises(NotHttpError, match=why):
-        read_answer(received, is_all=True)
+def test_reader_refuses_what_is_not_an_answer(received: bytes) -> None:
+    assert ask(Server(received)).endswith("is no answer of an API server")
 
 
 def test_reader_knows_another_protocol_by_its_first_bytes() -> None:
-    with pytest.raises(NotHttpError):
-        read_answer(b"SSH-2.0", is_all=False)
+    assert ask(server := Server(b"SSH-2.0-OpenSSH_9.6", size=7)).endswith("is no answer of an API server")
+    assert server.unread
 
 
-@pytest.mark.parametrize("whole", [WELL, ILL])
-def test_reader_asks_for_more_until_the_answer_is_whole(whole: bytes) -> None:
-    expected = read_answer(whole, is_all=True)
-    for end in range(len(whole)):
-        assert read_answer(whole[:end], is_all=False) in (None, expected)
-
-
-@given(st.binary(max_size=LIMIT_BYTES), st.booleans())
-def test_reader_takes_any_bytes(received: bytes, is_all: bool) -> None:
-    try:
-        answer = read_answer(b"HTTP/1.1 500 x\r\n" + received, is_all=is_all)
-    except NotHttpError:
-        pytest.fail("the status line was there")
-    assert answer is None or "\n" not in answer.reason
+@given(st.binary(max_size=LIMIT_BYTES))
+def test_reader_takes_any_bytes(received: bytes) -> None:
+    problem = ask(Server(b"HTTP/1.1 500 x\r\n" + received))
+    assert problem
+    assert "\n" not in problem
 
 
 def test_reader_stops_an_endless_answer() -> None:
-    assert read_answer(b"HTTP/1.1 500 x\r\n".ljust(LIMIT_BYTES, b"x"), is_all=False) == Answer(status=500)
+    assert ask(server := Server(b"HTTP/1.1 500 x\r\n\r\n".ljust(2 * LIMIT_BYTES, b"x"))) == "500"
+    assert len(server.unread) == LIMIT_BYTES

@@ -18,8 +18,8 @@ from kubevip_k8s import Access, NoAccess
 from kubevip_k8s._http.session import Sessions
 from kubevip_k8s._login import kubeconfig, loader
 from kubevip_k8s._login.credentials import read_credentials
-from kubevip_k8s.testing._serving.certificates import Authority
 from kubevip_k8s.testing.http import write_kubeconfig
+from kubevip_k8s_testing._serving.certificates import Authority
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator
@@ -100,7 +100,9 @@ class Issuer:
         if (form["grant_type"], form["refresh_token"]) != ("refresh_token", f"secret-{len(self.given)}"):
             return web.json_response({"error": "invalid_grant", "error_description": "secret"}, status=400)
         self.given.append(jwt(self.lasts, f"issuer {len(self.given)}"))
-        return web.json_response({"id_token": self.given[-1], "refresh_token": f"secret-{len(self.given)}"})
+        return web.json_response(
+            {"access_token": "a", "id_token": self.given[-1], "refresh_token": f"secret-{len(self.given)}"}
+        )
 
 
 @asynccontextmanager

@@ -27,7 +27,7 @@ from kubevip_k8s import (
     open_api,
 )
 from kubevip_k8s._http import client, session
-from kubevip_k8s.testing._serving.certificates import Authority
+from kubevip_k8s_testing._serving.certificates import Authority
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator

@@ -403,9 +403,9 @@ def test_firewall_that_drops_is_named_until_it_accepts(drop, accept, chain, monk
             with scene.connect("udp", 4) as client:
                 client.send(b"?")
             await until(lambda: "a firewall drops forwarded packets" in said[-1].problem, True)
-            seen = [list(find_dropping_chains([4]))]
+            seen = [await anyio.to_thread.run_sync(find_dropping_chains, [4])]
             run(*accept)
-            seen += [ask(scene, "udp", 4)[0], list(find_dropping_chains([4]))]
+            seen += [ask(scene, "udp", 4)[0], await anyio.to_thread.run_sync(find_dropping_chains, [4])]
             await until(lambda: said[-1].problem, "")
         return seen
 

@@ -113,40 +113,19 @@ __all__ = [
     "own_server",
 ]
 
-#: The modules where the names are.
-_HOMES = {
-    name: module
-    for module, names in {
-        "kubevip_k8s._access": "Access Credentials SupportsCredentials",
-        "kubevip_k8s._api": "JSON JSON_PATCH MERGE_PATCH STRATEGIC_MERGE_PATCH Api CountsAnswers JsonObject",
-        "kubevip_k8s._control_plane": "open_control_plane_api own_server",
-        "kubevip_k8s._errors": (
-            "AlreadyExists ApiError BadAnswer Conflict Forbidden Gone Invalid NoAccess NotFound Refused"
-            " ServerError TimedOut TooManyRequests Unauthorized Unreachable error_of_event error_of_status"
-        ),
-        "kubevip_k8s._event_writer": "EventWriter",
-        "kubevip_k8s._events": "EVENT_BURST Notice",
-        "kubevip_k8s._http.client": "HttpApi open_api",
-        "kubevip_k8s._json": "as_mapping as_sequence as_text",
-        "kubevip_k8s._reachability": "SupportsRecovery",
-        "kubevip_k8s._copies.pool_maps": "PoolMaps",
-        "kubevip_k8s._copies.reflection": "Change ChangeKind Key",
-        "kubevip_k8s._copies.reflector": "Reflector",
-        "kubevip_k8s._resources": (
-            "CONFIG_MAPS ENDPOINT_SLICES ENDPOINTS EVENTS LEASES NAMESPACES NODES PODS SECRETS SERVICES Resource"
-        ),
-        "kubevip_k8s._retries": "Retries may_concern_one_object",
-        "kubevip_k8s._stand_in": "StandIn",
-    }.items()
-    for name in names.split()
-}
+#: The modules that have these names; the light ones come first.
+_MODULES = (
+    *("_json", "_resources", "_errors", "_api", "_access", "_events", "_reachability", "_retries", "_event_writer"),
+    *("_copies.reflection", "_copies.reflector", "_copies.pool_maps", "_stand_in", "_http.client", "_control_plane"),
+)
 
 
 def __getattr__(name: str) -> object:
-    if name not in _HOMES:
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    value = globals()[name] = getattr(import_module(_HOMES[name]), name)
-    return value
+    for module in _MODULES if name in __all__ else ():
+        if name in (found := vars(import_module(f"{__name__}.{module}"))):
+            globals()[name] = found[name]
+            return found[name]
+    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 
 def __dir__() -> list[str]:

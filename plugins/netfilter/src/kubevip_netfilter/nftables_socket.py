@@ -30,8 +30,7 @@ class NftablesSocket:
 
         :raises OSError: where there is no nf_tables, or no right to it.
         """
-        kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
-        self._socket = socket.socket(socket.AF_NETLINK, kind, nft.NETLINK_NETFILTER)
+        self._socket = netlink.open_socket(nft.NETLINK_NETFILTER, 0)
         self._sequence = 0
         self._has_leftovers = False
         self.commits = 0
@@ -42,7 +41,6 @@ class NftablesSocket:
             except PermissionError:  # in a user namespace: about 2,000 addresses at a time
                 self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BYTES)
             self._socket.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)  # errors do not echo the request
-            self._socket.setblocking(False)
         except OSError:
             self._socket.close()
             raise
@@ -74,7 +72,7 @@ class NftablesSocket:
         self._sequence = last + 1
         self._socket.send(data)
         while True:
-            for answer in netlink.messages(self._receive()):
+            for answer in netlink.messages(self._socket.recv(1 << 16)):
                 if answer.kind != netlink.ERROR or answer.sequence < first:
                     continue
                 if answer.error:
@@ -143,35 +141,20 @@ class NftablesSocket:
         self._forget()
         self._sequence += 1
         self._socket.send(nft.query(kind, family, self._sequence, attributes, is_list=True))
-        bodies: list[bytes] = []
-        while True:
-            for answer in netlink.messages(self._receive()):
-                if answer.sequence != self._sequence:
-                    continue
-                if answer.error:
-                    raise OSError(answer.error, f"nf_tables list: {os.strerror(answer.error)}")
-                if answer.kind in (netlink.DONE, netlink.ERROR):
-                    self._has_leftovers = False
-                    return bodies
-                bodies.append(answer.body)
+        bodies = [answer.body for answer in netlink.answers(self._socket, self._sequence)]
+        self._has_leftovers = False
+        return bodies
 
     def _ask(self, kind: int, family: int, attributes: bytes) -> dict[int, bytes] | None:
         """Return the attributes of the one thing asked for; None if there is none."""
         self._forget()
         self._sequence += 1
         self._socket.send(nft.query(kind, family, self._sequence, attributes))
-        while True:
-            for answer in netlink.messages(self._receive()):
-                if answer.sequence != self._sequence:
-                    continue
-                if answer.kind != netlink.ERROR:
-                    return netlink.attributes_of(answer.body, 4)
-                if answer.error in (2, 0):  # ENOENT
-                    return None
-                raise OSError(answer.error, f"nf_tables question: {os.strerror(answer.error)}")
-
-    def _receive(self) -> bytes:
-        return self._socket.recv(1 << 16)
+        try:
+            answer = next(netlink.answers(self._socket, self._sequence), None)
+        except FileNotFoundError:
+            return None
+        return None if answer is None else netlink.attributes_of(answer.body, 4)
 
     def _forget(self) -> None:
         """Drop answers that an earlier failure left: they are numbered, but would fill the socket."""

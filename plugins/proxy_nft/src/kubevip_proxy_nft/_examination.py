@@ -6,6 +6,7 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from anyio import to_thread
 from attrs import evolve
 
 from kubevip import Finding
@@ -27,7 +28,8 @@ async def examine(outlook: Outlook) -> Sequence[Finding]:
     findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
     if versions:
         with suppress(OSError):  # without CAP_NET_ADMIN, which doctor names by itself
-            findings += [_conditions.dropping_chain(*chain) for chain in find_dropping_chains(versions)]
+            chains = await to_thread.run_sync(find_dropping_chains, versions)
+            findings += [_conditions.dropping_chain(*chain) for chain in chains]
     everywhere = tuple(it for it in outlook.load_balancers if it.protocol != "udp" and not it.bind_to)
     return [*findings, *await examine_ports(evolve(outlook, load_balancers=everywhere))]
 

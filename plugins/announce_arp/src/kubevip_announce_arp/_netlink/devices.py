@@ -13,9 +13,9 @@ from attrs import evolve, frozen
 
 from kubevip import Interface, Machine, in_turns
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._netlink.inventory import read_default_devices, read_devices
-from kubevip_announce_arp._netlink.route import GROUP_LINK, AddressEvent, LinkEvent, events, on_link
+from kubevip_announce_arp._netlink.route import GROUP_LINK
 from kubevip_announce_arp._netlink.route_socket import open_event_socket
+from kubevip_netfilter.devices import AddressEvent, LinkEvent, events, on_link, read_default_devices, read_devices
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -79,7 +79,7 @@ def placed(vip: VirtualIP, device: Device) -> VirtualIP:
 _READS = 32  # messages in a row before others get a turn
 #: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
-#: News of a link ends that patience.
+#: An event of a link ends that delay.
 _PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.4
 _MOST_TURNS = 400  # before listeners are told, if events never stop coming
 _MOST_WAITING = 50_000  # messages: more than a socket holds
@@ -101,8 +101,9 @@ class Devices:
         self._machine: Machine | None = None  # made when asked for, forgotten when a device or subnet changes
         self._listeners: set[Callable[[AddressEvent | LinkEvent | None], None]] = set()
         self._limiter = CapacityLimiter(1)
-        self._told: socket.socket | None = None
-        self._bell: socket.socket | None = None  # readable when news of a link waits in `_told`, behind whatever else
+        self._events: socket.socket | None = None
+        # Readable when an event of a link waits in `_events`, behind any number of others.
+        self._link_events: socket.socket | None = None
         self.readings = 0
         """How often all events were taken in: the devices know all that happened before this last grew."""
 
@@ -112,57 +113,59 @@ class Devices:
         :raises AnnounceError: where netlink does not work.
         """
         try:
-            self._told = open_event_socket()  # first, so that nothing is missed while reading
-            self._bell = open_event_socket(GROUP_LINK)
+            self._events = open_event_socket()  # first, so that nothing is missed while reading
+            self._link_events = open_event_socket(GROUP_LINK)
             await self._read()
         except OSError as error:
             raise AnnounceError(f"the devices of this machine cannot be read: {error.strerror}") from error
 
     def close(self) -> None:
         """Close the sockets."""
-        for opened in (self._told, self._bell):
+        for opened in (self._events, self._link_events):
             if opened is not None:
                 opened.close()
 
     async def run(self) -> None:
         """Take in what the kernel tells, until cancelled."""
-        assert self._told is not None, "open() comes first"
-        assert self._bell is not None
+        assert self._events is not None, "open() comes first"
+        assert self._link_events is not None
         while True:
-            await wait_readable(self._told)
+            await wait_readable(self._events)
             await sleep(_PATIENCE_SECONDS)
-            news = await self._take_in(self._told, self._bell)
-            if news is None:
+            changes = await self._apply_waiting(self._events, self._link_events)
+            if changes is None:
                 known = set(self._all_addresses())
-                _discard_waiting(self._told)  # more was told than it could hold; the lost events may have undone these
+                _discard_waiting(self._events)  # it overflowed; the lost events may have undone these
                 self.readings += 1
                 await self._read()
                 self._notify_listeners(None)
                 for entry in [entry for entry in self._all_addresses() if entry not in known]:
                     self._notify_listeners(entry)
                 continue
-            async for event in in_turns(news, _READS):
+            async for event in in_turns(changes, _READS):
                 self._notify_listeners(event)
 
-    async def _take_in(self, told: socket.socket, bell: socket.socket) -> list[AddressEvent | LinkEvent] | None:
-        """Apply all events that wait, and return those that are news; None if some are lost.
+    async def _apply_waiting(
+        self, opened: socket.socket, link_events: socket.socket
+    ) -> list[AddressEvent | LinkEvent] | None:
+        """Apply all events that wait, and return the changes among them; None if some are lost.
 
         All of them first: an older one is not to be judged by what a newer one has ended.
         """
-        news: list[AddressEvent | LinkEvent] = []
-        is_urgent = _discard_waiting(bell)
+        changes: list[AddressEvent | LinkEvent] = []
+        is_urgent = _discard_waiting(link_events)
         for turn in range(_MOST_TURNS):
-            if (received := self._receive(told)) is None:
+            if (received := self._receive(opened)) is None:
                 return None
-            news += filter(self.apply_event, received)
+            changes += filter(self.apply_event, received)
             if len(received) < _READS:
                 self.readings += 1
                 break
-            patience = _MANY_PATIENCE_SECONDS if turn == 0 and len(news) >= _READS else _PATIENCE_SECONDS
-            with move_on_after(0 if is_urgent else patience):
-                await wait_readable(bell)
-                is_urgent = _discard_waiting(bell)
-        return news
+            delay = _MANY_PATIENCE_SECONDS if turn == 0 and len(changes) >= _READS else _PATIENCE_SECONDS
+            with move_on_after(0 if is_urgent else delay):
+                await wait_readable(link_events)
+                is_urgent = _discard_waiting(link_events)
+        return changes
 
     def listen(self, listener: Callable[[AddressEvent | LinkEvent | None], None]) -> Callable[[], None]:
         """Call `listener` for every event; return how to stop that."""
@@ -174,11 +177,11 @@ class Devices:
         if not isinstance(event, AddressEvent) or event.prefix_length < event.address.max_prefixlen:
             self._machine, self._defaults = None, ("", "")
         if isinstance(event, AddressEvent):
-            return self._take_address(event)
+            return self._apply_address(event)
         if event.is_gone:
             self._links.pop(event.ifindex, None)
             for entry in [entry for entry in self._all_addresses() if entry.ifindex == event.ifindex]:
-                self._take_address(entry._replace(is_gone=True))
+                self._apply_address(entry._replace(is_gone=True))
         else:
             self._links[event.ifindex] = _device(event)
         return True
@@ -266,12 +269,12 @@ class Devices:
         return device
 
     @staticmethod
-    def _receive(told: socket.socket) -> list[AddressEvent | LinkEvent] | None:
-        """Return what the kernel told, a turn's worth at most; None if some of it is lost."""
+    def _receive(opened: socket.socket) -> list[AddressEvent | LinkEvent] | None:
+        """Return the waiting events, a turn's worth at most; None if some are lost."""
         received: list[AddressEvent | LinkEvent] = []
         for _ in range(_READS):
             try:
-                received += events(told.recv(1 << 16))
+                received += events(opened.recv(1 << 16))
             except BlockingIOError:
                 break
             except OSError as error:
@@ -289,10 +292,10 @@ class Devices:
         self._links = {link.ifindex: _device(link) for link in links}
         self._addresses = {}
         for entry in addresses:
-            self._take_address(entry)
+            self._apply_address(entry)
         self._machine, self._defaults = None, ("", "")
 
-    def _take_address(self, event: AddressEvent) -> bool:
+    def _apply_address(self, event: AddressEvent) -> bool:
         entries = self._addresses.setdefault(event.address, {})
         place = event.ifindex, event.prefix_length
         if entries.get(place) == event:
@@ -310,11 +313,11 @@ class Devices:
             yield from entries.values()
 
 
-def _discard_waiting(told: socket.socket) -> bool:
+def _discard_waiting(opened: socket.socket) -> bool:
     """Drop the messages that wait in a socket; return whether there were any."""
     for count in range(_MOST_WAITING):
         try:
-            told.recv(1)
+            opened.recv(1)
         except BlockingIOError:
             return count > 0
         except OSError as error:

@@ -12,7 +12,16 @@ import socket
 import struct
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_netfilter.netlink import ACK, DONE, DUMP, ERROR, REQUEST, attribute, message, messages
+from kubevip_netfilter.netlink import (
+    ACK,
+    DUMP,
+    REQUEST,
+    answers,
+    attribute,
+    message,
+    messages,
+    open_socket,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -28,7 +37,6 @@ _JUMP, _SOURCE, _DESTINATION = 1, 7, 8
 _MAPPED = bytes(10) + b"\xff\xff"  # how a socket for both families has IPv4 addresses
 _ADDRESSES_AT_ONCE = 32  # the kernel compares each connection with all of them
 _MESSAGES_AT_ONCE = 64
-_ANSWER_SECONDS = 5
 
 
 class _Socket(NamedTuple):
@@ -49,8 +57,7 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     :raises OSError: EOPNOTSUPP or ENOENT where the kernel cannot do that, EPERM without CAP_NET_ADMIN.
     """
     ended, ordered = 0, sorted(addresses, key=lambda address: (address.version, address))
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, NETLINK_SOCK_DIAG) as netlink:
-        netlink.settimeout(_ANSWER_SECONDS)
+    with open_socket(NETLINK_SOCK_DIAG) as netlink:
         for start in range(0, len(ordered), _ADDRESSES_AT_ONCE):
             chunk = ordered[start : start + _ADDRESSES_AT_ONCE]
             found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _list(netlink, family, chunk)]
@@ -64,15 +71,10 @@ def _list(netlink: socket.socket, family: int, addresses: Sequence[IPv4Address |
     """Yield every connected socket of a family at one of whose ends is one of `addresses`."""
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _CONNECTIONS, bytes(48))
     netlink.send(message(_BY_FAMILY, REQUEST | DUMP, 1, request + attribute(_BYTECODE, program_for(addresses))))
-    while True:
-        for answer in messages(netlink.recv(1 << 16)):
-            if answer.error:
-                raise OSError(answer.error, os.strerror(answer.error))
-            if answer.kind in (DONE, ERROR):
-                return
-            identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, device, cookie
-            own, other = _address(family, identity[4:20]), _address(family, identity[20:36])
-            yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
+    for answer in answers(netlink, 1):
+        identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, device, cookie
+        own, other = _address(family, identity[4:20]), _address(family, identity[20:36])
+        yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
 
 
 def _address(family: int, data: bytes) -> bytes:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from kubevip_announce_arp._netlink import route as rt
 from kubevip_announce_arp._netlink.subnet_routes import delete_route, set_route
-from kubevip_netfilter.netlink import numbered
+from kubevip_netfilter.netlink import numbered, open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 #: kilobyte each.
 MESSAGES_AT_ONCE = 500
 _BUFFER_BYTES = 1 << 20
-_ANSWER_SECONDS = 5  # the kernel has answered when send() returns; this is for answers that it could not keep
 _ABSENT = (errno.EADDRNOTAVAIL, errno.ENODEV)
 _SOL_NETLINK, _CAP_ACK = 270, 10
 _SNDBUFFORCE, _RCVBUFFORCE = 32, 33  # SO_*, which the socket module does not name
@@ -57,8 +56,7 @@ class AddressSocket:
     """Puts host addresses on devices and takes them off, over one open socket. Used by one thread at a time."""
 
     def __init__(self) -> None:
-        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, rt.NETLINK_ROUTE)
-        self._socket.settimeout(_ANSWER_SECONDS)
+        self._socket = open_socket(rt.NETLINK_ROUTE)
         self._socket.bind((0, 0))
         self._socket.setsockopt(_SOL_NETLINK, _CAP_ACK, 1)
         for option in (_RCVBUFFORCE, _SNDBUFFORCE):
@@ -134,15 +132,13 @@ def encode_ahead(address: IPv4Address | IPv6Address, index: int, device: str, li
 
 def open_event_socket(groups: int = rt.GROUP_LINK | rt.GROUP_IPV4_ADDRESS | rt.GROUP_IPV6_ADDRESS) -> socket.socket:
     """Open a non-blocking socket that the kernel tells of changes of links and addresses; see `route.events`."""
-    told = socket.socket(
-        socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC | socket.SOCK_NONBLOCK, rt.NETLINK_ROUTE
-    )
+    events = open_socket(rt.NETLINK_ROUTE, 0)
     try:
-        told.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
-        with suppress(PermissionError):  # for news of thousands of addresses: each takes up to two kilobytes there
-            told.setsockopt(socket.SOL_SOCKET, _RCVBUFFORCE, 8 * _BUFFER_BYTES)
-        told.bind((0, groups))
+        events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)
+        with suppress(PermissionError):  # for events of thousands of addresses: each takes up to two kilobytes there
+            events.setsockopt(socket.SOL_SOCKET, _RCVBUFFORCE, 8 * _BUFFER_BYTES)
+        events.bind((0, groups))
     except OSError:
-        told.close()
+        events.close()
         raise
-    return told
+    return events

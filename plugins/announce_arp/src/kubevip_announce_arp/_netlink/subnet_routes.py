@@ -14,7 +14,8 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._netlink.route import CREATE, NEWROUTE, PROTOCOL, REPLACE, address_family
+from kubevip_announce_arp._netlink.route import CREATE, PROTOCOL, REPLACE, address_family
+from kubevip_netfilter.devices import NEWROUTE
 from kubevip_netfilter.netlink import REQUEST, attribute, message
 
 if TYPE_CHECKING:

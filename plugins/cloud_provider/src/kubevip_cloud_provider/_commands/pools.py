@@ -39,7 +39,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--kubeconfig",
         metavar="FILE",
         type=Path,
-        help="a file of kubectl's format (default: that of KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
+        help="a file of kubectl's format (default: KUBECONFIG, else the Pod's service account, else ~/.kube/config)",
     )
     parser.add_argument("--context", metavar="NAME", help="one of its contexts (default: its current one)")
     parser.add_argument(

@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import os
+import re
 import ssl
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
+import h11
 from anyio import BrokenResourceError, CapacityLimiter, EndOfStream, connect_tcp, to_thread
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult
-from kubevip_control_plane._check.answer import LIMIT_BYTES, Answer, NotHttpError, read_answer, request
 from kubevip_control_plane._check.credentials import Credentials, CredentialsError, candidates
 
 if TYPE_CHECKING:
@@ -18,6 +20,12 @@ if TYPE_CHECKING:
 
     from kubevip import Target
     from kubevip_control_plane._config import ApiServerConfig
+
+#: An answer to `/readyz` that lists every check of the server is 2 KB.
+LIMIT_BYTES = 16_384
+_FAILED = re.compile(r"^\[-\]([\w./-]{1,64}) ", re.MULTILINE)
+#: So many failed checks are named; the rest is counted.
+_NAMED = 4
 
 
 class ApiServerCheck:
@@ -32,27 +40,22 @@ class ApiServerCheck:
     async def probe(self, target: Target) -> CheckResult:
         """Ask once. `target` says nothing: the configuration says what is this node's."""
         try:
-            answer = await self._ask()
+            problem = await self._ask()
         except CredentialsError as error:
             return CheckResult(is_good=False, reason=str(error))
-        except NotHttpError as error:
-            return self._bad(str(error))
         except ssl.SSLCertVerificationError as error:
             return self._bad(f"its certificate is refused: {error.verify_message}")
         except (OSError, BrokenResourceError, EndOfStream) as error:
             return self._bad(_why(error))
-        if answer.is_ready:
-            return CheckResult(is_good=True)
-        return self._bad(f"{answer.status}{f': {answer.reason}' if answer.reason else ''}")
+        return self._bad(problem) if problem else CheckResult(is_good=True)
 
-    async def _ask(self) -> Answer:
+    async def _ask(self) -> str:
         login = await to_thread.run_sync(self._credentials.read, abandon_on_cancel=True, limiter=self._disk)
         async with await connect_tcp(str(self._config.address), self._config.port) as plain:
             stream = await TLSStream.wrap(
                 plain, hostname=self._config.server_name, ssl_context=login.context, standard_compatible=False
             )
-            await stream.send(request(self._config.path, self._config.server_name, login.token))
-            return await _receive(stream)
+            return await ask_server(stream, self._config.path, self._config.server_name, login.token)
 
     def _bad(self, reason: str) -> CheckResult:
         return CheckResult(is_good=False, reason=f"{self._url}: {reason}")
@@ -64,15 +67,38 @@ def url_of(config: ApiServerConfig) -> str:
     return f"https://{host}:{config.port}{config.path}"
 
 
-async def _receive(stream: ByteStream) -> Answer:
-    received, is_all = b"", False
-    while True:
-        if (answer := read_answer(received, is_all=is_all)) is not None:
-            return answer
-        try:
-            received += await stream.receive(LIMIT_BYTES - len(received))
-        except EndOfStream:
-            is_all = True
+async def ask_server(stream: ByteStream, path: str, server_name: str, token: str = "") -> str:
+    """Send one request; return "" for status 200, else the problem for people. At most `LIMIT_BYTES` are read."""
+    http = h11.Connection(h11.CLIENT)
+    # The connection ends with the answer, so that none stays open to a server that dies.
+    headers = [("Host", server_name), ("User-Agent", "kubevip"), ("Accept", "*/*"), ("Connection", "close")]
+    headers += [("Authorization", f"Bearer {token}")] if token else []
+    try:
+        await stream.send(http.send(h11.Request(method="GET", target=path, headers=headers)))
+    except h11.LocalProtocolError:
+        return "path or serverName has characters that HTTP does not allow"
+    received, status, body = b"", 0, b""
+    with suppress(h11.RemoteProtocolError, EndOfStream):  # a cut answer may still name the failed checks
+        while status != 200 and not isinstance(event := http.next_event(), h11.EndOfMessage):
+            if isinstance(event, h11.Response):
+                status = event.status_code
+            elif isinstance(event, h11.Data):
+                body += event.data
+            elif event is h11.NEED_DATA:
+                if len(received) >= LIMIT_BYTES or not b"HTTP/1.".startswith(received[:7]):
+                    break
+                received += (part := await stream.receive(LIMIT_BYTES - len(received)))
+                http.receive_data(part)
+    if not status:
+        return f"{received[:32]!r} is no answer of an API server" if received else "it closed the connection"
+    return "" if status == 200 else _describe(status, body)
+
+
+def _describe(status: int, body: bytes) -> str:
+    if failed := _FAILED.findall(body.decode("utf-8", "replace")):
+        more = f" and {len(failed) - _NAMED} more" if len(failed) > _NAMED else ""
+        return f"{status}: {', '.join(failed[:_NAMED])}{more} failed"
+    return f"{status}: it refuses anonymous requests: set certFile and keyFile" if status in (401, 403) else str(status)
 
 
 def _why(error: Exception) -> str:

@@ -1,51 +1,7 @@
-"""A Kubernetes API for tests: `FakeCluster`, all of it in memory.
+"""A Kubernetes API for tests. The code is in the distribution kubevip-k8s-testing, which nodes do not install."""
 
-    cluster = FakeCluster()
-    cluster.put(SERVICES, {"metadata": {"namespace": "shop", "name": "web"}, "spec": {...}})
-    cluster.fail(Drop(is_carried_out=True), when=lambda request: request.method == "PUT", times=1)
-    api = cluster.api(cluster.service_account_token("kube-system", "kubevip"))
-
-`cluster.api()` gives an `Api` without sockets, which runs on virtual time.
-"""
-
-from kubevip_k8s._resources import SECRETS
-from kubevip_k8s.testing._cluster import FakeCluster
-from kubevip_k8s.testing._objects.kinds import (
-    CLUSTER_ROLE_BINDINGS,
-    CLUSTER_ROLES,
-    CORE_EVENTS,
-    DAEMON_SETS,
-    DEPLOYMENTS,
-    ROLE_BINDINGS,
-    ROLES,
-    SERVICE_ACCOUNTS,
-)
-from kubevip_k8s.testing._objects.rbac import ADMIN, User
-from kubevip_k8s.testing._objects.requests import Answer, Request
-from kubevip_k8s.testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Rule, Stall
-from kubevip_k8s.testing._serving.memory import MemoryApi
-
-__all__ = [
-    "ADMIN",
-    "CLUSTER_ROLES",
-    "CLUSTER_ROLE_BINDINGS",
-    "CORE_EVENTS",
-    "DAEMON_SETS",
-    "DEPLOYMENTS",
-    "ROLES",
-    "ROLE_BINDINGS",
-    "SECRETS",
-    "SERVICE_ACCOUNTS",
-    "Answer",
-    "Delay",
-    "Drop",
-    "Fail",
-    "FakeCluster",
-    "Fault",
-    "MemoryApi",
-    "Raw",
-    "Request",
-    "Rule",
-    "Stall",
-    "User",
-]
+try:
+    from kubevip_k8s_testing import *  # noqa: F403
+    from kubevip_k8s_testing import __all__ as __all__
+except ModuleNotFoundError as error:
+    raise ModuleNotFoundError(f"{error}: install kubevip-k8s[testing]", name=error.name) from None

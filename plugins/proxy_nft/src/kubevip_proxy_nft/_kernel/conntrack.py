@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import os
 import socket
 from typing import TYPE_CHECKING
 
@@ -19,7 +18,6 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._rules.balanced import Balanced
     from kubevip_proxy_nft._rules.connections import Connection
 
-_ANSWER_BYTES = 1 << 18
 _TCP = 6
 
 
@@ -31,9 +29,7 @@ class Conntrack:
 
         :raises OSError: where the kernel tracks no connections, or there is no right to ask it.
         """
-        kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
-        self._socket = socket.socket(socket.AF_NETLINK, kind, NETLINK_NETFILTER)
-        self._socket.settimeout(5.0)  # the kernel answers at once
+        self._socket = netlink.open_socket(NETLINK_NETFILTER)
         self._sequence = 0
 
     def close(self) -> None:
@@ -47,9 +43,7 @@ class Conntrack:
         """
         found: list[Connection] = []
         for version in balanced.versions:
-            self._sequence += 1
-            self._socket.send(messages.question(balanced, version, self._sequence))
-            found += map(messages.read, self._each_answer())
+            found += map(messages.read, self._ask(messages.question(balanced, version)))
         return [one for one in found if balanced.address in (None, one.listener[0])]
 
     def connections_of_many(
@@ -61,9 +55,7 @@ class Conntrack:
         :raises OSError: when the kernel refuses.
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
-        self._sequence += 1
-        self._socket.send(messages.question_for_all(self._sequence, is_translated=is_translated))
-        for body in self._each_answer():
+        for body in self._ask(messages.question_for_all(is_translated=is_translated)):
             place = messages.place_of(body)
             listener = None if place is None else messages.listener_among(place[0], found)
             if listener is not None:
@@ -75,9 +67,7 @@ class Conntrack:
 
         :raises OSError: when the kernel refuses.
         """
-        self._sequence += 1
-        self._socket.send(messages.question_for_all(self._sequence))
-        for body in self._each_answer():
+        for body in self._ask(messages.question_for_all()):
             if (place := messages.place_of(body)) is not None and not messages.is_over(body):
                 yield place
 
@@ -87,29 +77,18 @@ class Conntrack:
         :raises OSError: when the kernel refuses.
         """
         for one in connections:
-            self._sequence += 1
-            self._socket.send(messages.ending(one, self._sequence))
             try:
-                self._answers()
+                list(self._ask(messages.ending(one)))
             except FileNotFoundError:
                 continue  # it ended by itself
             if one.transport == _TCP and not one.is_over:
                 _provoke(one)
 
-    def _answers(self) -> list[bytes]:
-        """Return the bodies of what the kernel answers to the last message."""
-        return list(self._each_answer())
-
-    def _each_answer(self) -> Iterator[bytes]:
-        while True:
-            for answer in netlink.messages(self._socket.recv(_ANSWER_BYTES)):
-                if answer.sequence != self._sequence:
-                    continue
-                if answer.error:
-                    raise OSError(answer.error, os.strerror(answer.error))
-                if answer.kind in (netlink.DONE, netlink.ERROR):
-                    return
-                yield answer.body
+    def _ask(self, request: bytes) -> Iterator[bytes]:
+        """Send a request, and return the bodies of its answers."""
+        self._sequence += 1
+        self._socket.send(netlink.with_numbers(request, (0,), self._sequence))
+        return (answer.body for answer in netlink.answers(self._socket, self._sequence))
 
 
 def _provoke(connection: Connection) -> None:

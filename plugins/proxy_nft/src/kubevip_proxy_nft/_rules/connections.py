@@ -52,7 +52,7 @@ class Connection:
         return self.backend != self.listener
 
 
-def question(balanced: Balanced, version: int, sequence: int) -> bytes:
+def question(balanced: Balanced, version: int) -> bytes:
     """Ask for all connections to a listener; with IPv6 for those to its port at any address."""
     flags = _PROTOCOL | _DESTINATION_PORT
     ip = b""
@@ -63,19 +63,19 @@ def question(balanced: Balanced, version: int, sequence: int) -> bytes:
         ip = nested(1, attribute(2, balanced.address.packed))
     proto = nested(2, attribute(1, bytes((balanced.transport,))), attribute(3, struct.pack("!H", balanced.port)))
     filters = nested(_FILTER, attribute(1, struct.pack("=I", flags)))
-    return _message(_GET, REQUEST | DUMP, version, sequence, nested(_ORIGINAL, ip, proto) + filters)
+    return _message(_GET, REQUEST | DUMP, version, nested(_ORIGINAL, ip, proto) + filters)
 
 
-def ending(connection: Connection, sequence: int) -> bytes:
+def ending(connection: Connection) -> bytes:
     """Have the kernel forget a connection: its packets are translated no more."""
     version = connection.client[0].version
-    return _message(_DELETE, REQUEST | ACK, version, sequence, nested(_ORIGINAL, connection.tuple_))
+    return _message(_DELETE, REQUEST | ACK, version, nested(_ORIGINAL, connection.tuple_))
 
 
-def question_for_all(sequence: int, *, is_translated: bool = True) -> bytes:
+def question_for_all(*, is_translated: bool = True) -> bytes:
     """Ask for every connection that was given another destination, or none; before Linux 5.18 for every one."""
     status, mask = struct.pack("!I", _TRANSLATED if is_translated else 0), struct.pack("!I", _TRANSLATED)
-    return _message(_GET, REQUEST | DUMP, 0, sequence, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))
+    return _message(_GET, REQUEST | DUMP, 0, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))
 
 
 def place_of(body: bytes) -> tuple[bytes, bytes] | None:
@@ -150,6 +150,6 @@ def _port(proto: Mapping[int, bytes], kind: int) -> int:
     return int.from_bytes(proto.get(kind, b"\0\0"), "big")
 
 
-def _message(kind: int, flags: int, version: int, sequence: int, attributes: bytes) -> bytes:
+def _message(kind: int, flags: int, version: int, attributes: bytes) -> bytes:
     header = struct.pack("!BBH", _FAMILIES[version], 0, 0)
-    return message(_SUBSYSTEM << 8 | kind, flags, sequence, header + attributes)
+    return message(_SUBSYSTEM << 8 | kind, flags, 0, header + attributes)

@@ -9,7 +9,7 @@ from attrs import field, frozen, mutable
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip_k8s.testing._objects.requests import Request
+    from kubevip_k8s_testing._objects.requests import Request
 
 
 @frozen(kw_only=True)

@@ -7,9 +7,8 @@ from collections import deque
 
 import pytest
 
-from kubevip_announce_arp._netlink import inventory
-from kubevip_announce_arp._netlink.route import NEWADDR
-from kubevip_netfilter import netlink
+from kubevip_netfilter import devices, netlink
+from kubevip_netfilter.devices import NEWADDR
 
 ADDRESS = struct.pack("=BBBBi", socket.AF_INET, 24, 0, 0, 4) + netlink.attribute(2, bytes((192, 0, 2, 1)))
 INTERRUPTED = netlink.INTERRUPTED
@@ -26,9 +25,6 @@ class Kernel:
         self.asked: list[bytes] = []
         self._answers = deque(answers)
 
-    def settimeout(self, seconds: float) -> None:
-        pass
-
     def send(self, data: bytes) -> None:
         self.asked.append(data)
 
@@ -40,8 +36,8 @@ class Kernel:
 
 
 def read(monkeypatch: pytest.MonkeyPatch, kernel: Kernel) -> list[str]:
-    monkeypatch.setattr(inventory, "_open", lambda: kernel)
-    return [str(entry.address) for entry in inventory.read_devices()[1]]
+    monkeypatch.setattr(devices, "open_socket", lambda _: kernel)
+    return [str(entry.address) for entry in devices.read_devices()[1]]
 
 
 def done(sequence: int) -> bytes:

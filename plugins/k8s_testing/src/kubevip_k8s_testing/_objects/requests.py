@@ -10,11 +10,11 @@ from urllib.parse import unquote
 
 from attrs import frozen
 
-from kubevip_k8s.testing._objects.kinds import KINDS, Kind
-from kubevip_k8s.testing._objects.status import Refusal
+from kubevip_k8s_testing._objects.kinds import KINDS, Kind
+from kubevip_k8s_testing._objects.status import Refusal
 
 if TYPE_CHECKING:
-    from kubevip_k8s.testing._objects.document import Document
+    from kubevip_k8s_testing._objects.document import Document
 
 _PATH = re.compile(
     r"/(?:api/(?P<core>v1)|apis/(?P<group>[^/]+)/(?P<version>[^/]+))"

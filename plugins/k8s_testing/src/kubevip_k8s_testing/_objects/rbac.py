@@ -6,15 +6,15 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_k8s.testing._objects.document import Document
-from kubevip_k8s.testing._objects.kinds import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES
-from kubevip_k8s.testing._objects.status import Refusal
-from kubevip_k8s.testing._objects.store import Key
+from kubevip_k8s_testing._objects.document import Document
+from kubevip_k8s_testing._objects.kinds import CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES
+from kubevip_k8s_testing._objects.status import Refusal
+from kubevip_k8s_testing._objects.store import Key
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-    from kubevip_k8s.testing._objects.store import Store
+    from kubevip_k8s_testing._objects.store import Store
 
 #: A member of it is asked nothing.
 MASTERS = "system:masters"

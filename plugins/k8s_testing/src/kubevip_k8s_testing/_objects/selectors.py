@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from kubevip_k8s.testing._objects.document import Document, at, mapping
-from kubevip_k8s.testing._objects.kinds import full_name
-from kubevip_k8s.testing._objects.status import bad_request
+from kubevip_k8s_testing._objects.document import Document, at, mapping
+from kubevip_k8s_testing._objects.kinds import full_name
+from kubevip_k8s_testing._objects.status import bad_request
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from kubevip_k8s._resources import Resource
+    from kubevip_k8s import Resource
 
 _COMMA = re.compile(r",(?![^()]*\))")  # not those within "in (a, b)"
 _NAME = r"[A-Za-z0-9][A-Za-z0-9._/-]*"

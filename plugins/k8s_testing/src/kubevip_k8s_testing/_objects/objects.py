@@ -8,23 +8,23 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import evolve
 
-from kubevip_k8s._resources import NAMESPACES
-from kubevip_k8s.testing._objects.defaults import complete
-from kubevip_k8s.testing._objects.document import Document, mapping, metadata_of
-from kubevip_k8s.testing._objects.kinds import KINDS, full_name
-from kubevip_k8s.testing._objects.owners import record_owners
-from kubevip_k8s.testing._objects.patches import APPLY_PATCH, patched
-from kubevip_k8s.testing._objects.status import Refusal, bad_request
-from kubevip_k8s.testing._objects.store import Change, Key, Store
-from kubevip_k8s.testing._objects.validation import check, check_shape
+from kubevip_k8s import NAMESPACES
+from kubevip_k8s_testing._objects.defaults import complete
+from kubevip_k8s_testing._objects.document import Document, mapping, metadata_of
+from kubevip_k8s_testing._objects.kinds import KINDS, full_name
+from kubevip_k8s_testing._objects.owners import record_owners
+from kubevip_k8s_testing._objects.patches import APPLY_PATCH, patched
+from kubevip_k8s_testing._objects.status import Refusal, bad_request
+from kubevip_k8s_testing._objects.store import Change, Key, Store
+from kubevip_k8s_testing._objects.validation import check, check_shape
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from datetime import datetime
 
-    from kubevip_k8s._resources import Resource
-    from kubevip_k8s.testing._objects.kinds import Kind
-    from kubevip_k8s.testing._objects.requests import Request, Target
+    from kubevip_k8s import Resource
+    from kubevip_k8s_testing._objects.kinds import Kind
+    from kubevip_k8s_testing._objects.requests import Request, Target
 
 _KEPT = (
     "uid",

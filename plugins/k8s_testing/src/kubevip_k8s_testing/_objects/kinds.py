@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from attrs import frozen
 
-from kubevip_k8s._resources import (
+from kubevip_k8s import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
     ENDPOINTS,

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_k8s.testing._objects.status import bad_request, expired
+from kubevip_k8s_testing._objects.status import bad_request, expired
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from kubevip_k8s._resources import Resource
-    from kubevip_k8s.testing._objects.document import Document
-    from kubevip_k8s.testing._objects.selectors import Selection
+    from kubevip_k8s import Resource
+    from kubevip_k8s_testing._objects.document import Document
+    from kubevip_k8s_testing._objects.selectors import Selection
 
 _FIRST_VERSION = 100
 

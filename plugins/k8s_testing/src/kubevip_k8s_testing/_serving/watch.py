@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 from attrs import field, mutable
 
-from kubevip_k8s.testing._objects.document import Document
-from kubevip_k8s.testing._objects.status import Refusal
+from kubevip_k8s_testing._objects.document import Document
+from kubevip_k8s_testing._objects.status import Refusal
 
 if TYPE_CHECKING:
-    from kubevip_k8s.testing._objects.selectors import Selection
-    from kubevip_k8s.testing._objects.store import Change
+    from kubevip_k8s_testing._objects.selectors import Selection
+    from kubevip_k8s_testing._objects.store import Change
 
 
 @mutable(kw_only=True, eq=False)

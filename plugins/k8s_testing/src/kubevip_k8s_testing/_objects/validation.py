@@ -6,14 +6,14 @@ import ipaddress
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.testing._objects.document import Document, at, items, mapping
-from kubevip_k8s.testing._objects.kinds import full_name
-from kubevip_k8s.testing._objects.status import Refusal, bad_request
+from kubevip_k8s_testing._objects.document import Document, at, items, mapping
+from kubevip_k8s_testing._objects.kinds import full_name
+from kubevip_k8s_testing._objects.status import Refusal, bad_request
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from kubevip_k8s._resources import Resource
+    from kubevip_k8s import Resource
 
 _SUBDOMAIN = re.compile(r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*")
 _LABEL = re.compile(r"[a-z]([-a-z0-9]{0,61}[a-z0-9])?")

@@ -6,8 +6,8 @@ import ipaddress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip_k8s._resources import Resource
-    from kubevip_k8s.testing._objects.document import Document
+    from kubevip_k8s import Resource
+    from kubevip_k8s_testing._objects.document import Document
 
 _CLUSTER_ADDRESSES = ipaddress.ip_network("10.96.0.0/12")
 

@@ -10,18 +10,18 @@ from typing import TYPE_CHECKING, Protocol
 from anyio import Event, current_time, fail_after, move_on_after, sleep, sleep_forever
 from anyio.lowlevel import checkpoint
 
+from kubevip_k8s import BadAnswer, TimedOut, Unreachable, error_of_status
 from kubevip_k8s._api import JSON, NO_QUERY
-from kubevip_k8s._errors import BadAnswer, TimedOut, Unreachable, error_of_status
-from kubevip_k8s.testing._objects.document import Document
-from kubevip_k8s.testing._objects.requests import Request
-from kubevip_k8s.testing._objects.status import Refusal
-from kubevip_k8s.testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
+from kubevip_k8s_testing._objects.document import Document
+from kubevip_k8s_testing._objects.requests import Request
+from kubevip_k8s_testing._objects.status import Refusal
+from kubevip_k8s_testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping
 
-    from kubevip_k8s.testing._objects.requests import Answer
-    from kubevip_k8s.testing._serving.watch import Watch
+    from kubevip_k8s_testing._objects.requests import Answer
+    from kubevip_k8s_testing._serving.watch import Watch
 
 
 class Cluster(Protocol):

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip_k8s.testing._objects.document import Document
+    from kubevip_k8s_testing._objects.document import Document
 
 
 class Refusal(Exception):

@@ -23,11 +23,11 @@ from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSListener
 from attrs import frozen
 
-from kubevip_k8s._errors import Unreachable
-from kubevip_k8s.testing._objects.requests import Answer, Request
-from kubevip_k8s.testing._objects.status import Refusal, bad_request
-from kubevip_k8s.testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
-from kubevip_k8s.testing._serving.memory import Bell, Stream, thawed
+from kubevip_k8s import Unreachable
+from kubevip_k8s_testing._objects.requests import Answer, Request
+from kubevip_k8s_testing._objects.status import Refusal, bad_request
+from kubevip_k8s_testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
+from kubevip_k8s_testing._serving.memory import Bell, Stream, thawed
 
 if TYPE_CHECKING:
     import ssl
@@ -35,7 +35,7 @@ if TYPE_CHECKING:
 
     from anyio.abc import ByteStream
 
-    from kubevip_k8s.testing._cluster import FakeCluster
+    from kubevip_k8s_testing._cluster import FakeCluster
 
 _log = logging.getLogger("kubevip.k8s.testing")
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.testing._objects.kinds import KINDS, Kind
-from kubevip_k8s.testing._objects.requests import Answer
+from kubevip_k8s_testing._objects.kinds import KINDS, Kind
+from kubevip_k8s_testing._objects.requests import Answer
 
 if TYPE_CHECKING:
-    from kubevip_k8s.testing._objects.document import Document
-    from kubevip_k8s.testing._objects.requests import Request
+    from kubevip_k8s_testing._objects.document import Document
+    from kubevip_k8s_testing._objects.requests import Request
 
 #: The version whose behaviour is imitated: the one that the real server is tested in.
 VERSION = "v1.34.4"

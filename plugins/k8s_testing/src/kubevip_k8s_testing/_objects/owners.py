@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.testing._objects.document import mapping, metadata_of
+from kubevip_k8s_testing._objects.document import mapping, metadata_of
 
 if TYPE_CHECKING:
-    from kubevip_k8s.testing._objects.document import Document
+    from kubevip_k8s_testing._objects.document import Document
 
 
 def record_owners(document: Document, old: Document | None, manager: str) -> None:

@@ -13,24 +13,24 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip_k8s._resources import NAMESPACES
-from kubevip_k8s.testing._objects.document import Document, at, mapping
-from kubevip_k8s.testing._objects.objects import Objects
-from kubevip_k8s.testing._objects.rbac import ADMIN, ANONYMOUS, Deed, User, forbidden, is_permitted, service_account
-from kubevip_k8s.testing._objects.requests import Answer, Request, Target, target_of
-from kubevip_k8s.testing._objects.selectors import Selection
-from kubevip_k8s.testing._objects.status import Refusal, bad_request, expired
-from kubevip_k8s.testing._objects.store import Key, Store
-from kubevip_k8s.testing._serving.discovery import discovered
-from kubevip_k8s.testing._serving.faults import Fault, Rule
-from kubevip_k8s.testing._serving.memory import MemoryApi
-from kubevip_k8s.testing._serving.watch import Watch
+from kubevip_k8s import NAMESPACES
+from kubevip_k8s_testing._objects.document import Document, at, mapping
+from kubevip_k8s_testing._objects.objects import Objects
+from kubevip_k8s_testing._objects.rbac import ADMIN, ANONYMOUS, Deed, User, forbidden, is_permitted, service_account
+from kubevip_k8s_testing._objects.requests import Answer, Request, Target, target_of
+from kubevip_k8s_testing._objects.selectors import Selection
+from kubevip_k8s_testing._objects.status import Refusal, bad_request, expired
+from kubevip_k8s_testing._objects.store import Key, Store
+from kubevip_k8s_testing._serving.discovery import discovered
+from kubevip_k8s_testing._serving.faults import Fault, Rule
+from kubevip_k8s_testing._serving.memory import MemoryApi
+from kubevip_k8s_testing._serving.watch import Watch
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from kubevip_k8s._resources import Resource
-    from kubevip_k8s.testing._objects.store import Backup, Change
+    from kubevip_k8s import Resource
+    from kubevip_k8s_testing._objects.store import Backup, Change
 
 #: How long the server lets a watch live that does not say: between 30 and 60 minutes; the shortest of it.
 _WATCH_SECONDS = 1800.0

@@ -9,8 +9,8 @@ from __future__ import annotations
 import copy
 from typing import Any, cast
 
-from kubevip_k8s.testing._objects.document import Document, items, mapping
-from kubevip_k8s.testing._objects.status import Refusal, bad_request, unprocessable
+from kubevip_k8s_testing._objects.document import Document, items, mapping
+from kubevip_k8s_testing._objects.status import Refusal, bad_request, unprocessable
 
 JSON_PATCH = "application/json-patch+json"
 MERGE_PATCH = "application/merge-patch+json"

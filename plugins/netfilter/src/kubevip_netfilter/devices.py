@@ -1,0 +1,207 @@
+"""Reads devices, addresses and default routes through rtnetlink, and decodes its events. Standard library only.
+
+No library is used, for speed: each renewal of each address comes back as an event. The kernel's lists consist of the
+same messages. RFC 3549; numbers from include/uapi/linux/rtnetlink.h, if_addr.h and if_link.h.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from contextlib import closing
+from ipaddress import IPv4Address, IPv6Address
+from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_netfilter.netlink import (
+    DUMP,
+    INTERRUPTED,
+    REQUEST,
+    Message,
+    answers,
+    attribute,
+    attributes_of,
+    each_attribute,
+    message,
+    messages,
+    open_socket,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
+NETLINK_ROUTE = 0
+NEWLINK, DELLINK, GETLINK, NEWADDR, DELADDR, GETADDR, NEWROUTE, GETROUTE = 16, 17, 18, 20, 21, 22, 24, 26
+
+_ADDRESS, _LOCAL, _FLAGS, _PROTO, _PERMANENT = 1, 2, 8, 11, 0x80
+_LINK_ADDRESS, _LINK_NAME, _LINK_MASTER, _LINK_INFO, _INFO_KIND = 1, 3, 10, 18, 1
+_LINK_PROPERTIES, _OTHER_NAME = 52, 53
+_LINK_FILTER, _SKIP_STATISTICS = 29, 0x8
+
+_ROUTE_DEVICE, _ROUTE_PRIORITY, _ROUTE_PATHS, _ROUTE_TABLE = 4, 6, 9, 15
+_MAIN_TABLE, _UNICAST = 254, 1
+_TRIES = 5  # of a list that changed while it was read
+
+
+class AddressEvent(NamedTuple):
+    """An address that came, changed or went. `ifindex` numbers the device."""
+
+    ifindex: int
+    address: IPv4Address | IPv6Address
+    prefix_length: int
+    is_gone: bool
+    is_permanent: bool
+    protocol: int
+
+
+class LinkEvent(NamedTuple):
+    """A device that came, changed or went. `flags` are IFF_*, `hardware_type` is ARPHRD_*, `kind` is "bridge"...
+
+    `other_names` are those that udev gives it (ip-link(8), altname).
+    """
+
+    ifindex: int
+    name: str
+    flags: int
+    hardware_type: int
+    hardware_address: bytes
+    master: int
+    kind: str
+    is_gone: bool
+    other_names: tuple[str, ...] = ()
+
+
+class DefaultRoute(NamedTuple):
+    """A default route of the main table: its priority, of which the least wins, and the number of its device."""
+
+    priority: int
+    ifindex: int
+
+
+def read_devices() -> tuple[tuple[LinkEvent, ...], tuple[AddressEvent, ...]]:
+    """Read all devices and addresses; blocks for some milliseconds.
+
+    :raises OSError: where netlink does not work.
+    """
+    with closing(open_socket(NETLINK_ROUTE)) as opened:
+        links = _dump(opened, GETLINK, bytes(16) + attribute(_LINK_FILTER, struct.pack("=I", _SKIP_STATISTICS)))
+        addresses = _dump(opened, GETADDR, bytes(8))
+    return (
+        tuple(event for event in _events(links) if isinstance(event, LinkEvent)),
+        tuple(event for event in _events(addresses) if isinstance(event, AddressEvent)),
+    )
+
+
+def read_default_devices() -> tuple[str, str]:
+    """Return the devices of the default routes of IPv4 and IPv6; "" for none.
+
+    :raises OSError: where netlink does not work.
+    """
+    names: list[str] = []
+    with closing(open_socket(NETLINK_ROUTE)) as opened:
+        for family in (socket.AF_INET, socket.AF_INET6):
+            listed = _dump(opened, GETROUTE, bytes((family,)) + bytes(11))
+            # A kernel without IPv6 lists the routes of all its families instead.
+            best = min(default_routes(it for it in listed if it.body[0] == family), default=None)
+            try:
+                names.append(socket.if_indextoname(best.ifindex) if best is not None else "")
+            except OSError:  # gone meanwhile
+                names.append("")
+    return names[0], names[1]
+
+
+def _dump(opened: socket.socket, kind: int, body: bytes) -> list[Message]:
+    """Ask for a list, and ask again when the list changed meanwhile."""
+    listed: list[Message] = []
+    for sequence in range(1, _TRIES + 1):
+        opened.send(message(kind, REQUEST | DUMP, sequence, body))
+        listed = list(answers(opened, sequence))
+        if not any(answer.flags & INTERRUPTED for answer in listed):
+            break
+    return listed  # at worst with a gap: each change has an event as well
+
+
+def on_link(address: IPv4Address | IPv6Address, index: int) -> IPv4Address | IPv6Address:
+    """Return a link-local IPv6 address with the index of its device as scope, any other address as it is.
+
+    The same link-local address on two devices is two addresses (RFC 4007 6).
+    """
+    packed = address.packed
+    if len(packed) == 4 or packed[0] != 0xFE or packed[1] & 0xC0 != 0x80:
+        return address
+    return IPv6Address(f"{IPv6Address(packed)}%{index}")
+
+
+def events(data: bytes) -> Iterator[AddressEvent | LinkEvent]:
+    """Decode the kernel's events of links and addresses; skip truncated messages and other kinds."""
+    return _events(messages(data))
+
+
+def _events(received: Iterable[Message]) -> Iterator[AddressEvent | LinkEvent]:
+    for kind, _, body, _ in received:
+        event: AddressEvent | LinkEvent | None = None
+        if kind in (NEWADDR, DELADDR):
+            event = _address_event(body, is_gone=kind == DELADDR)
+        elif kind in (NEWLINK, DELLINK):
+            event = _link_event(body, is_gone=kind == DELLINK)
+        if event is not None:
+            yield event
+
+
+def default_routes(listed: Iterable[Message]) -> Iterator[DefaultRoute]:
+    """Decode a list of routes: the default ones of the main table that lead to a device."""
+    for answer in listed:
+        if answer.kind != NEWROUTE or len(answer.body) < 12 or answer.body[1]:  # it has a prefix
+            continue
+        _, _, _, _, table, _, _, kind, _ = struct.unpack_from("=BBBBBBBBI", answer.body)
+        found = attributes_of(answer.body, 12)
+        number = _number(found.get(_ROUTE_TABLE))  # the header has room for small ones only
+        if kind != _UNICAST or (table if number is None else number) != _MAIN_TABLE:
+            continue
+        device = _number(found.get(_ROUTE_DEVICE))
+        if device is None and len(paths := found.get(_ROUTE_PATHS, b"")) >= 8:
+            (device,) = struct.unpack_from("=i", paths, 4)  # struct rtnexthop: the first of several
+        if device:
+            yield DefaultRoute(_number(found.get(_ROUTE_PRIORITY)) or 0, device)
+
+
+def _number(data: bytes | None) -> int | None:
+    return int(struct.unpack("=I", data)[0]) if data is not None and len(data) == 4 else None
+
+
+def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
+    if len(body) < 8:
+        return None
+    family, prefix_length, flags, _, index = struct.unpack_from("=BBBBi", body)
+    found = attributes_of(body, 8)
+    packed = found.get(_LOCAL, found.get(_ADDRESS, b""))
+    address: IPv4Address | IPv6Address
+    if family == socket.AF_INET and len(packed) == 4:
+        address = IPv4Address(packed)
+    elif family == socket.AF_INET6 and len(packed) == 16:
+        address = on_link(IPv6Address(packed), index)
+    else:
+        return None
+    flags = flags if (wide := _number(found.get(_FLAGS))) is None else wide
+    protocol = found.get(_PROTO, b"\0")
+    return AddressEvent(
+        index, address, prefix_length, is_gone, bool(flags & _PERMANENT), protocol[0] if protocol else 0
+    )
+
+
+def _link_event(body: bytes, *, is_gone: bool) -> LinkEvent | None:
+    if len(body) < 16:
+        return None
+    family, _, hardware_type, index, flags, _ = struct.unpack_from("=BBHiII", body)
+    if family != 0:  # a bridge speaking of its port: not the device itself
+        return None
+    found = attributes_of(body, 16)
+    name = _text(found.get(_LINK_NAME, b""))
+    kind = _text(attributes_of(found.get(_LINK_INFO, b""), 0).get(_INFO_KIND, b""))
+    master = _number(found.get(_LINK_MASTER)) or 0
+    listed = each_attribute(found.get(_LINK_PROPERTIES, b""), 0)
+    others = tuple(_text(data) for number, data in listed if number == _OTHER_NAME)
+    return LinkEvent(index, name, flags, hardware_type, found.get(_LINK_ADDRESS, b""), master, kind, is_gone, others)
+
+
+def _text(data: bytes) -> str:
+    return data.split(b"\0")[0].decode(errors="replace")
