@@ -29,7 +29,7 @@ async def open_cloud_provider(config: CloudProviderConfig, host: Host) -> AsyncG
 
 
 def describe_cloud_provider(config: CloudProviderConfig, outlook: Outlook) -> Description:
-    """Say where the pools are."""
+    """Name the ConfigMaps of the pools."""
     where = f"the pools in ConfigMap {config.pool_names}"
     return Description(lines=(f"gives Services of type LoadBalancer addresses from {where}",))
 
@@ -90,7 +90,7 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
-    """Provide what runs the agent without a file."""
+    """Provide the source that runs the agent without a file."""
     yield STAND_IN
 
 

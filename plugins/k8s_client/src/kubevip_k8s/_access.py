@@ -67,5 +67,5 @@ class SupportsCredentials(Protocol):
 
     @property
     def credentials(self) -> Credentials | None:
-        """Those in use now; None before they were read."""
+        """The credentials in use now; None before they were read."""
         ...

@@ -24,7 +24,7 @@ STRATEGIC_MERGE_PATCH = "application/strategic-merge-patch+json"
 
 @runtime_checkable
 class CountsAnswers(Protocol):
-    """An API connection that counts how many requests got each HTTP status, "none" for those without an answer."""
+    """An API connection that counts its requests by HTTP status; "none" stands for no answer."""
 
     answers: Counter[str]
 

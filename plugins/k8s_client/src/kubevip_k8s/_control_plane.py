@@ -44,7 +44,9 @@ def own_server(
     server: str | None = None,
     tls_server_name: str | None = None,
 ) -> tuple[Access, ...]:
-    """Return whom this node may be at its own API server, best first. A kubeconfig that somebody names is the only one.
+    """Return the logins that this node may use at its own API server, best first.
+
+    A kubeconfig that somebody names is the only one.
 
     kubeadm from 1.29 on gives `admin.conf` its rights at the end of its first run only, and `super-admin.conf` to the
     first node to have some until then. `server` and `tls_server_name`: where it is not `SERVER`, or not so called.
@@ -149,13 +151,13 @@ class _ControlPlaneApi:
 
     @property
     def credentials(self) -> Credentials | None:
-        """Return those of the best that has some."""
+        """Return the credentials of the best login that has some."""
         known = (self._apis[position] for position in self._order())
         found = (api.credentials for api in known if isinstance(api, SupportsCredentials))
         return next((credentials for credentials in found if credentials is not None), None)
 
     def _order(self) -> list[int]:
-        """Return the positions, best first; those that were refused lately come last."""
+        """Return the positions of the logins, best first; lately refused logins come last."""
         now = current_time()
         lately = {at for at, when in self._refused_at.items() if now - when < REFUSED_SECONDS}
         return sorted(range(len(self._apis)), key=lambda position: position in lately)
@@ -166,7 +168,7 @@ class _ControlPlaneApi:
 
 
 def _told(failures: Sequence[ApiError]) -> ApiError:
-    """Return what to raise: a refusal says more than that there is no file."""
+    """Return the error to raise: a refusal says more than a missing file."""
     refusal = next((error for error in failures if isinstance(error, Forbidden)), None)
     if refusal is not None:
         return refusal

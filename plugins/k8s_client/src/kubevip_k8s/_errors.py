@@ -18,11 +18,11 @@ class ApiError(KubevipError):
 
 
 class NoAccess(ApiError):
-    """It is not known where the API is or who we are there: a kubeconfig or a token is missing or broken."""
+    """The API's address or the credentials are unknown: a kubeconfig or a token is missing or broken."""
 
 
 class Unreachable(ApiError):
-    """Nobody answered: refused, reset, no such name, or a certificate that is not trusted."""
+    """No server answered: refused, reset, no such name, or a certificate that is not trusted."""
 
 
 class TimedOut(Unreachable):
@@ -77,13 +77,13 @@ class Invalid(Refused):
 
 
 class TooManyRequests(Refused):
-    """429: come back later; `retry_after_seconds` is what the server asked for, None if it did not say."""
+    """429: come back later; `retry_after_seconds` is the server's Retry-After, None if it sent none."""
 
     retry_after_seconds: float | None = None
 
 
 class ServerError(Refused):
-    """5xx: the server, or what stands between, failed. It may have been carried out."""
+    """5xx: the server or a proxy failed. It may have been carried out."""
 
 
 _BY_STATUS: Mapping[int, type[Refused]] = {
@@ -99,7 +99,7 @@ _BY_STATUS: Mapping[int, type[Refused]] = {
 
 
 def error_of_status(status: int, answer: object, retry_after_seconds: float | None = None) -> Refused:
-    """Return the error for HTTP's `status` and the decoded answer, a Status object or anything else."""
+    """Return the error for HTTP's `status` and the decoded body, which may be a Status object."""
     reason, message = "", ""
     if body := as_mapping(answer):
         reason, message = as_text(body.get("reason")), as_text(body.get("message"))

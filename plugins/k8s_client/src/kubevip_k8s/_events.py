@@ -1,4 +1,4 @@
-"""Makes Kubernetes Events, which tell the user of an object what happened to it (`kubectl describe`).
+"""Makes Kubernetes Events, which show users the history of an object (`kubectl describe`).
 
 Pure. All nodes see the same problem of an object. The name of an Event is made of what it says, so whoever comes second
 is told that it is there already, and there is one.
@@ -31,7 +31,7 @@ MOST_REMEMBERED, REMEMBERED_SECONDS = 10_000, 3600.0
 
 @frozen(kw_only=True)
 class Notice:
-    """Something to tell about an object: `reason` is one CamelCase word, `note` a sentence.
+    """The content of an Event about an object: `reason` is one CamelCase word, `note` a sentence.
 
     `when` tells one time from the next where the same happens again, such as an address that comes back to a node.
     """
@@ -69,7 +69,7 @@ def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObj
 
 
 def identity_of(found: JsonObject) -> tuple[str, str, str]:
-    """Return namespace, name and uid of an object, "" for what it lacks."""
+    """Return namespace, name and uid of an object, "" for a missing field."""
     metadata = as_mapping(found.get("metadata"))
     namespace, name, uid = (as_text(metadata.get(key)) for key in ("namespace", "name", "uid"))
     return namespace, name, uid
@@ -77,7 +77,7 @@ def identity_of(found: JsonObject) -> tuple[str, str, str]:
 
 @define
 class _Bucket:
-    """A token bucket, as large and as quick as those of `shares` namespaces."""
+    """A token bucket with the size and rate of `shares` namespaces."""
 
     shares: int = 1
     tokens: float = math.inf
@@ -97,10 +97,10 @@ class EventLimit:
         self._all = _Bucket(SHARES)
         self._namespaces: dict[str, _Bucket] = {}
         self.dropped = 0
-        """How many were not told because there were too many."""
+        """The number of Events that the rate limit dropped."""
 
     def permits(self, notice: Notice, now: float) -> bool:
-        """Take note of `said` at `now` (seconds); return whether it is to be told."""
+        """Record a notice at `now` (seconds); return whether it is to be sent."""
         namespace, name, uid = identity_of(notice.about)
         key = (uid or f"{namespace}/{name}", notice.reason, notice.note, notice.when)
         if now - self._said.get(key, -math.inf) < REMEMBERED_SECONDS:

@@ -17,7 +17,7 @@ class SupportsRecovery(Protocol):
     """An `Api` that knows when its server answers again."""
 
     async def recovered(self) -> None:
-        """Return when the server has answered somebody after it had not answered somebody; never for what is now."""
+        """Return when the server next answers any request after it had failed to answer one."""
         ...
 
 
@@ -43,7 +43,7 @@ _known: WeakValueDictionary[str, Reachability] = WeakValueDictionary()
 
 
 def reachability_of(server: str) -> Reachability:
-    """Return what is known of a server, by its address; the same object for all who ask while anybody has it."""
+    """Return the reachability of a server, by its address; all clients of that server share the object."""
     found = _known.get(server)
     if found is None:
         found = _known[server] = Reachability()

@@ -19,7 +19,7 @@ class Resource:
 
     @property
     def api_version(self) -> str:
-        """The `apiVersion` of its objects: "v1", "coordination.k8s.io/v1"."""
+        """The `apiVersion` of the resource's objects: "v1", "coordination.k8s.io/v1"."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str = "") -> str:

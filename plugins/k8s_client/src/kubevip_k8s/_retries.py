@@ -28,7 +28,7 @@ _GENERAL_STATUSES = (401, 429, 502, 503, 504)
 
 
 def may_concern_one_object(error: ApiError) -> bool:
-    """Say whether writes of other objects may succeed after `error`.
+    """Return whether writes of other objects may succeed after `error`.
 
     etcd refuses a large object with 500, and an admission webhook may refuse with any status, or hang.
     """

@@ -75,7 +75,7 @@ class ApiOptions:
     """A file of kubectl's format; default: the one that `--kubeconfig` or KUBECONFIG names, else the service account of
     the Pod."""
     context: str | None = None
-    """One of its contexts; default: its current one."""
+    """A context of the kubeconfig; default: its current one."""
     server: str | None = field(default=None, validator=_check_server)
     """URL of the API, in the place of the kubeconfig's. An election never asks at the virtual IP that it is about."""
     tls_server_name: str | None = None
@@ -112,7 +112,7 @@ class PoolOptions(ApiOptions):
     namespace: str = field(default="kube-system", validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
-    """Their names. All that are there count; of a key that is in several, that of the first."""
+    """The names of the ConfigMaps. All that are there count; of a key that is in several, that of the first."""
 
     @property
     def pool_keys(self) -> dict[str, object]:

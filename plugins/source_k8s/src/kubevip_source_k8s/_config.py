@@ -36,7 +36,7 @@ class Balance(enum.Enum):
 
 
 class EndpointsFrom(enum.Enum):
-    """Which objects tell the endpoints of a Service."""
+    """The kind of object that lists the endpoints of a Service."""
 
     SLICES = "slices"
     ENDPOINTS = "endpoints"
@@ -86,7 +86,7 @@ class K8sSourceConfig(ApiOptions):
     """kube-proxy (default for services): the virtual IP alone, the cluster's own rules balance. kubevip (always for
     configmap): listeners on the virtual IP that lead to the ready endpoints."""
     proxy: str = ""
-    """The proxy of those listeners; default: the one named like the protocol, tcp or udp."""
+    """The proxy of kubevip's listeners; default: the one named like the protocol, tcp or udp."""
     load_balancer_class: str = KUBE_VIP_CLASS
     """The `loadBalancerClass` of Services that are meant for this source."""
     only_class: bool = False
@@ -102,7 +102,7 @@ class K8sSourceConfig(ApiOptions):
     group: str | None = None
     """The group of the configuration that holds the addresses. Default: one of the source's own, "services"."""
     election: str | None = None
-    """The election of that group, and of those that Services of the policy Local have each. Default: a Lease of the
+    """The election of `group`, and of the group that each Service of the policy Local has. Default: a Lease of the
     source's own; with `group`, the election that the group has."""
     lease: str | None = field(default=None, validator=_check_lease)
     """NAMESPACE/NAME of the source's own Lease. Default: kube-system/plndr-svcs-lock for services,
@@ -123,7 +123,7 @@ class K8sSourceConfig(ApiOptions):
     write_status: bool = True
     """Whether the holder writes the addresses into the status of the Services."""
     events: bool = True
-    """Whether what happens to an object is told in Events."""
+    """Whether an object's outcome is reported in Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)
 
     def __attrs_post_init__(self) -> None:

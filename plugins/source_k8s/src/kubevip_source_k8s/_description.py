@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def describe(config: K8sSourceConfig) -> Description:
-    """Say what would be read, and who would hold its addresses; a missing kubeconfig is at its place in the section."""
+    """Describe the objects to read and the holder of their addresses; warn of a missing kubeconfig."""
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():
         message = f"{config.kubeconfig} is not there"
@@ -33,7 +33,7 @@ def describe(config: K8sSourceConfig) -> Description:
 
 
 def foresee(config: K8sSourceConfig) -> Desired:
-    """Return an address, and a listener where kubevip balances, that stand for those of everything that is read."""
+    """Return a sample address, with a listener where kubevip balances, that stands for all objects to be read."""
     terms = terms_of(config, node="")
     vip = VirtualIP(
         name="of everything that is read",

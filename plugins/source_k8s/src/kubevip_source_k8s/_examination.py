@@ -24,7 +24,7 @@ ANSWER_SECONDS = 5.0
 
 
 def _judge_ipvs() -> Finding:
-    """Say whether kube-proxy keeps this node from answering ARP for the addresses on its device."""
+    """Judge whether kube-proxy keeps this node from answering ARP for the addresses on its device."""
     if ARP_IGNORE.read_text().strip() in ("1", "2", "8"):  # ip-sysctl.rst: no answer for another device's address
         return Finding(fact="kube-proxy runs in the mode ipvs, with strictARP")
     return Finding(

@@ -34,7 +34,7 @@ async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[Config
 
 
 def describe_k8s(config: K8sSourceConfig, outlook: Outlook) -> Description:
-    """Say what would be read, and who would hold its addresses."""
+    """Describe the objects to read, and the holder of their addresses."""
     from kubevip_source_k8s._description import describe
 
     return describe(config)
@@ -50,7 +50,7 @@ async def examine_k8s(config: K8sSourceConfig, outlook: Outlook) -> Sequence[Fin
 
 
 def foresee_k8s(config: K8sSourceConfig) -> Desired:
-    """Return what everything that is read will have in common."""
+    """Return the instances and groups that all objects to be read will have in common."""
     from kubevip_source_k8s._description import foresee
 
     return foresee(config)

@@ -62,7 +62,7 @@ class Allocator:
         self.holdings = Holdings()
         self.waiting = Waiting()
         self.problems: dict[Key, str] = {}
-        """Why Services have not what they want."""
+        """The reason for each Service that lacks a requested address."""
         self.has_news = False
         """Whether new addresses have to be reserved first; the caller resets it once it has reserved them."""
         self._claims: dict[Key, Claim] = {}
@@ -97,7 +97,7 @@ class Allocator:
     # Changes in the cluster
 
     def set_pools(self, pools: Pools) -> None:
-        """Take over the pools; Services keep their addresses."""
+        """Set the pools; Services keep their addresses."""
         if pools == self.pools:
             return
         self.pools = pools
@@ -106,7 +106,7 @@ class Allocator:
         self._mark_all()
 
     def set_node(self, name: str, addresses: Iterable[IPAddress]) -> None:
-        """Take over the addresses that a node has itself; none: it is gone. No Service gets one of them."""
+        """Set the addresses that a node has itself; none: it is gone. No Service gets one of them."""
         before, now = self._nodes.pop(name, _NONE), frozenset(addresses)
         if now:
             self._nodes[name] = now
@@ -131,7 +131,7 @@ class Allocator:
         return bool(over)
 
     def set_claim(self, key: Key, claim: Claim | None) -> None:
-        """Take over what a Service says now; None: it is gone."""
+        """Set the current claim of a Service; None: it is gone."""
         before, had = self._claims.get(key), self._has(key)
         if before is not None and (claim is None or before.uid != claim.uid):
             self._reserved.pop(key, None)
@@ -314,7 +314,7 @@ class Allocator:
         return ""
 
     def _complete(self, claim: Claim, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
-        """Add an address of each family that is missing; return what the Service has then, and what it lacks."""
+        """Add an address of each missing family; return the Service's addresses, and the reason if one is lacking."""
         pool, found, lack = self.pools.pool_of(claim.key[0]), list(current), ""
         for version in self._missing(claim, current, pool):
             if pool is None:
@@ -358,6 +358,6 @@ def _why_none(pool: Pool, version: int) -> str:
 
 
 def _ranges(pool: Pool) -> str:
-    """Name what Services may have of a pool; of many ranges the first."""
+    """Name the usable ranges of a pool; of many ranges the first."""
     shown = ", ".join(map(str, pool.usable[:3])) or "nothing that could be read"
     return f"{shown} and {len(pool.usable) - 3} more" if len(pool.usable) > 3 else shown

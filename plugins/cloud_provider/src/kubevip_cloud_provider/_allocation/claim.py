@@ -1,4 +1,4 @@
-"""Reads what a Service asks for, and what it was given before.
+"""Reads the addresses that a Service asks for, and the addresses that it was given before.
 
 The addresses of a Service stand in a condition of its status, "kubevip.io/Allocated". A user who may write Services can
 ask for any address in the annotation or the specification, but cannot write the status: an address in the status was
@@ -41,7 +41,7 @@ Port = tuple[str, int]
 
 @frozen(kw_only=True)
 class Rules:
-    """Which Services are ours: those of the class, and those without one unless `only_class`."""
+    """The Services that are ours: each of the class, and each without a class unless `only_class`."""
 
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
     only_class: bool = False
@@ -92,12 +92,12 @@ class Claim:
 
     @property
     def is_served(self) -> bool:
-        """Whether it wants addresses from us, now."""
+        """Whether the Service wants addresses from us, now."""
         return self.is_ours and not self.is_deleted
 
     @property
     def current(self) -> tuple[IPAddress, ...]:
-        """The addresses that its status gives it."""
+        """The addresses in the Service's status."""
         return self.given or self.inherited
 
     @property
@@ -117,7 +117,7 @@ class Claim:
 
 
 def read_claim(service: JsonObject, rules: Rules) -> Claim:
-    """Return what is kept of a Service, whatever its type."""
+    """Return the kept fields of a Service of any type."""
     metadata, spec, status = (as_mapping(service.get(part)) for part in ("metadata", "spec", "status"))
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
@@ -161,7 +161,7 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
 
 
 def show_addresses(addresses: tuple[IPAddress, ...]) -> str:
-    """Write addresses as they stand in the annotation and in the condition."""
+    """Join addresses in the form of the annotation and the condition."""
     return ",".join(map(str, addresses))
 
 
@@ -179,7 +179,7 @@ def _ports(spec: JsonObject) -> Iterator[Port]:
 
 
 def _is_written(metadata: JsonObject, *path: str) -> bool:
-    """Say whether kubevip wrote the field at `path`, and nobody else has set it since."""
+    """Return whether kubevip wrote the field at `path`, and no other manager has set it since."""
     managers: set[object] = set()
     for entry in map(as_mapping, as_sequence(metadata.get("managedFields"))):
         fields = as_mapping(entry.get("fieldsV1"))
@@ -191,7 +191,7 @@ def _is_written(metadata: JsonObject, *path: str) -> bool:
 
 
 def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
-    """Return the addresses that a user asks for, none if the Service has them; and what is wrong with the request."""
+    """Return the addresses that a user asks for, none if the Service has them; and the request's problem."""
     parts = [part.strip() for part in text.split(",") if part.strip()]
     too_many = f"{where}: expected at most one IPv4 and one IPv6 address, got {len(parts)}"
     if len(parts) > MOST_ADDRESSES:

@@ -46,7 +46,7 @@ def addresses_in(config_map: JsonObject) -> dict[str, tuple[IPAddress, ...]]:
 
 
 def entries_text(config_map: JsonObject, given: Iterable[tuple[Claim, tuple[IPAddress, ...]]]) -> str | None:
-    """Return what the key should say; None: it says so, or there is nothing to say.
+    """Return the new text of the key; None: the key is up to date, or there are no entries.
 
     Entries without a uid are no cloud provider's, but written by hand: they stay, in front.
 

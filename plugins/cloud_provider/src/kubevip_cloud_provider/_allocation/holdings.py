@@ -1,4 +1,4 @@
-"""Knows who has which address, and whether a Service may join them."""
+"""Records the users of each address, and decides whether a Service may share it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MOST_LOOKED_AT = 8
 
 
 class Holdings:
-    """The Services that have an address, and whatever else uses it: a node, another load balancer.
+    """The users of addresses: Services, nodes, and other load balancers.
 
     `space` knows which addresses of the pools are free. Any user may write any address into `externalIPs`, so such an
     address is only the last choice of its pool.
@@ -37,17 +37,17 @@ class Holdings:
         self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
 
     def set_space(self, space: Space) -> None:
-        """Take over other pools; taken addresses stay taken."""
+        """Set other pools; taken addresses stay taken."""
         self.space = space
         for address in {*self.taken(), *self._external}:
             space.take_address(address)
 
     def taken(self) -> Iterable[IPAddress]:
-        """Return every address that anything has."""
+        """Return every address in use."""
         return self._services.keys() | self._others.keys()
 
     def others(self) -> Iterator[tuple[IPAddress, str]]:
-        """Yield the addresses that something else uses, and what: "node n1"."""
+        """Yield the addresses that no Service of ours uses, each with its user: "node n1"."""
         for address, users in self._others.items():
             yield address, next(iter(users))
 
@@ -81,13 +81,13 @@ class Holdings:
             self._release(address)
 
     def add_other(self, address: IPAddress, user: str) -> None:
-        """Note that something else uses an address: "node n1"."""
+        """Note another user of an address than our Services: "node n1"."""
         if not self._is_taken(address):
             self.space.take_address(address)
         self._others.setdefault(address, {})[user] = None
 
     def remove_other(self, address: IPAddress, user: str) -> None:
-        """Note that it does not any more."""
+        """Note that the other user has left the address."""
         users = self._others[address]
         del users[user]
         if not users:
@@ -101,7 +101,7 @@ class Holdings:
         self._external[address] += 1
 
     def remove_external(self, address: IPAddress) -> None:
-        """Note that it has not any more."""
+        """Note that a Service no longer has an address among its `externalIPs`."""
         self._external[address] -= 1
         if not self._external[address]:
             del self._external[address]
@@ -115,7 +115,7 @@ class Holdings:
         return next((it for it in spare if it.version == version and any(it in each for each in pool.usable)), None)
 
     def other_user(self, address: IPAddress) -> str:
-        """Return what uses an address besides the Services that have it, such as "node n1"; "" if nothing does."""
+        """Return a user of an address besides our Services, such as "node n1"; "" if there is none."""
         return next(iter(self._others.get(address, ())), "")
 
     def _is_taken(self, address: IPAddress) -> bool:

@@ -29,11 +29,11 @@ class FreeNumbers:
         self._listed: set[int] = set()  # those in the heap, each once
 
     def __contains__(self, number: int) -> bool:
-        """Say whether a number is taken."""
+        """Return whether a number is taken."""
         return number in self._taken
 
     def take_number(self, number: int) -> None:
-        """Take a number, which is free."""
+        """Mark a free number as taken."""
         self._taken.add(number)
 
     def give_back(self, number: int) -> None:

@@ -1,4 +1,4 @@
-"""Sums up the pools: how much of each is in use, and by whom. Pure."""
+"""Sums up the pools: how much of each is in use, and by which Services. Pure."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Use:
 
 @frozen(kw_only=True)
 class PoolUse:
-    """A pool and what of it is in use. `taken` counts what nodes and others have, too."""
+    """A pool and its addresses in use. `taken` counts what nodes and others have, too."""
 
     pool: Pool
     size: int
@@ -64,7 +64,7 @@ class Overview:
 
 
 def overview(allocator: Allocator) -> Overview:
-    """Sum up what the allocator was told; then let it decide, to see what would change."""
+    """Sum up the allocator's state; then let it decide, to see which addresses would change."""
     pools = allocator.pools.pools
     uses: dict[str, list[Use]] = {key: [] for key in pools}
     outside: list[Use] = []

@@ -24,12 +24,12 @@ Ranges = tuple["AddressRange", ...]
 
 
 def _ends_like_a_subnet(number: int) -> bool:
-    """Say whether an IPv4 address ends in .0 or .255, which some equipment refuses; only who asks for it gets it."""
+    """Return whether an IPv4 address ends in .0 or .255, which some equipment refuses; it is given on request only."""
     return abs(number) & 0xFF in (0, 0xFF)
 
 
 def _is_of_all_routers(number: int) -> bool:
-    """Say whether an IPv6 address ends in 64 zeros: each router of its subnet has it as well (RFC 4291 2.6.1)."""
+    """Return whether an IPv6 address ends in 64 zeros: each router of its subnet has it as well (RFC 4291 2.6.1)."""
     return abs(number) & (2**64 - 1) == 0
 
 
@@ -95,7 +95,7 @@ class Space:
         return self._stretches[address.version][at] if at >= 0 else None
 
     def take_address(self, address: IPAddress) -> None:
-        """Take an address, which is free; one that is in no pool is nobody's concern here."""
+        """Mark a free address as taken; an address outside all pools is ignored."""
         if (stretch := self._of(address)) is not None:
             stretch.numbers.take_number(self._sign * int(address))
 

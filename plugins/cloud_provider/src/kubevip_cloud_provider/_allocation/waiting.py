@@ -17,7 +17,10 @@ Goal = tuple[str, int]
 
 
 class Waiting:
-    """Services by what they wait for. One that waits for several things is woken by the first."""
+    """The waiting Services, by the address or pool that they wait for.
+
+    One that waits for several things is woken by the first.
+    """
 
     def __init__(self) -> None:
         self._queues: dict[Goal, list[tuple[tuple[str, Key], Key]]] = {}
@@ -53,7 +56,7 @@ class Waiting:
                 del self._for_address[address]
 
     def waiting_for(self, address: IPAddress) -> tuple[Key, ...]:
-        """Return who asked for an address."""
+        """Return the Services that asked for an address."""
         return tuple(self._for_address.get(address, ()))
 
     def waiting_in(self, namespace: str) -> Iterator[Key]:

@@ -1,1 +1,1 @@
-"""Follows the cluster, and writes what was decided."""
+"""Follows the cluster, and writes the allocator's decisions."""

@@ -40,7 +40,7 @@ HEALTH_SECONDS = 1.0
 
 
 class CloudProvider:
-    """Gives Services their addresses while it runs. Any number may run at once; one alone has less to do.
+    """Gives Services their addresses. Any number may run at once; one alone has less to do.
 
     :param node: the node that reports.
     """
@@ -63,7 +63,7 @@ class CloudProvider:
         return self._failure or (self._view.problem if self._view is not None else "")
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows of it."""
+        """Return the agent's fields for `kubevip status`."""
         allocator = self._allocator
         return {
             "pools": len(allocator.pools.pools),
@@ -93,7 +93,7 @@ class CloudProvider:
                 await sleep(FIRST_PAUSE_SECONDS * self._rng.random())
 
     async def _serve(self, allocator: Allocator) -> str:
-        """Give addresses until somebody else has done so; return what happened."""
+        """Give addresses until another cloud provider has done so; return the reason."""
         view = self._view = View(self._api, self._config, allocator, self._rng)
         lists = Lists(self._api, view, allocator)
         self._retries, self._postponed = Retries(self._rng), {}
@@ -110,7 +110,7 @@ class CloudProvider:
         return why
 
     async def _give(self, view: View, lists: Lists, allocator: Allocator) -> None:
-        """Decide and write whenever something has changed.
+        """Decide and write after each change.
 
         :raises Overtaken: somebody else gives addresses, too.
         """
@@ -135,7 +135,7 @@ class CloudProvider:
                     backoff.reset()
 
     async def _write(self, outcomes: list[Outcome], lists: Lists) -> None:
-        """Write what was decided. A Service that the server refuses is left to the retries.
+        """Write the outcomes. A Service that the server refuses is left to the retries.
 
         :raises ApiError: the server fails for all; some may be written.
         """
@@ -200,7 +200,7 @@ class CloudProvider:
         self._failure = str(error) if error is not None else ""
 
     async def _report(self, report: Callable[[Health], None]) -> None:
-        """Report how it does when that changes, and say what is wrong with the pools."""
+        """Report each change of the agent's health, and log new problems of the pools."""
         told, problems = Health(), frozenset[str]()
         while True:
             await sleep(HEALTH_SECONDS)

@@ -46,7 +46,7 @@ class Lists:
         """By namespace: why its list is not as it should be, which was said."""
 
     async def write(self, namespace: str) -> None:
-        """Make the list of a namespace say what its Services have; returns when it does.
+        """Write the addresses of a namespace's Services into its list; return when that is done.
 
         :raises ApiError: the server does not answer, or refuses for a reason that may pass.
         """
@@ -88,7 +88,7 @@ class Lists:
         self._warn(namespace, warning)
 
     def _warn(self, namespace: str, warning: str) -> None:
-        """Say once why a list is not as it should be; "" if it is."""
+        """Log once why a list is incomplete; "" if it is complete."""
         if warning and self._warnings.get(namespace) != warning:
             log.warning("ConfigMap %s/%s does not list all addresses: %s", namespace, NAME, warning)
         if warning:

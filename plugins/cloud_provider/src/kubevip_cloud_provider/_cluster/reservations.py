@@ -36,7 +36,7 @@ REQUEST_SECONDS = 10.0
 
 
 class Overtaken(Exception):
-    """Somebody else has reserved addresses since, or may have: this node's view of the Services is out of date."""
+    """Another process has reserved addresses since, or may have: this node's view of the Services is out of date."""
 
 
 class Reservations:
@@ -94,7 +94,7 @@ class Reservations:
 
 
 def _addresses(text: str) -> Mapping[str, tuple[IPAddress, ...]]:
-    """Read what is reserved.
+    """Parse the reserved addresses.
 
     :raises ApiError: it is damaged; nobody can say then what is free.
     """

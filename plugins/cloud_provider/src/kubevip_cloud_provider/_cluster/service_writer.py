@@ -1,4 +1,4 @@
-"""Writes what was decided into Services, and tells their users."""
+"""Writes outcomes into Services, and sends Events about them."""
 
 from __future__ import annotations
 
@@ -62,12 +62,12 @@ class ServiceWriter:
         return True
 
     def report_refusal(self, outcome: Outcome, error: ApiError) -> None:
-        """Tell the log and the Service's users that it could not be written."""
+        """Log the server's refusal of an outcome, and send it as an Event."""
         log.warning("Service %s: the server refuses the change: %s", outcome.claim.name, error)
         self._send_event(outcome, "AddressRefused", f"the server refuses the change: {error}", is_warning=True)
 
     def _report_outcome(self, outcome: Outcome, *, is_written: bool) -> None:
-        """Say what a Service was given, and why it was not what it wants; each once."""
+        """Report the addresses that a Service was given, and its problem; each once."""
         claim, addresses = outcome.claim, show_addresses(outcome.addresses)
         if is_written and claim.in_use:
             note = f"another machine answers for {show_addresses(claim.in_use)}; take it out of the pool"

@@ -1,4 +1,4 @@
-"""Tells the allocator what the cluster says: Services, pools, and the addresses of nodes."""
+"""Feeds the allocator with the cluster's Services, pools, and addresses of nodes."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ SKIP_SECONDS = 300.0
 
 
 class View:
-    """Copies of all that the allocator has to know. It is told when they are whole, and then each change.
+    """Copies of the objects that the allocator needs. It is told when they are whole, and then each change.
 
     `news` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces whose
     list of addresses may be out of date.
@@ -59,7 +59,7 @@ class View:
 
     @property
     def problem(self) -> str:
-        """Why what is known may be old, "" if it is not."""
+        """The reason why the copies may be old; "" if they are current."""
         return self._services.problem or self._nodes.problem or self._pool_maps.problem or self._lists.problem
 
     @property
@@ -82,7 +82,7 @@ class View:
             await sleep_forever()
 
     async def _tell_all(self) -> None:
-        """Tell the allocator everything, before anything is decided; and each change from now on."""
+        """Give the allocator all objects before its first decision, and each change from now on."""
         self._is_telling = True
         for config_map in self.lists.values():
             self._listed_before |= entries.addresses_in(config_map)
@@ -99,11 +99,11 @@ class View:
 
     @property
     def is_told(self) -> bool:
-        """Whether the allocator knows everything."""
+        """Whether the allocator has all objects."""
         return self._is_told
 
     def _set_claim(self, key: Key, claim: Claim) -> None:
-        """Tell what a Service says, and what an earlier cloud provider gave it and wrote only into the list."""
+        """Pass on a Service's claim, with the addresses that an earlier cloud provider wrote only into the list."""
         if claim.given:
             self._listed_before.pop(claim.uid, None)
         elif before := self._listed_before.get(claim.uid):

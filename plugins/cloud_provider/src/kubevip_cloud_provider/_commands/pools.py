@@ -139,7 +139,7 @@ def _ports(claim: Claim) -> list[str]:
 
 
 def as_lines(found: Overview, config_maps: str) -> Iterator[str]:
-    """Yield the overview as people read it; `config_maps` are those of the pools."""
+    """Yield the overview as lines for people; `config_maps` names the ConfigMaps of the pools."""
     if found.pools:
         pools = [(it.pool.key, str(it.taken), _size(it.size), _ranges(it.pool)) for it in found.pools]
         yield from _table(("POOL", "USED", "OF", "ADDRESSES"), pools)

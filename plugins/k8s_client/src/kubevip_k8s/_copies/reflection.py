@@ -62,7 +62,7 @@ class Reflection(Generic[KeptT]):
         self._listed_versions: dict[Key, str] = {}
 
     def restore(self, version: str, objects: Mapping[Key, KeptT]) -> list[Change[KeptT]]:
-        """Begin with a copy of before, as it was at `version`; return what that adds to an empty one."""
+        """Begin with a saved copy, as it was at `version`; return the changes from an empty copy."""
         assert not self.objects
         self.version, self.objects = version, dict(objects)
         self._versions = dict.fromkeys(self.objects, "")  # a list, should one be needed, tells of all of them
@@ -73,7 +73,7 @@ class Reflection(Generic[KeptT]):
         self.version, self._listed, self._listed_versions = None, {}, {}
 
     def add_item(self, item: object) -> None:
-        """Take an object of a list.
+        """Add one object of a list.
 
         :raises BadAnswer: it is none.
         """
@@ -82,7 +82,7 @@ class Reflection(Generic[KeptT]):
         self._listed[key], self._listed_versions[key] = self._keep(found), version_of(found)
 
     def end_page(self, page: JsonObject) -> str | None:
-        """Take what a page says besides its items; return the token of the next, None when this was the last.
+        """Read a page's metadata; return the token of the next page, None when this was the last.
 
         :raises BadAnswer: it is not a page of a list.
         """
@@ -95,7 +95,7 @@ class Reflection(Generic[KeptT]):
         return None
 
     def is_ahead_of(self, page: JsonObject) -> bool:
-        """Say whether a page of a newer list is of an older version than the copy: the server has gone back."""
+        """Return whether a page of a newer list is of an older version than the copy: the server has gone back."""
         now, then = as_text(as_mapping(page.get("metadata")).get("resourceVersion")), self.version or ""
         return now.isdecimal() and then.isdecimal() and int(now) < int(then)
 
@@ -116,7 +116,7 @@ class Reflection(Generic[KeptT]):
         return changes
 
     def apply_event(self, event: JsonObject) -> Change[KeptT] | None:
-        """Take an event of a watch; None: nothing changed.
+        """Apply an event of a watch; None: nothing changed.
 
         :raises Gone: the server no longer has the version; list again.
         :raises ApiError: the server reports an error of the watch.

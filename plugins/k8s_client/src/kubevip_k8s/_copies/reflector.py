@@ -1,4 +1,4 @@
-"""Keeps a copy of a collection of objects up to date, whatever becomes of the connection."""
+"""Keeps a copy of a collection of objects up to date, across lost connections."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ class Reflector(Generic[KeptT]):
         self.synced = Latest(False)
         self.problem = ""
         self.refusal = Latest("")
-        """Why the server lets nobody with these credentials read the collection, or has none; "" if it does."""
+        """The reason why the server refuses the collection to these credentials, or has none; else ""."""
         self.requests = 0
         """How many lists (pages) and watches were asked for."""
         self._api, self._rng, self._recall = api, rng, recall
@@ -198,7 +198,7 @@ class Reflector(Generic[KeptT]):
     async def _report_changes(
         self, changes: list[Change[KeptT]], on_changes: Callable[[Sequence[Change[KeptT]]], None]
     ) -> None:
-        """Tell the difference that a whole copy makes, a few changes at a time."""
+        """Report the changes that a whole new copy brings, a few at a time."""
         while len(changes) > SLICE_CHANGES:
             on_changes(changes[:SLICE_CHANGES])
             del changes[:SLICE_CHANGES]

@@ -1,1 +1,1 @@
-"""Requests to the API over HTTP, and what comes back."""
+"""Requests to the API over HTTP, and their answers."""

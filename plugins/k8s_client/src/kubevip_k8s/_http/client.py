@@ -59,11 +59,11 @@ class HttpApi:
     def __init__(self, sessions: Sessions) -> None:
         self._sessions = sessions
         self.answers: Counter[str] = Counter()
-        """How many requests got each HTTP status, "none" for those without an answer."""
+        """The number of requests by HTTP status; "none" stands for no answer."""
 
     @property
     def credentials(self) -> Credentials | None:
-        """Those in use now; None before they were read."""
+        """The credentials in use now; None before they were read."""
         return self._sessions.credentials
 
     async def recovered(self) -> None:
@@ -154,7 +154,7 @@ class HttpApi:
                 response.close()
 
     async def _refuse(self, what: str, response: aiohttp.ClientResponse) -> None:
-        """Raise what the answer's status stands for."""
+        """Raise the error for the answer's status."""
         try:
             text = await _read_whole(what, response, MOST_REFUSAL_BYTES)
         except TooLarge:  # the refusal of a large object may quote it
@@ -195,7 +195,7 @@ class _Events:
 
 @contextmanager
 def _translated(what: str, credentials: Credentials | None = None) -> Generator[None]:
-    """Translate what aiohttp and sockets raise; `credentials` are those that a connection is opened with."""
+    """Translate the errors of aiohttp and sockets; `credentials` are those of the connection."""
     import aiohttp
 
     try:

@@ -80,7 +80,7 @@ class Listing:
         return value
 
     def _next_is(self, sign: str) -> bool:
-        """Say whether `sign` comes next, and go past it then."""
+        """Return whether `sign` comes next, and skip it then."""
         if not self._text.startswith(sign, self._at):
             return False
         self._at = self._skipped(self._at + 1)

@@ -46,7 +46,7 @@ class Session:
 
     @asynccontextmanager
     async def used(self) -> AsyncGenerator[None]:
-        """Keep it open for as long as this is entered, even when it is replaced meanwhile."""
+        """Keep the session open inside the block, even when it is replaced meanwhile."""
         self._users += 1
         try:
             yield
@@ -55,7 +55,7 @@ class Session:
             await self._close_if_idle()
 
     async def replace(self) -> None:
-        """Close it as soon as nobody uses it."""
+        """Close the session as soon as no request uses it."""
         self._is_replaced = True
         await self._close_if_idle()
 
@@ -98,16 +98,16 @@ class Sessions:
 
     @property
     def credentials(self) -> Credentials | None:
-        """Those in use now; None before they were read."""
+        """The credentials in use now; None before they were read."""
         return self._session.credentials if self._session is not None else None
 
     def record_outcome(self, *, is_answered: bool) -> None:
-        """Take note whether the server answered a request."""
+        """Record whether the server answered a request."""
         if self._session is not None:
             self._session.reachability.record_outcome(is_answered=is_answered)
 
     def doubt(self) -> None:
-        """Have the credentials read again now: a server has refused them."""
+        """Ask for a new reading of the credentials: a server has refused them."""
         self._is_doubted.set()
 
     async def follow(self) -> None:

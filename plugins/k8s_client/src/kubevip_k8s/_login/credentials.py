@@ -101,7 +101,7 @@ def _warn_of_plain_http(server: str) -> None:
 
 
 def _of_service_account(access: Access) -> Credentials:
-    """Read what Kubernetes mounts into a Pod."""
+    """Read the service account that Kubernetes mounts into a Pod."""
     host, port = os.environ.get(_HOST, ""), os.environ.get(_PORT, "")
     if not host or not port:
         raise ValueError(_NO_POD if access.is_optional else f"{_NO_POD}: {_NO_POD_REMEDY}")
@@ -140,7 +140,7 @@ def _trust(login: Login) -> str:
 
 
 def _describe(error: Exception, access: Access, files: Sequence[Path]) -> str:
-    """Say what is wrong in one line; shortly where it is one way of several."""
+    """Describe an error in one line; shortly where the access is one of several."""
     if not files and isinstance(error, OSError):
         return "there is no token" if access.is_optional else f"{error.filename}: {error.strerror}; {_NO_TOKEN}"
     if isinstance(error, FileNotFoundError) and error.filename in (None, *map(str, files)):

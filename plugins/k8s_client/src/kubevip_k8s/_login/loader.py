@@ -314,7 +314,7 @@ def _renew_oidc(config: Entry) -> Values:
 
 
 def _describe_failure(error: BaseException) -> str:
-    """Say in words without secrets why an issuer gave no token."""
+    """Describe, without secrets, why an issuer gave no token."""
     if re.fullmatch(r"[a-z_]{1,40}", code := str(getattr(error, "error", ""))):  # RFC 6749, 5.2
         return f"refuses to renew it ({code})"
     if isinstance(error, KeyError):

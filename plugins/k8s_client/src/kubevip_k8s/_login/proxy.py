@@ -41,7 +41,7 @@ def is_this_machine(url: str) -> bool:
 
 
 def _stands_for(word: str, host: str, port: int | None) -> bool:
-    """Say whether a word of NO_PROXY means `host`."""
+    """Return whether a word of NO_PROXY means `host`."""
     if word == "*":
         return True
     try:

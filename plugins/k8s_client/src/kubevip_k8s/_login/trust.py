@@ -14,7 +14,7 @@ _NOT_YET_VALID, _EXPIRED, _OTHER_HOST, _OTHER_ADDRESS = 9, 10, 62, 64
 
 
 def describe_distrust(error: ssl.SSLCertVerificationError, credentials: Credentials) -> str:
-    """Return what is wrong with the certificate of the server that `credentials` are for, and what to do."""
+    """Return the fault of the server's certificate, and the remedy."""
     what = f"the certificate of {credentials.server} is not trusted: {error.verify_message.rstrip('.')}"
     match error.verify_code:
         case code if code in (_OTHER_HOST, _OTHER_ADDRESS):

@@ -31,7 +31,7 @@ class Pool:
 
     @property
     def namespace(self) -> str:
-        """The namespace that it is for; "global" for all that have none of their own."""
+        """The pool's namespace; "global" for all namespaces without a pool of their own."""
         return self.key.partition("-")[2]
 
     @property
@@ -60,7 +60,7 @@ class Pools:
         return next((self.pools[key] for key in keys_of(namespace) if key in self.pools), None)
 
     def is_shared(self, namespace: str) -> bool:
-        """Say whether Services of a namespace may share addresses with others whose ports differ."""
+        """Return whether Services of a namespace may share addresses with others whose ports differ."""
         return self.sharing.get(namespace, self.sharing.get(GLOBAL, False))
 
     def interface_of(self, namespace: str) -> str:

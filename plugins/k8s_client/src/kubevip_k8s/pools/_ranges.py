@@ -41,7 +41,7 @@ class AddressRange:
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
 
     def __contains__(self, address: object) -> bool:
-        """Say whether an address lies in it."""
+        """Return whether an address lies in the range."""
         if not isinstance(address, IPv4Address | IPv6Address) or address.version != self.version:
             return False
         return int(self.first) <= int(address) <= int(self.last)
@@ -53,7 +53,7 @@ class AddressRange:
 
     @property
     def size(self) -> int:
-        """How many addresses it has."""
+        """The number of addresses in the range."""
         return int(self.last) - int(self.first) + 1
 
     @property
@@ -66,7 +66,7 @@ class AddressRange:
         return tuple(summarize_address_range(self.first, self.last))
 
     def without_ends(self) -> AddressRange:
-        """Return it without its first and last address; itself if nothing would be left, or if it is of IPv6."""
+        """Return the range without its first and last address; unchanged if nothing would be left, or for IPv6."""
         if self.version == 6 or self.size <= 2:
             return self
         return AddressRange(self.first + 1, self.last - 1)

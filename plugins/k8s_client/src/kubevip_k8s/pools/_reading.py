@@ -31,7 +31,7 @@ _FORMS = "cidr-, range-, allow-share- and interface-NAMESPACE, search-order, ski
 
 
 def read_pools(*config_maps: JsonObject) -> Pools:
-    """Return what the ConfigMaps say together; of a key that is in several, the first counts."""
+    """Return the pools of all ConfigMaps together; of a key that is in several, the first counts."""
     reader = _Reader()
     for config_map in config_maps:
         reader.collect(config_map)
@@ -149,7 +149,7 @@ class _Reader:
         return used
 
     def _warn_of_overlaps(self, pools: Mapping[str, Pool]) -> None:
-        """Tell each pool's first overlap with another one: no address is given twice, but both run out together."""
+        """Warn of each pool's first overlap with another one: no address is given twice, but both run out together."""
         listed = sorted(((found, key) for key, pool in pools.items() for found in pool.ranges), key=_place_of)
         told: set[str] = set()
         reach: tuple[AddressRange, str] | None = None

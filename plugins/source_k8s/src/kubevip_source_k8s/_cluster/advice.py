@@ -1,4 +1,4 @@
-"""Tells the users of Services, in Events, of things that last and are no errors."""
+"""Sends Events about lasting conditions of Services that are no errors."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ PATIENCE_SECONDS = 5.0
 
 
 class Advice:
-    """Sends the advice of each wish.
+    """Sends the advice of each address request.
 
     :param send: takes the owner of the wish, the reason and the note.
     """
@@ -28,7 +28,7 @@ class Advice:
         self._news = Event()
 
     def set_wish(self, key: Key, wish: Wish | None) -> None:
-        """Take over what a Service asks for now; None: nothing."""
+        """Set the current request of a Service; None: it has none."""
         if wish is None or not wish.advice:
             self._waiting.pop(key, None)
         else:

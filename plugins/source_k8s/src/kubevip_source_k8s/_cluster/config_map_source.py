@@ -51,7 +51,7 @@ class ConfigMapSource:
         self._feed: Feed | None = None
 
     async def run(self, feed: Feed) -> None:
-        """Publish what the ConfigMap wants, now and after each change, until cancelled."""
+        """Publish the ConfigMap's addresses and listeners, now and after each change, until cancelled."""
         self._feed = feed
         async with create_task_group() as tg:
             tg.start_soon(self._config_map.run, self._on_config_map)
@@ -62,7 +62,7 @@ class ConfigMapSource:
             tg.start_soon(self._event_writer.run)
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows of it."""
+        """Return the source's fields for `kubevip status`."""
         reflectors = (self._config_map, self._services, self._endpoints)
         api = next((it.problem for it in reflectors if it.problem), "")
         return {
@@ -82,7 +82,7 @@ class ConfigMapSource:
         return (config_map, CONFIG_MAPS.kind) if config_map is not None else None
 
     def _is_ready(self) -> bool:
-        """Say whether everything has been listed once.
+        """Return whether each collection has been listed once.
 
         Services only name the ports: without the right to read them the endpoints have to do.
         """
@@ -104,7 +104,7 @@ class ConfigMapSource:
         self._publication.touch()
 
     def _refuse(self, problems: Sequence[Problem]) -> None:
-        """Keep what was good, and say what is not."""
+        """Keep the last good list, and report the problems of the new one."""
         self._is_refused = True
         if self._feed is not None:
             self._feed.reject(problems)
@@ -112,7 +112,7 @@ class ConfigMapSource:
             self._publication.send_event(self._owner, "Refused", str(problem))
 
     def _apply_entries(self, entries: Entries) -> None:
-        """Take over what is listed; the last good one of an entry that is refused stays."""
+        """Apply the listed entries; a refused entry keeps its last good version."""
         kept = {key: self._wishes[key] for key in entries.refused if key in self._wishes}
         self._wishes = {**entries.wishes, **kept}
         self._publication.set_further(entries.problems)

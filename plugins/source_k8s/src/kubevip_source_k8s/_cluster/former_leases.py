@@ -33,7 +33,7 @@ TROUBLE_SECONDS = 10.0
 
 
 class FormerLeases:
-    """The Lease `base`, and those of single addresses, if the nodes elected by such.
+    """The Lease `base`, and the Leases of single addresses if the nodes elected by such.
 
     :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
     :param on_taken: told the address whose Lease has changed hands; None: the common one.
@@ -67,7 +67,7 @@ class FormerLeases:
 
     @property
     def is_known(self) -> bool:
-        """Whether it is known who has the Leases, or may not be read."""
+        """Whether the holders of the Leases are known, or may not be read."""
         return all(it.synced.value or it.refusal.value for it in self.reflectors)
 
     @property
@@ -84,7 +84,7 @@ class FormerLeases:
         return f"Lease {self._base.namespace}/{name} {who}{more}: until then this node holds none of its addresses"
 
     def may_hold(self, address: IPAddress | None) -> bool:
-        """Return whether nobody holds an address by its former Lease, nor will; None: those that share one."""
+        """Return whether an address is free of its former Lease for good; None: the addresses of the common Lease."""
         if address is None:
             return self._leases[self._base.name].is_taken
         if not self._leases[self._base.name].is_of_kubevip:
@@ -99,7 +99,7 @@ class FormerLeases:
         return self._leases[name].is_taken
 
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
-        """Take each of them as soon as it is free, and see that it stays so, until cancelled.
+        """Acquire each Lease as soon as it is free, and keep it, until cancelled.
 
         :param can_hold: returns when this node could hold addresses: until then Pods of before do it better.
         :param is_allowed: returns while its Node may hold addresses; asked before each Lease.

@@ -1,4 +1,4 @@
-"""The agent `k8s-group`: tells the election of this node where it finds the other nodes of the cluster.
+"""The agent `k8s-group`: writes the file in which this node's election finds the other nodes of the cluster.
 
 The nodes share a key, which is in a Secret. The manifest brings it empty. A node that finds it so fills it, and
 founds the group; of several the API lets one do that. This knowledge is on the disk then, so a node that starts while
@@ -107,7 +107,7 @@ class GroupAgent:
                 await self._nodes_changed.wait()
 
     async def _find_founding(self) -> Founding:
-        """Return what the Secret says; found the group if it says nothing."""
+        """Return the key and founder in the Secret; found the group if the Secret is empty."""
         path = SECRETS.path(self._config.namespace, self._config.name)
         while True:
             try:
@@ -162,7 +162,7 @@ class GroupAgent:
         return self._config.file.with_name("group.key")
 
     def _write(self, founding: Founding, nodes: Sequence[JsonObject]) -> None:
-        """Write what is new.
+        """Write the key and the group's file where they have changed.
 
         The first key comes before the file that names it. A later one comes last: the election begins anew when it
         sees that, and has to find the new founder in the file.

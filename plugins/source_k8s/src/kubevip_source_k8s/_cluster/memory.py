@@ -1,4 +1,4 @@
-"""Keeps what is known of the cluster on the disk: a process that starts while the API is away goes on with it."""
+"""Saves the cluster's objects on the disk: a process that starts while the API is away goes on with them."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Memory:
         self._limiter, self._changed, self._is_urgent = CapacityLimiter(1), Event(), Event()
 
     def touch(self, *, is_urgent: bool = False) -> None:
-        """Say that something has changed; `is_urgent`: it is seldom, and a process that starts has to know it."""
+        """Note a change; `is_urgent`: a rare change that a starting process has to know."""
         self._changed.set()
         if is_urgent:
             self._is_urgent.set()
@@ -73,7 +73,7 @@ class Memory:
         return copy.version, copy.objects
 
     async def keep(self, reflectors: Sequence[Reflector[Any]]) -> None:
-        """Write down what the reflectors know after it has changed, until cancelled."""
+        """Save the reflectors' copies after they have changed, until cancelled."""
         pause = FIRST_SAVE_SECONDS
         while True:
             await self._changed.wait()
@@ -92,7 +92,7 @@ class Memory:
                 log.warning("%s cannot be written: %s", self._path, error.strerror)
 
     def _identity(self) -> str:
-        """Return what tells this cluster from others: its CA. "" while that is not known."""
+        """Return the cluster's identity, a hash of its CA."""
         credentials = self._api.credentials if isinstance(self._api, SupportsCredentials) else None
         if credentials is None:
             return ""

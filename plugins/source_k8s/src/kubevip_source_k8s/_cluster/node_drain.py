@@ -74,7 +74,7 @@ class NodeDrain:
 
     @property
     def is_known(self) -> bool:
-        """Whether it is known if there is a `ban`, or the API does not tell."""
+        """Whether the `ban` is decided, or the API does not answer."""
         return self._is_last_resort or self._own.synced.value or bool(self._own.problem)
 
     async def wait_until_allowed(self) -> None:

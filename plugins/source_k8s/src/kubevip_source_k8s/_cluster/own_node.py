@@ -26,7 +26,7 @@ FIRST_SECONDS, AGAIN_SECONDS = 15.0, 600.0
 
 
 class OwnNode:
-    """Reads the object of this node now and then while it holds anything.
+    """Reads this node's Node now and then while the node leads a group.
 
     `problem` says which virtual IP is in it, "" for none. Without the right to read it nothing is said.
     """
@@ -35,7 +35,7 @@ class OwnNode:
         self._api, self._node = api, node
         self.problem = ""
         self.requests = 0
-        """How often it was read."""
+        """The number of requests for the Node."""
 
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Look until cancelled."""

@@ -1,4 +1,4 @@
-"""Publishes the addresses that a cluster wants, and tells each object the outcome in an Event."""
+"""Publishes the addresses that a cluster wants, and reports each object's outcome in an Event."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _MOST_LINES = 20
 
 
 class Publication:
-    """Translates and publishes after each `touch`, and follows what became of it.
+    """Translates and publishes after each `touch`, and follows the outcome.
 
     :param about: returns the object that is named as problems name it ("Service shop/web"), and its kind; events are
         about it.
@@ -69,7 +69,7 @@ class Publication:
         """Whether there are changes that were not translated yet."""
 
     def problems(self, api: str = "") -> list[str]:
-        """Return what is wrong with the objects; of much of it the first lines, and how many more there are.
+        """Return the first lines of the objects' problems, and how many more there are.
 
         :param api: why the cluster is not followed at the moment, "" if it is.
         """
@@ -79,14 +79,14 @@ class Publication:
         return [*old, *lines[:_MOST_LINES], *more]
 
     def touch(self, *, again: bool = False) -> None:
-        """Say that something has changed; `again`: publish also what was published already."""
+        """Note a change; `again`: publish even an unchanged result."""
         if again:
             self._published = None
         self.is_pending = True
         self._news.set()
 
     def set_further(self, problems: tuple[Problem, ...]) -> None:
-        """Take over what is wrong with objects that are not translated."""
+        """Set the problems of objects that are not translated."""
         self._further = problems
         self.touch()
 
@@ -114,7 +114,7 @@ class Publication:
             await sleep(PAUSE_SECONDS)
 
     async def follow(self, status: Latest[Snapshot]) -> None:
-        """Tell the objects who holds their addresses, and why nobody can, until cancelled."""
+        """Send Events about the holders of addresses, and about failures to hold them, until cancelled."""
         seen, held, failed = Snapshot(), dict[str, float | None](), dict[str, str]()
         while True:
             snapshot = status.value
@@ -145,7 +145,7 @@ class Publication:
             self.send_event(self._owner(key), reason, f"{address} {what}", when=when, is_warning=is_warning)
 
     def _tell_problems(self) -> None:
-        """Log and tell the problems that were not there before."""
+        """Log each new problem, and send it as an Event."""
         further, found = self._found
         problems = (*further, *(problem for some in found.values() for problem in some))
         before, self._problems = self._problems, {str(problem): problem for problem in problems}
@@ -156,7 +156,7 @@ class Publication:
                 self.send_event(problem.place.file, "Ignored" if is_warning else "Refused", line)
 
     def send_event(self, owner: str, reason: str, note: str, *, when: str = "", is_warning: bool = True) -> None:
-        """Tell of the object that is named `owner`; `when` as in `Notice`."""
+        """Send an Event about the object that is named `owner`; `when` as in `Notice`."""
         if (about := self._about(owner)) is not None:
             note = note.removeprefix(f"{owner}: ")
             value, kind = about

@@ -57,9 +57,9 @@ class Scope:
         )
         self.endpoints: Reflector[Listed] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
         self.needs_endpoints = Latest(False)
-        """Whether any Service has ever depended on endpoints; until then nobody asks for them."""
+        """Whether any Service has ever depended on endpoints; until then they are not listed."""
         self.waiting: dict[Key, Wish] = {}
-        """Wishes that wait for the first list of endpoints; until then their Services keep what they had."""
+        """Requests that wait for the first list of endpoints; until then their Services stay as they were."""
         self._where = f"in namespace {namespace}" if namespace is not None else "of the cluster"
         self._kinds: dict[str, Reflector[Any]] = {  # Any: of whatever
             SERVICES.kind: self.services,
@@ -68,22 +68,22 @@ class Scope:
 
     @property
     def reflectors(self) -> tuple[Reflector[Any], ...]:
-        """Both of them."""
+        """The reflectors of Services and of endpoints."""
         return tuple(self._kinds.values())
 
     @property
     def is_ready(self) -> bool:
-        """Whether everything is known that matters, or may not be read."""
+        """Whether the Services and the needed endpoints are listed, or may not be read."""
         is_listed = self.services.synced.value or bool(self.services.refusal.value)
         return is_listed and (not self.waiting or bool(self.endpoints.refusal.value))
 
     def wait(self, key: Key, wish: Wish) -> None:
-        """Take note of what a Service asks for whose endpoints are not known."""
+        """Keep the request of a Service until its endpoints are known."""
         self.waiting[key] = wish
         self.needs_endpoints.set(True)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield what may not be read, and what that means."""
+        """Yield a problem for each collection that may not be read."""
         for kind, reflector in self._kinds.items():
             if not (why := reflector.refusal.value):
                 continue
@@ -101,7 +101,7 @@ def _always(address: IPAddress | None) -> bool:
 
 
 class ServicesSource:
-    """Follows Services, and their endpoints as far as anything depends on them."""
+    """Follows Services, and the endpoints that their requests depend on."""
 
     def __init__(
         self,
@@ -177,7 +177,7 @@ class ServicesSource:
         )
 
     async def run(self, feed: Feed) -> None:
-        """Publish what the Services want, now and after each change, until cancelled."""
+        """Publish the Services' addresses and listeners, now and after each change, until cancelled."""
         if self._memory is not None:
             await self._memory.load()
         async with create_task_group() as tg:
@@ -210,7 +210,7 @@ class ServicesSource:
                 tg.start_soon(self._writer.run)
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows of it."""
+        """Return the source's fields for `kubevip status`."""
         reflectors = [reflector for scope in self._scopes for reflector in scope.reflectors]
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
@@ -243,7 +243,7 @@ class ServicesSource:
         return (service, SERVICES.kind) if service is not None else None
 
     def _is_ready(self) -> bool:
-        """Say whether everything has been listed once that may be read, and that is anything."""
+        """Return whether each readable collection has been listed once, and there is such a collection."""
         if not self._drain.is_known or (self._former is not None and not self._former.is_known):
             return False
         return all(it.is_ready for it in self._scopes) and any(it.services.synced.value for it in self._scopes)
@@ -280,7 +280,7 @@ class ServicesSource:
         await scope.endpoints.run(self._on_endpoints)
 
     async def _let_go_on(self, scope: Scope) -> None:
-        """Take over what waited for the endpoints, some at a time, when they have been listed."""
+        """Apply the waiting requests, some at a time, when the endpoints have been listed."""
         await scope.endpoints.synced.wait_until(bool)
         while scope.waiting:
             for key, wish in list(islice(scope.waiting.items(), SLICE)):
@@ -295,7 +295,7 @@ class ServicesSource:
             self._tell_refusals()
 
     def _tell_refusals(self) -> None:
-        """Say what may not be read, and tell the Services that wait for it."""
+        """Report the collections that may not be read, also to the Services that wait for them."""
         self._publication.set_further(tuple(problem for scope in self._scopes for problem in scope.problems()))
         for scope in self._scopes:
             if why := scope.endpoints.refusal.value:
@@ -303,7 +303,7 @@ class ServicesSource:
                     self._publication.send_event(wish.owner, "LeftOut", f"its endpoints cannot be read: {why}")
 
     async def _election_is_open(self, status: Latest[Snapshot]) -> None:
-        """Return when this node takes part in the election that holds the addresses, or when that cannot be told."""
+        """Return when this node takes part in the election that holds the addresses; at once if none is named."""
         election = self._config.election
         if election is not None:
             await status.wait_until(

@@ -107,7 +107,7 @@ class StatusWriter:
         self.retries = Retries(rng)
 
     def granted(self, granted: PersistentMap[Key, tuple[IPAddress, ...]]) -> None:
-        """Take over which addresses Services have."""
+        """Set the addresses that each Service is granted."""
         before, self._granted = self._granted, granted
         if before is None:
             self.touch(self._services())
@@ -116,7 +116,7 @@ class StatusWriter:
         self._news.set()  # the Services that waited for it are among the dirty ones
 
     async def follow(self, status: Latest[Snapshot]) -> None:
-        """Take over what this node holds and leads, until cancelled."""
+        """Follow the addresses that this node holds and the groups that it leads, until cancelled."""
         while True:
             snapshot = status.value
             self._apply_snapshot(snapshot)

@@ -1,4 +1,4 @@
-"""Makes the load balancers of a wish, where kubevip balances. Pure."""
+"""Makes the load balancers of an address request, where kubevip balances. Pure."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def balancers_of(
 
 
 def _options(wish: Wish, proxy: str) -> Mapping[str, object]:
-    """Return what the proxy, tcp or nft, is told of the clients of a Service; both have the same names for it."""
+    """Return the proxy's options about the clients of a Service; tcp and nft have the same keys."""
     data: dict[str, object] = {}
     if wish.has_affinity:
         data["clientAffinity"] = True

@@ -30,7 +30,7 @@ class Copy:
 
 
 def lines_of(cluster: str, copies: Iterable[Copy]) -> Iterator[str]:
-    """Write copies down; one line for each object, so that nobody works on all of them at once."""
+    """Encode copies as one line for each object, so that no step works on all objects at once."""
     yield json.dumps({"format": FORMAT, "cluster": cluster})
     for copy in copies:
         yield json.dumps({"path": copy.path, "version": copy.version})
@@ -62,7 +62,7 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
 
 
 def _plain(kept: Any) -> Any:
-    """Return what is kept of an object, for JSON: Services are kept as JSON, endpoints are not."""
+    """Return the kept fields of an object, for JSON: Services are kept as JSON, endpoints are not."""
     if not isinstance(kept, Listed):
         return kept
     return {

@@ -131,7 +131,7 @@ def _ordered(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
 
 
 def active(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
-    """Return those that take new connections.
+    """Return the endpoints that take new connections.
 
     They are the ready ones; where none is, those that are terminating and still answer (KEP-1669), rather than nobody.
     """
@@ -157,7 +157,7 @@ def backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int =
 
 
 def resting_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[Backend, ...]:
-    """Return the backends of one port that take no new connections and keep those that they have.
+    """Return the backends of one port that take no new connections and keep their open ones.
 
     They are the endpoints that are listed still, and not ready: kube-proxy leaves their connections alone, too.
     """

@@ -1,4 +1,4 @@
-"""Reads what kube-vip's cloud provider writes into a namespace's ConfigMap, under the key `plndr-services`.
+"""Reads the entries that kube-vip's cloud provider writes into a ConfigMap, under the key `plndr-services`.
 
 Pure. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`; keys
 that are not known are passed over. Text that is no such list is refused whole; an entry that is not right, alone.
@@ -38,7 +38,7 @@ MOST_ENTRIES = 5000
 
 @frozen(kw_only=True)
 class Entries:
-    """The wishes of a ConfigMap, by uid or, where that is missing, "NAME:PORT"; and the problems of the rest.
+    """The requests of a ConfigMap, by uid or, where that is missing, "NAME:PORT"; and the problems of the rest.
 
     `refused` are the keys of entries that are not right, whose last good ones stay.
     """
@@ -49,7 +49,7 @@ class Entries:
 
 
 def read_entries(config_map: JsonObject, permitted: Sequence[Network] = (), *, with_udp: bool = False) -> Entries:
-    """Return what the ConfigMap asks for; one without the key asks for nothing.
+    """Return the requests of a ConfigMap; one without the key has none.
 
     :param with_udp: whether there is a proxy for UDP; without one an address would be there and nobody listen on it.
     :raises ConfigError: when the text under the key is not what it should be; the last good one stays then.
@@ -106,7 +106,7 @@ def _key(entry: JsonObject) -> str:
 
 
 def _repetition(key: str, wish: Wish, wishes: Mapping[str, Wish], listed: Mapping[tuple[object, ...], Wish]) -> str:
-    """Return what an entry repeats of an earlier one, which counts, and what to do; "" if it is new."""
+    """Describe how an entry repeats an earlier one, which counts, with the remedy; "" if it is new."""
     (port,) = wish.ports
     if (other := listed.get(_listener(wish))) is not None:
         (address,) = other.addresses
@@ -123,7 +123,7 @@ def _repetition(key: str, wish: Wish, wishes: Mapping[str, Wish], listed: Mappin
 
 
 def _listener(wish: Wish) -> tuple[object, ...]:
-    """Return what no two entries may have in common: they would be one listener."""
+    """Return the fields that no two entries may have in common: they would be one listener."""
     return (wish.service, wish.ports, wish.addresses[0].version)
 
 
@@ -151,7 +151,7 @@ def _wish(entry: JsonObject, namespace: str, owner: str, index: int, permitted: 
 
 
 def with_names(wish: Wish, service: JsonObject | None) -> Wish:
-    """Return the wish of an entry with the name of its port, which the Service tells and the entry does not."""
+    """Return the request of an entry with the name of its port, which only the Service has."""
     if service is None:
         return wish
     (wanted,) = wish.ports

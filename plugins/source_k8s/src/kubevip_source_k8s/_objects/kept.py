@@ -66,20 +66,20 @@ def kept_service(value: JsonObject) -> JsonObject:
 
 
 def kept_config_map(value: JsonObject) -> JsonObject:
-    """Return what is kept of a ConfigMap: the text of the entries."""
+    """Return the kept fields of a ConfigMap: the text of the entries."""
     data = _picked(inner(value, "data"), (SERVICES_KEY,))
     return {"metadata": _picked(inner(value, "metadata"), _IDENTITY), "data": data}
 
 
 def kept_slice(value: JsonObject) -> Listed:
-    """Return what is kept of an EndpointSlice."""
+    """Return the kept fields of an EndpointSlice."""
     namespace, _ = key_of(value)
     service = text(value, "metadata", "labels", SERVICE_NAME)
     return Listed(service=(intern(namespace), service), endpoints=endpoints_of_slice(value))
 
 
 def kept_endpoints(value: JsonObject) -> Listed:
-    """Return what is kept of an Endpoints object, which has the name of its Service."""
+    """Return the kept fields of an Endpoints object, which has the name of its Service."""
     return Listed(service=key_of(value), endpoints=endpoints_of_endpoints(value))
 
 
@@ -109,7 +109,7 @@ class Backing:
         self._parts: dict[Key, dict[Key, Listed]] = {}
 
     def put(self, key: Key, part: Listed, *, before: Listed | None = None, is_gone: bool = False) -> tuple[Key, ...]:
-        """Take over an object, which was `before`; return the Services that it is or was about."""
+        """Store an object, which was `before`; return the Services that it is or was about."""
         moved = before is not None and before.service != part.service
         if before is not None and (is_gone or moved):
             parts = self._parts.get(before.service, {})
@@ -121,7 +121,7 @@ class Backing:
         return (part.service, before.service) if before is not None and moved else (part.service,)
 
     def apply_changes(self, changes: Iterable[Change[Listed]]) -> list[Key]:
-        """Take over what has changed; return the Services that it is or was about, in order, each once."""
+        """Apply changes; return the Services that they concern, in order, each once."""
         services: dict[Key, None] = {}
         for it in changes:
             is_gone = it.kind is ChangeKind.DELETED

@@ -30,13 +30,13 @@ class Parts:
     ) -> None:
         self.now: PersistentMap[str, Desired] = PersistentMap()
         self.with_groups = 0
-        """How many of them have a group of their own."""
+        """The number of parts with a group of their own."""
         self._neighbours, self._desired = neighbours, desired
         self._loose: dict[IPAddress, None] = {}
         self._together: dict[IPAddress, tuple[IPAddress, ...]] = {}
 
     def touch(self, addresses: Iterable[IPAddress]) -> None:
-        """Put together anew what these addresses are parts of."""
+        """Mark the parts of these addresses to be rebuilt."""
         self._loose.update(dict.fromkeys(addresses))
 
     def work(self, most: int) -> bool:

@@ -1,4 +1,4 @@
-"""Reads the wish of a Service of type LoadBalancer.
+"""Reads the address request of a Service of type LoadBalancer.
 
 Pure. The class says whether a Service is ours; its annotation or its specification says which addresses it gets. An
 address that another load balancer left in the status counts only inside the source's `addresses`: that may be a
@@ -69,7 +69,7 @@ _CLIENT_HIDDEN = (
 
 @frozen(kw_only=True)
 class Rules:
-    """Which Services are ours, what addresses they may have, and who balances.
+    """The rules for Services: which are ours, which addresses they may have, and which program balances.
 
     `only_class`: a Service without a class is not ours. `only_allocated`: it has only the addresses that the cloud
     provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can be
@@ -89,7 +89,7 @@ class Rules:
 
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
-    """Say whether the Service asks this source for its addresses."""
+    """Return whether the Service asks this source for its addresses."""
     spec, metadata = inner(service, "spec"), inner(service, "metadata")
     if text(spec, "type") != "LoadBalancer" or metadata.get("deletionTimestamp"):
         return False
@@ -100,13 +100,13 @@ def is_ours(service: JsonObject, rules: Rules) -> bool:
 
 
 def names_address(service: JsonObject) -> bool:
-    """Say whether a user or a cloud provider has chosen addresses for the Service."""
+    """Return whether a user or a cloud provider has chosen addresses for the Service."""
     annotation = text(service, "metadata", "annotations", PREFIX + ADDRESSES).strip()
     return bool(annotation or text(service, "spec", "loadBalancerIP") or allocated_addresses(service))
 
 
 def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
-    """Return what a Service asks for; None: nothing, as it is not ours."""
+    """Return the request of a Service; None for a Service that is not ours."""
     if not is_ours(service, rules):
         return None
     namespace, name = key_of(service)
@@ -136,7 +136,7 @@ def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
 
 
 class _Reader:
-    """Reads one Service and collects what is wrong with it."""
+    """Reads one Service and collects its problems."""
 
     def __init__(self, service: JsonObject, places: Places) -> None:
         self._service, self._places = service, places

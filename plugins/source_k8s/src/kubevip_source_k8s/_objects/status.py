@@ -24,12 +24,12 @@ WRITTEN = "kubevip.io/status-written"
 
 
 def ingress_of(service: JsonObject) -> list[JsonObject]:
-    """Return what the status says now."""
+    """Return the ingress entries that the Service's status has now."""
     return objects(service, "status", "loadBalancer", "ingress")
 
 
 def wanted_ingress(addresses: Sequence[IPAddress], ip_mode: str) -> list[JsonObject]:
-    """Return what the status should say.
+    """Return the ingress entries that the status should have.
 
     :param ip_mode: "VIP" (packets arrive with the address: nodes may short-cut), "Proxy" (they go through a proxy,
         nodes may not); "" for a server that does not know the field.
@@ -67,7 +67,7 @@ def mode_patch(service: JsonObject, ip_mode: str) -> JsonObject | None:
 
 
 def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) -> JsonObject | None:
-    """Return the strategic merge patch that tells the cloud provider of addresses that another machine answers for.
+    """Return the strategic merge patch that reports addresses in use by another machine to the cloud provider.
 
     :param now: wall-clock time as "2026-11-22T10:15:02Z".
     """
@@ -80,12 +80,12 @@ def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) 
 
 
 def is_marked(service: JsonObject) -> bool:
-    """Say whether a source of kubevip wrote the status."""
+    """Return whether a source of kubevip wrote the status."""
     return bool(_mark_of(service))
 
 
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
-    """Return the merge patch that takes back what `source` wrote; None where it wrote nothing.
+    """Return the merge patch that removes the status that `source` wrote; None where it wrote none.
 
     Addresses that somebody else has written since are left alone.
     """
@@ -100,7 +100,7 @@ def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
 
 
 def knows_ip_mode(answer: JsonObject) -> bool:
-    """Say whether a server that was sent `ipMode` kept it; older ones than 1.29 drop it silently."""
+    """Return whether a server that was sent `ipMode` kept it; older ones than 1.29 drop it silently."""
     return any("ipMode" in item for item in ingress_of(answer))
 
 

@@ -18,7 +18,7 @@ OWN, OWN_LOCAL = "services", "services-local"
 
 
 def terms_of(config: K8sSourceConfig, node: str) -> Terms:
-    """Return what is the same for all objects of the source on this node."""
+    """Return the settings that all objects of the source share on this node."""
     own = config.group is None and config.election is None
     group = config.group or OWN
     instances: tuple[Instance, ...] = ()
@@ -47,7 +47,7 @@ def terms_of(config: K8sSourceConfig, node: str) -> Terms:
 
 
 def source_name(config: K8sSourceConfig) -> str:
-    """Return what the source is called in what it writes into a cluster: the same on all nodes that elect together."""
+    """Return the source's name in the statuses that it writes: the same on all nodes that elect together."""
     if config.group is None and config.election is None:
         return config.own_lease
     if config.former_lease is not None:

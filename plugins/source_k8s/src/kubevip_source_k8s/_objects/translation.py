@@ -1,4 +1,4 @@
-"""Turns the wishes of all objects into the addresses and listeners of this node.
+"""Turns the address requests of all objects into the addresses and listeners of this node.
 
 Pure. Each object is a unit of its own: a problem leaves out only that object, and is reported for it. A change costs
 what depends on the object that changed, its addresses and whoever shares them; all other values are used again as they
@@ -88,7 +88,7 @@ class _Grant:
 
 @frozen(kw_only=True)
 class _Part:
-    """The result of one wish."""
+    """The result of one request."""
 
     balancers: tuple[LoadBalancer, ...] = ()
     problems: tuple[Problem, ...] = ()
@@ -102,7 +102,7 @@ _NOBODY: tuple[Endpoint, ...] = ()
 
 
 class Translator:
-    """Works out what is wanted, a little at a time; told each change."""
+    """Works out the desired state from each change, a little at a time."""
 
     def __init__(self, terms: Terms, may_hold: Callable[[IPAddress | None], bool] = lambda address: True) -> None:
         """Prepare.
@@ -131,15 +131,15 @@ class Translator:
         return len(self._wishes)
 
     def needs_endpoints(self, wish: Wish) -> bool:
-        """Say whether what `wish` comes to depends on endpoints."""
+        """Return whether the result of a request depends on endpoints."""
         return self._terms.balances or wish.only_local
 
     def serves(self, service: Key) -> bool:
-        """Say whether anything that is wanted leads to `service`."""
+        """Return whether any request leads to `service`."""
         return service in self._of_service
 
     def set_wish(self, key: Hashable, wish: Wish | None) -> bool:
-        """Take over what an object asks for, None: nothing; return whether that is news."""
+        """Set the request of an object, None for none; return whether it has changed."""
         before = self._wishes.get(key)
         if before == wish and (before is None or wish is None or before.problems == wish.problems):
             return False
@@ -166,12 +166,12 @@ class Translator:
             del self._of_service[wish.service]
 
     def set_wishes(self, wishes: Mapping[Hashable, Wish]) -> bool:
-        """Take over what all objects ask for; return whether any of that is news."""
+        """Set the requests of all objects; return whether any has changed."""
         gone = [self.set_wish(key, None) for key in [key for key in self._wishes if key not in wishes]]
         return any([*gone, *(self.set_wish(key, wish) for key, wish in wishes.items())])
 
     def set_endpoints(self, service: Key, endpoints: tuple[Endpoint, ...]) -> bool:
-        """Take over the endpoints of a Service; return whether that is news to anything that is wanted."""
+        """Set the endpoints of a Service; return whether a request depends on a change in them."""
         if self.endpoints(service) == endpoints:
             return False
         if endpoints:
@@ -186,16 +186,16 @@ class Translator:
         return bool(touched)
 
     def look_again(self, address: IPAddress | None) -> None:
-        """Work out again who may hold `address`; None: every address."""
+        """Decide again whether this node may hold `address`; None: every address."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
 
     def set_subnets(self, subnets: Subnets) -> None:
-        """Take over the subnets of this node."""
+        """Set the subnets of this node."""
         self._subnets = subnets
         self.look_again(None)
 
     def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
-        """Take over whether this node leaves all groups to others; under a `ban` it stands for none."""
+        """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
         if ban != self._ban:
             self._ban = ban
             self.look_again(None)
@@ -203,7 +203,7 @@ class Translator:
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
-        """Work out up to `most` of what depends on the changes; return whether there is more to do."""
+        """Work out up to `most` results that depend on the changes; return whether there is more to do."""
         for _ in range(most):
             if self._dirty_addresses:
                 self._grant(address := next(iter(self._dirty_addresses)))
@@ -238,11 +238,11 @@ class Translator:
                 yield evolve(group, name=f"{group.name}-{device}", is_drained=self._is_drained)
 
     def endpoints(self, service: Key) -> tuple[Endpoint, ...]:
-        """Return the endpoints of a Service as they were told."""
+        """Return the endpoints that were set for a Service."""
         return self._endpoints.get(service, _NOBODY)
 
     def sharers(self, address: IPAddress) -> tuple[Hashable, ...]:
-        """Return whose address it is, in order of rank."""
+        """Return the objects that share an address, in order of rank."""
         return grant.sharers if (grant := self._grants.get(address)) is not None else ()
 
     def _translate(self, key: Hashable) -> None:
@@ -343,7 +343,7 @@ class Translator:
         return evolve(grant, vip=vip, is_near=not is_far)
 
     def _is_ready_only_elsewhere(self, wishes: Sequence[Wish]) -> bool:
-        """Say whether all endpoints on this node are terminating, and another node has a ready one."""
+        """Return whether all endpoints on this node are terminating, and another node has a ready one."""
         ready = {it.node for wish in wishes for it in self.endpoints(wish.service) if it.is_ready and it.node}
         return bool(ready) and self._terms.node not in ready
 

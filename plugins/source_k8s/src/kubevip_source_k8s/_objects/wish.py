@@ -1,4 +1,4 @@
-"""A wish: the addresses and ports that one Service, or one entry of a ConfigMap, asks for."""
+"""An address request: the addresses and ports that one Service, or one entry of a ConfigMap, asks for."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Wish:
         return places_of(self.owner, self.path)
 
     def why_not_share(self, address: IPAddress, first: Wish, taken: Mapping[tuple[int, str], str]) -> str:
-        """Return why it cannot share `address` with `first`; "" if it can.
+        """Return why this request cannot share `address` with `first`; "" if it can.
 
         :param taken: the label of the wish that has each port (number, protocol) of the address.
         """
@@ -81,7 +81,7 @@ class Wish:
 
 
 def places_of(owner: str, path: tuple[str | int, ...] = ()) -> Places:
-    """Return the places of an object of the cluster, or of what is at `path` in it: there are no lines, but paths."""
+    """Return the places of an object of the cluster, or of its field at `path`: there are no lines, but paths."""
     return Places(root=Place(file=owner, path=path))
 
 

@@ -1,4 +1,4 @@
-"""Says why this node may hold no address, and whether that leaves a Service without a holder. Pure."""
+"""The reason why this node may hold no address, and whether that leaves a Service without a holder. Pure."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Ban:
     others: frozenset[str] | None
 
     def explain(self, candidates: Collection[str] | None) -> str:
-        """Say that no node may hold a Service that this one could, with the remedy; "" if that is not so.
+        """Return the problem and remedy if no node may hold a Service that this one could; else "".
 
         :param candidates: the nodes with its endpoints, for the policy Local; None: any node would do.
         """

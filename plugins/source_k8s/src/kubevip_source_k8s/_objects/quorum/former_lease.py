@@ -39,7 +39,7 @@ _KUBEVIP = re.compile(r".+_\d+-[0-9a-f]+")
 
 
 def kept_lease(value: JsonObject) -> JsonObject:
-    """Return what is kept of a Lease."""
+    """Return the kept fields of a Lease."""
     metadata = {name: text(value, "metadata", name) for name in ("namespace", "name", "resourceVersion")}
     return {"metadata": metadata, "spec": dict(inner(value, "spec"))}
 
@@ -62,7 +62,7 @@ class FormerLease:
         self._version = ""
 
     def see(self, lease: JsonObject | None, now: float) -> None:
-        """Take over what the API says; None: there is no such Lease."""
+        """Record the Lease as the API has it; None: there is no such Lease."""
         spec = inner(lease or _NOTHING, "spec")
         record = (lease is not None, dict(spec))
         self._version = text(lease, "metadata", "resourceVersion") if lease is not None else ""
@@ -85,7 +85,7 @@ class FormerLease:
             self.free_at = now + VACANT_SECONDS
 
     def postpone(self, until: float) -> None:
-        """Leave it alone until then: an attempt has failed."""
+        """Leave the Lease alone until then: an attempt has failed."""
         self.free_at = max(self.free_at, until)
 
     def taken(self, stamp: str) -> JsonObject:
@@ -103,5 +103,5 @@ class FormerLease:
 
     @property
     def version(self) -> str:
-        """Its resourceVersion; "" if the API has no such Lease."""
+        """The Lease's resourceVersion; "" if the API has no such Lease."""
         return self._version

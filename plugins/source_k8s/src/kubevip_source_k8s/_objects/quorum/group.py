@@ -1,4 +1,4 @@
-"""The group of nodes that elect among themselves, as objects of the cluster tell it. Pure."""
+"""Reads the group of nodes that elect among themselves from objects of the cluster. Pure."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ MOST_DELETED = 256
 
 
 class GroupError(ValueError):
-    """An object is not what it should be; one line."""
+    """A Secret or Node lacks a needed field; one line."""
 
 
 @frozen(kw_only=True)
@@ -61,12 +61,12 @@ def new_secret(name: str, founder: str, seed: bytes) -> JsonObject:
 
 
 def is_empty(secret: JsonObject) -> bool:
-    """Say whether a Secret is as the manifest makes it: no node has founded a group yet."""
+    """Return whether a Secret is as the manifest makes it: no node has founded a group yet."""
     return not inner(secret, "data")
 
 
 def founding_of(secret: JsonObject) -> Founding:
-    """Return what a Secret says.
+    """Return the key and the founder in a Secret.
 
     :raises GroupError: when something is missing.
     """
@@ -127,7 +127,7 @@ def _names(file: JsonObject, key: str) -> list[str]:
 
 
 def kept_node(value: JsonObject) -> JsonObject:
-    """Return what is kept of a Node: its name and addresses, and the labels that say what kind of machine it is."""
+    """Return the kept fields of a Node: name, addresses, and the labels of its zone and role."""
     labels = inner(value, "metadata", "labels")
     kept = {label: labels[label] for label in (ZONE, CONTROL_PLANE) if label in labels}
     metadata = {"name": text(value, "metadata", "name"), "labels": kept}

@@ -20,14 +20,14 @@ class Subnets:
 
     @classmethod
     def of(cls, machine: Machine) -> Subnets:
-        """Return those of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
+        """Return the subnets of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
         found = (it for device in machine.interfaces for it in device.addresses)
         return cls(frozenset(it for it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local))
 
     def is_own(self, address: IPAddress) -> bool:
-        """Say whether it is an address of the node itself."""
+        """Return whether `address` is an address of the node itself."""
         return any(address == it.ip for it in self.own)
 
     def lack(self, address: IPAddress) -> bool:
-        """Say whether the subnets are known, and none of them has `address`."""
+        """Return whether the subnets are known, and none of them has `address`."""
         return bool(self.own) and not any(address in it.network for it in self.own)
