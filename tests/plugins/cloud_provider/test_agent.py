@@ -224,8 +224,8 @@ async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
         assert service(cluster, "shop/a") is None
         assert all(addresses(cluster, "shop/b", "blog/a"))
         assert len(entries(cluster, "blog")) == MOST_ENTRIES
-    told = [it.getMessage() for it in caplog.records if "does not list all addresses" in it.getMessage()]
-    assert sorted(line.partition(": ")[2] for line in told) == [
+    reported = [it.getMessage() for it in caplog.records if "does not list all addresses" in it.getMessage()]
+    assert sorted(line.partition(": ")[2] for line in reported) == [
         "422 Invalid: the field is immutable",
         "it has room for 5000 ports, and the oldest Services come first",
     ]

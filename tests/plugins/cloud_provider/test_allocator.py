@@ -78,11 +78,11 @@ def test_address_that_is_given_again_is_reserved_again():
     for _ in range(2):
         cluster.put("shop/a")
         (outcome,) = cluster.allocator.settle(1)
-        assert cluster.allocator.has_news
-        cluster.allocator.has_news = False
-        cluster.allocator.look_again(("shop", "a"))
+        assert cluster.allocator.has_new_reservations
+        cluster.allocator.has_new_reservations = False
+        cluster.allocator.reconsider(("shop", "a"))
         assert cluster.allocator.settle(1)[0].addresses == outcome.addresses
-        assert not cluster.allocator.has_news  # what was reserved already is not again
+        assert not cluster.allocator.has_new_reservations  # what was reserved already is not again
         cluster.write(outcome)
         cluster.put("shop/a", type="ClusterIP")
         assert cluster.addresses("shop/a") == ""

@@ -29,7 +29,7 @@ async def overview_of(cluster):
         view = View(cluster.api(), CloudProviderConfig(entries=False), allocator, Random(1))
         tg.start_soon(view.run)
         await anyio.sleep(1)
-        assert view.is_told
+        assert view.is_loaded
         tg.cancel_scope.cancel()
     return overview(allocator)
 

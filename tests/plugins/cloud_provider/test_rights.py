@@ -16,7 +16,7 @@ from tests.plugins.source_k8s.test_group_agent import until
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
 from kubevip_k8s.testing import Fail
 from kubevip_source_k8s._cluster.group_agent import GroupAgent
-from kubevip_source_k8s._group_config import K8sGroupConfig
+from kubevip_source_k8s._config import K8sGroupConfig
 
 pytestmark = pytest.mark.anyio
 

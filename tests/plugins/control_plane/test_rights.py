@@ -11,7 +11,7 @@ import pytest
 from attrs import evolve, field, frozen
 
 from kubevip_control_plane._manifest import objects as _objects
-from kubevip_control_plane._manifest.wanted import Wanted, Ways
+from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 from kubevip_k8s import (
     CONFIG_MAPS,
     ENDPOINT_SLICES,
@@ -113,15 +113,15 @@ RBAC_LOCAL = [
     *following(LEASES, "shop"),  # one watch for the Leases of all addresses
     Deed(verb="delete", resource=LEASES, namespace="shop", name="plndr-svcs-lock-192.168.0.80"),  # of one that is gone
 ]
-WANTED = Wanted(namespace="shop", image="kubevip")
-BY_LEASE = evolve(WANTED, election=Ways.K8S)
+WANTED = ManifestOptions(namespace="shop", image="kubevip")
+BY_LEASE = evolve(WANTED, election=ElectionKind.K8S)
 FOR_SERVICES = evolve(WANTED, is_services=True)
-BESIDE_VIPS = evolve(FOR_SERVICES, election=Ways.K8S, vips=(ip_address("192.168.0.75"),))
+BESIDE_VIPS = evolve(FOR_SERVICES, election=ElectionKind.K8S, vips=(ip_address("192.168.0.75"),))
 PRINTED = {
     "deployment": (_objects.deployment(WANTED), DEPLOYMENT),
     "daemonset": (_objects.daemonset(BY_LEASE), standing("shop", "plndr-cp-lock")),
     "daemonset for Services": (_objects.daemonset(FOR_SERVICES), FINDING),
-    "daemonset for Services by Leases": (_objects.daemonset(evolve(FOR_SERVICES, election=Ways.K8S)), SERVING),
+    "daemonset for Services by Leases": (_objects.daemonset(evolve(FOR_SERVICES, election=ElectionKind.K8S)), SERVING),
     "daemonset for Services beside virtual IPs": (_objects.daemonset(BESIDE_VIPS), RBAC),
     "rbac": (_objects.rbac(BY_LEASE), RBAC),
     "rbac of the policy Local": (_objects.rbac(evolve(BY_LEASE, is_local_policy=True)), RBAC_LOCAL),

@@ -18,11 +18,10 @@ from kubevip_proxy_nft._conditions import Conditions, examine
 from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._kernel.counters import Counted
 from kubevip_proxy_nft._rules import flowtable
-from kubevip_proxy_nft._rules.balanced import MOST_TURNS, Balanced, Target, share_by_client, share_out
-from kubevip_proxy_nft._rules.table import Draft, elements_of
+from kubevip_proxy_nft._rules.balanced import MOST_TURNS, Balanced, Target, order_at_random, share_by_client, share_out
+from kubevip_proxy_nft._rules.table import TransactionDraft, elements_of
 from kubevip_proxy_nft._selection import select
 from kubevip_proxy_nft._tally import Tally
-from kubevip_proxy_nft._turns import order_at_random
 
 
 @pytest.mark.parametrize(
@@ -58,11 +57,11 @@ def balanced(number: int, *backends: int) -> Balanced:
 
 def test_change_costs_what_it_changes() -> None:
     """One of 1,000 listeners with 10 backends each loses one; chains are shared by all."""
-    first = Draft("t", ())
+    first = TransactionDraft("t", ())
     for number in range(1000):
         first.replace({}, elements_of(balanced(number, *range(1, 11)), order_at_random))
     chains = [change for change in first.changes() if change.kind == nft.NEWCHAIN]
-    then = Draft("t", first.chains)
+    then = TransactionDraft("t", first.chains)
     then.replace(
         elements_of(balanced(0, *range(1, 11)), order_at_random),
         elements_of(balanced(0, *range(1, 10)), order_at_random),
@@ -70,7 +69,7 @@ def test_change_costs_what_it_changes() -> None:
     changes = then.changes()
     assert (len(chains), first.size) == (1, 34_000)
     assert sum(len(change.attributes) for change in changes) < 1000
-    assert not Draft("t", then.chains).changes()
+    assert not TransactionDraft("t", then.chains).changes()
 
 
 @pytest.mark.parametrize(

@@ -146,8 +146,8 @@ async def test_source_keeps_the_last_entries_when_json_is_broken(cluster: FakeCl
         assert running.addresses == ["192.168.0.80"]
         (refused,) = running.refused
         assert refused.startswith("ConfigMap shop/plndr: data.plndr-services: is not JSON: ")
-        (told,) = reasons(cluster)
-        assert told.startswith("Refused ConfigMap data.plndr-services: is not JSON: ")
+        (reported,) = reasons(cluster)
+        assert reported.startswith("Refused ConfigMap data.plndr-services: is not JSON: ")
         before = len(running.published.value)
         put(cluster, WEB)
         await running.until(lambda: len(running.published.value) == before + 1)
@@ -164,7 +164,7 @@ async def test_source_keeps_the_last_good_state_of_a_broken_entry(cluster: FakeC
         (problem,) = running.source.status()["problems"]
         assert problem.startswith("ConfigMap shop/plndr: data.plndr-services.services[0]: web: vip: expected")
         await sleep(5)
-        assert [told.split()[:2] for told in reasons(cluster)] == [["Refused", "ConfigMap"]]
+        assert [reported.split()[:2] for reported in reasons(cluster)] == [["Refused", "ConfigMap"]]
 
 
 async def test_event_of_the_config_map_names_the_holder(cluster: FakeCluster) -> None:

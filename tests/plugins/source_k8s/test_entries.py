@@ -24,9 +24,9 @@ def raw(written: object) -> dict[str, object]:
 
 def test_entry_asks_for_its_address_and_port() -> None:
     entries = read_entries(config_map([WEB]))
-    (wish,) = entries.wishes.values()
+    (request,) = entries.requests.values()
     assert entries.problems == ()
-    assert (wish.service, wish.addresses, wish.ports) == (
+    assert (request.service, request.addresses, request.ports) == (
         ("shop", "web"),
         (ip_address("192.168.0.80"),),
         (ServicePort(number=80),),
@@ -34,25 +34,25 @@ def test_entry_asks_for_its_address_and_port() -> None:
 
 
 def test_entry_means_tcp_when_it_has_no_type() -> None:
-    (wish,) = read_entries(
+    (request,) = read_entries(
         config_map([{"vip": "192.168.0.80", "port": 80, "serviceName": "web", "new": [1]}])
-    ).wishes.values()
-    assert wish.ports == (ServicePort(number=80, protocol="TCP"),)
+    ).requests.values()
+    assert request.ports == (ServicePort(number=80, protocol="TCP"),)
 
 
 def test_entry_without_a_uid_is_known_by_name_and_port() -> None:
     entries = [{**WEB, "uid": ""}, {**WEB, "uid": "", "port": 443}]
-    assert list(read_entries(config_map(entries)).wishes) == ["web:80", "web:443"]
+    assert list(read_entries(config_map(entries)).requests) == ["web:80", "web:443"]
 
 
 @pytest.mark.parametrize("data", [{}, {"data": None}, {"data": {}}, {"data": {"plndr-services": ""}}])
 def test_config_map_without_the_key_asks_for_nothing(data: dict[str, object]) -> None:
-    assert read_entries({"metadata": {"namespace": "shop", "name": "plndr"}, **data}).wishes == {}
+    assert read_entries({"metadata": {"namespace": "shop", "name": "plndr"}, **data}).requests == {}
 
 
 @pytest.mark.parametrize("services", [[], None])
 def test_empty_list_asks_for_nothing(services: object) -> None:
-    assert read_entries(config_map(services)).wishes == {}
+    assert read_entries(config_map(services)).requests == {}
 
 
 @pytest.mark.parametrize(
@@ -108,7 +108,7 @@ def test_broken_entry_is_refused_alone(change: dict[str, object], message: str) 
         config_map([{**WEB, **change}, other]),
         (ip_network("192.168.0.0/24"), ip_network("::/0"), ip_network("127.0.0.0/8"), ip_network("224.0.0.0/3")),
     )
-    assert list(entries.wishes) == ["u2"]
+    assert list(entries.requests) == ["u2"]
     (problem,) = entries.problems
     assert str(problem).startswith("ConfigMap shop/plndr: data.plndr-services.services[0]: ")
     assert message in problem.message
@@ -116,13 +116,13 @@ def test_broken_entry_is_refused_alone(change: dict[str, object], message: str) 
 
 
 def test_udp_entry_is_accepted_when_a_proxy_is_named() -> None:
-    (wish,) = read_entries(config_map([{**WEB, "type": "udp"}]), with_udp=True).wishes.values()
-    assert wish.ports == (ServicePort(number=80, protocol="UDP"),)
+    (request,) = read_entries(config_map([{**WEB, "type": "udp"}]), with_udp=True).requests.values()
+    assert request.ports == (ServicePort(number=80, protocol="UDP"),)
 
 
 def test_first_of_two_entries_with_one_uid_counts() -> None:
     entries = read_entries(config_map([WEB, {**WEB, "port": 443}]))
-    assert [wish.ports[0].number for wish in entries.wishes.values()] == [80]
+    assert [request.ports[0].number for request in entries.requests.values()] == [80]
     (problem,) = entries.problems
     assert str(problem) == (
         'ConfigMap shop/plndr: data.plndr-services.services[1]: services[0] (shop/web) has the uid "u1" already; this '
@@ -133,7 +133,7 @@ def test_first_of_two_entries_with_one_uid_counts() -> None:
 @pytest.mark.parametrize("uid", ["u1", "u2", ""])
 def test_first_of_two_entries_for_one_port_counts(uid: str) -> None:
     entries = read_entries(config_map([WEB, {**WEB, "uid": uid, "vip": "192.168.0.81"}]))
-    assert [str(wish.addresses[0]) for wish in entries.wishes.values()] == ["192.168.0.80"]
+    assert [str(request.addresses[0]) for request in entries.requests.values()] == ["192.168.0.80"]
     (problem,) = entries.problems
     assert str(problem) == (
         "ConfigMap shop/plndr: data.plndr-services.services[1]: services[0] (shop/web) leads 192.168.0.80 to port "
@@ -144,15 +144,15 @@ def test_first_of_two_entries_for_one_port_counts(uid: str) -> None:
 
 def test_service_may_have_an_entry_of_each_family() -> None:
     entries = read_entries(config_map([WEB, {**WEB, "uid": "u2", "vip": "2001:db8::80"}]))
-    assert (list(entries.wishes), entries.problems) == (["u1", "u2"], ())
+    assert (list(entries.requests), entries.problems) == (["u1", "u2"], ())
 
 
 def test_service_tells_the_name_of_the_port() -> None:
-    (wish,) = read_entries(config_map([WEB])).wishes.values()
+    (request,) = read_entries(config_map([WEB])).requests.values()
     ports = [{"name": "tls", "port": 443}, {"name": "dns", "port": 80, "protocol": "UDP"}, {"name": "http", "port": 80}]
-    assert with_names(wish, {"spec": {"ports": ports}}).ports[0].name == "http"
-    assert with_names(wish, {"spec": {"ports": [{"port": 80}]}}).ports[0].name == ""
-    assert with_names(wish, {"spec": {}}) == with_names(wish, None) == wish
+    assert with_names(request, {"spec": {"ports": ports}}).ports[0].name == "http"
+    assert with_names(request, {"spec": {"ports": [{"port": 80}]}}).ports[0].name == ""
+    assert with_names(request, {"spec": {}}) == with_names(request, None) == request
 
 
 _JSON = st.recursive(
@@ -170,4 +170,4 @@ _JSON = st.recursive(
 )
 def test_reader_raises_refusals_only(services: list[object]) -> None:
     entries = read_entries(config_map(services))
-    assert len(entries.wishes) + len(entries.problems) == len(services)
+    assert len(entries.requests) + len(entries.problems) == len(services)

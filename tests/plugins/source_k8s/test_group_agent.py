@@ -17,7 +17,7 @@ from kubevip import Health, Level
 from kubevip_k8s import NODES
 from kubevip_k8s.testing import SECRETS, Delay, Fail, FakeCluster
 from kubevip_source_k8s._cluster.group_agent import GroupAgent
-from kubevip_source_k8s._group_config import K8sGroupConfig
+from kubevip_source_k8s._config import K8sGroupConfig
 
 pytestmark = pytest.mark.anyio
 

@@ -6,8 +6,15 @@ from typing import Any
 
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip_source_k8s._objects.kept import Backing, Listed, kept_config_map, kept_endpoints, kept_service, kept_slice
-from kubevip_source_k8s._objects.service import Rules, wish_of
+from kubevip_source_k8s._objects.kept import (
+    EndpointIndex,
+    EndpointList,
+    kept_config_map,
+    kept_endpoints,
+    kept_service,
+    kept_slice,
+)
+from kubevip_source_k8s._objects.service import Rules, request_of
 from kubevip_source_k8s._objects.status import WRITTEN, clearing_patch
 
 CLUTTER: dict[str, Any] = {
@@ -27,9 +34,9 @@ def test_kept_service_asks_for_the_same() -> None:
     whole = cluttered(service(annotations=annotations, policy="Local"), **{WRITTEN: "192.168.0.1 k8s"})
     whole["spec"] |= {"sessionAffinity": "ClientIP", "loadBalancerClass": "kube-vip.io/kube-vip-class"}
     kept = kept_service(whole)
-    assert wish_of(kept, Rules(balances=True)) == wish_of(whole, Rules(balances=True)) is not None
+    assert request_of(kept, Rules(balances=True)) == request_of(whole, Rules(balances=True)) is not None
     whole["spec"]["ipFamilies"] = ["IPv4"]
-    of_kept, of_whole = wish_of(kept_service(whole), Rules()), wish_of(whole, Rules())
+    of_kept, of_whole = request_of(kept_service(whole), Rules()), request_of(whole, Rules())
     assert of_kept is not None
     assert of_whole is not None
     assert of_kept.problems == of_whole.problems != ()  # the IPv6 address is refused
@@ -68,8 +75,8 @@ def test_nothing_is_kept_of_nonsense() -> None:
     nonsense: dict[str, Any] = {"metadata": {"name": "x"}, "spec": 1, "status": [], "data": "x", "endpoints": {}}
     assert kept_service(nonsense) == {"metadata": {"name": "x"}, "spec": {"ports": []}}
     assert kept_config_map(nonsense) == {"metadata": {"name": "x"}, "data": {}}
-    assert kept_slice(nonsense) == Listed(service=("", ""), endpoints=())
-    assert kept_endpoints(nonsense) == Listed(service=("", "x"), endpoints=())
+    assert kept_slice(nonsense) == EndpointList(service=("", ""), endpoints=())
+    assert kept_endpoints(nonsense) == EndpointList(service=("", "x"), endpoints=())
 
 
 def test_equal_texts_are_kept_once() -> None:
@@ -80,7 +87,7 @@ def test_equal_texts_are_kept_once() -> None:
 
 
 def test_slice_leaves_its_service_when_its_label_changes() -> None:
-    backing = Backing()
+    backing = EndpointIndex()
     first, second = kept_slice(endpoint_slice("web", "10.0.0.1")), kept_slice(endpoint_slice("tls", "10.0.0.1"))
     assert backing.put(("shop", "x"), first) == (("shop", "web"),)
     assert set(backing.put(("shop", "x"), second, before=first)) == {("shop", "web"), ("shop", "tls")}

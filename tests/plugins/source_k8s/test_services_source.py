@@ -8,7 +8,7 @@ from anyio import sleep
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
-from kubevip import Snapshot, structure
+from kubevip import Place, Problem, Snapshot, structure
 from kubevip_k8s import ENDPOINT_SLICES, EVENTS, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import Delay, Fail, FakeCluster
 from kubevip_proxy_nft._config import NftOptions
@@ -94,9 +94,9 @@ async def test_proxies_are_told_of_the_clients_of_a_service(cluster: FakeCluster
     async with following(cluster, balance=Balance.KUBEVIP, proxy=proxy) as running:
         await running.until_addresses("192.168.0.80")
         balancers = [balancer for part in running.now.parts.values() for balancer in part.load_balancers]
-        told: dict[str, Any] = {it.protocol: dict(it.options) for it in balancers}
+        reported: dict[str, Any] = {it.protocol: dict(it.options) for it in balancers}
         for protocol, kind in (("tcp", tcp), ("udp", NftOptions)):
-            ((name, section),) = told[protocol].items()
+            ((name, section),) = reported[protocol].items()
             assert name == section.provider == {TcpOptions: "tcp", NftOptions: "nft"}[kind]
             options = structure(section, kind)
             assert (options.client_affinity, options.source_ranges) == (True, (ip_network("10.0.0.0/8"),))
@@ -306,8 +306,8 @@ async def test_last_event_names_the_holder_when_an_address_returns(cluster: Fake
             holder.hold("192.168.0.80", since=1000.0 + at)
             await sleep(5)
         found: Any = cluster.list(EVENTS)
-        told = sorted((int(it["metadata"]["resourceVersion"]), it["note"][-2:]) for it in found)
-        assert [node for _, node in told] == ["n1", "n2", "n1", "n2"]
+        reported = sorted((int(it["metadata"]["resourceVersion"]), it["note"][-2:]) for it in found)
+        assert [node for _, node in reported] == ["n1", "n2", "n1", "n2"]
 
 
 async def test_status_says_proxy_when_kubevip_balances(cluster: FakeCluster) -> None:
@@ -522,7 +522,9 @@ async def test_service_is_told_when_the_core_leaves_it_out(cluster: FakeCluster)
     cluster.put(SERVICES, service())
     async with following(cluster) as running:
         await running.until_addresses("192.168.0.80")
-        running.status.set(Snapshot(problems=("Service shop/web: load balancer 'x' is left out: no proxy", "a: b")))
+        problems = [("Service shop/web", "load balancer 'x' is left out: no proxy"), ("a", "b")]
+        found = tuple(Problem(place=Place(file=file), message=message) for file, message in problems)
+        running.status.set(Snapshot(config_problems=found))
         await sleep(5)
         assert notes(cluster) == {"load balancer 'x' is left out: no proxy": "LeftOut Service web"}
 

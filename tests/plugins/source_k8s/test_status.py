@@ -128,7 +128,7 @@ def test_event_is_sent_again_after_an_hour() -> None:
 
 def test_register_bounds_how_many_events_are_sent() -> None:
     register = EventLimit()
-    told = [register.permits(said(name=f"web{n}"), 100.0) for n in range(1000)]
-    assert sum(told) == EVENT_BURST
+    reported = [register.permits(said(name=f"web{n}"), 100.0) for n in range(1000)]
+    assert sum(reported) == EVENT_BURST
     assert register.dropped == 1000 - EVENT_BURST
     assert register.permits(said(name="later"), 101.0)

@@ -10,25 +10,27 @@ from tests.plugins.source_k8s.objects import endpoint_slice, service
 from kubevip import Backend, Group, Instance, Kind, LoadBalancer, Section, VirtualIP
 from kubevip_source_k8s._objects.endpoints import all_of, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import read_entries
-from kubevip_source_k8s._objects.service import Rules, wish_of
-from kubevip_source_k8s._objects.translation import Terms, Translation, Translator
+from kubevip_source_k8s._objects.service import Rules, request_of
+from kubevip_source_k8s._objects.translation import SourceSettings, Translation, Translator
 
 LOCAL = Instance(kind=Kind.ELECTION, name="services-local", section=Section(provider="k8s"))
-TERMS = Terms(node="n1", group="services", balances=True, local_election="services-local", local_instances=(LOCAL,))
+TERMS = SourceSettings(
+    node="n1", group="services", balances=True, local_election="services-local", local_instances=(LOCAL,)
+)
 
 
 class Cluster:
-    def __init__(self, *services: dict[str, Any], terms: Terms = TERMS) -> None:
+    def __init__(self, *services: dict[str, Any], terms: SourceSettings = TERMS) -> None:
         self.translator = Translator(terms)
         for value in services:
             self.put(value)
 
     def put(self, value: dict[str, Any]) -> bool:
         key = value["metadata"]["namespace"], value["metadata"]["name"]
-        return self.translator.set_wish(key, wish_of(value, Rules(balances=True, one_per_family=False)))
+        return self.translator.set_request(key, request_of(value, Rules(balances=True, one_per_family=False)))
 
     def remove(self, name: str, namespace: str = "shop") -> bool:
-        return self.translator.set_wish((namespace, name), None)
+        return self.translator.set_request((namespace, name), None)
 
     def endpoints(self, *slices: dict[str, Any], name: str = "web") -> bool:
         return self.translator.set_endpoints(("shop", name), all_of([endpoints_of_slice(each) for each in slices]))
@@ -77,12 +79,12 @@ def test_service_becomes_an_address_and_a_listener_per_port() -> None:
 
 
 def test_service_is_an_address_only_when_kube_proxy_balances() -> None:
-    cluster = Cluster(service(), terms=Terms(node="n1", group="services", balances=False))
+    cluster = Cluster(service(), terms=SourceSettings(node="n1", group="services", balances=False))
     cluster.endpoints(endpoint_slice("web", "10.0.0.1"))
     assert cluster.addresses == ["192.168.0.80"]
     assert cluster.balancers == {}
-    wishes = [wish_of(service(policy=policy), Rules()) for policy in ("Cluster", "Local")]
-    assert [cluster.translator.needs_endpoints(wish) for wish in wishes if wish is not None] == [False, True]
+    requests = [request_of(service(policy=policy), Rules()) for policy in ("Cluster", "Local")]
+    assert [cluster.translator.needs_endpoints(request) for request in requests if request is not None] == [False, True]
 
 
 def test_endpoint_stays_a_resting_backend_while_it_is_listed() -> None:
@@ -158,7 +160,7 @@ def test_refused_entry_is_named_with_the_entry_in_its_way() -> None:
     data = {"plndr-services": json.dumps({"services": entries})}
     cluster = Cluster()
     read = read_entries({"metadata": {"namespace": "shop", "name": "plndr"}, "data": data})
-    cluster.translator.set_wishes({key: wish for key, wish in read.wishes.items()})
+    cluster.translator.set_requests({key: request for key, request in read.requests.items()})
     assert list(cluster.balancers) == ["shop/a:80/tcp"]
     assert cluster.problems == [
         "ConfigMap shop/plndr: data.plndr-services.services[1]: 192.168.0.80: services[0] (shop/a) already uses "

@@ -4,7 +4,7 @@ import pytest
 
 from kubevip import structure
 from kubevip_starboard._config import StarboardConfig
-from kubevip_starboard._stand_in import desired, from_environment
+from kubevip_starboard.plugin import desired, from_environment
 
 
 @pytest.mark.parametrize(

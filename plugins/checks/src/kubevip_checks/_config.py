@@ -62,11 +62,14 @@ class ProcessConfig:
     """A process has to run."""
 
     name: str = ""
-    """Its name as `ps -e` shows it. The kernel keeps the first 15 bytes, and only those are compared."""
+    """The process's name as `ps -e` shows it. The kernel keeps the first 15 bytes, and only those are compared."""
     pid_file: Path | None = None
     """A file whose first line is its process id."""
     immediate: bool = True
-    """Whether its end makes the node unfit at once. Otherwise `fall` applies, which leaves time for a restart."""
+    """Whether the process's end makes the node unfit at once.
+
+    Otherwise `fall` applies, which leaves time for a restart.
+    """
 
     def __attrs_post_init__(self) -> None:
         if bool(self.name) == (self.pid_file is not None):

@@ -36,7 +36,7 @@ async def open_process_check(config: ProcessConfig, host: Host) -> AsyncGenerato
 
 
 def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> Description:
-    """Say what is asked, and refuse to ask a virtual IP."""
+    """Describe the check, and refuse to ask a virtual IP."""
     if isinstance(config, TcpConfig):
         line = f"a connection to {show_server(config)}"
     else:
@@ -48,7 +48,7 @@ def describe_network_check(config: TcpConfig | HttpConfig, outlook: Outlook) -> 
 
 
 def describe_process_check(config: ProcessConfig, outlook: Outlook) -> Description:
-    """Say which process is looked for."""
+    """Name the process that is looked for."""
     which = f"process {config.name}" if config.name else f"the process in {config.pid_file}"
     return Description(lines=(f"{which}, or at once when it ends" if config.immediate else which,))
 

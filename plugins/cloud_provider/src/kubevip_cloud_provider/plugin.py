@@ -5,17 +5,59 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from kubevip import Command, Description, Provider, StaticSource, hookimpl
+from kubevip import (
+    AgentItem,
+    Command,
+    Description,
+    Desired,
+    Group,
+    Instance,
+    Kind,
+    Place,
+    Places,
+    Provider,
+    Section,
+    StaticSource,
+    hookimpl,
+)
 from kubevip_cloud_provider._config import CloudProviderConfig
-from kubevip_cloud_provider._stand_in import NAME, desired, from_environment
+from kubevip_k8s.options import pools_from_environment
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import AsyncGenerator, Iterable
+    from collections.abc import AsyncGenerator, Iterable, Mapping
 
     from kubevip import AgentProvider, Host, Outlook, SourceProvider
     from kubevip.abc import Agent, ConfigSource
     from kubevip.control import Client
+
+#: The name of the agent, its group and its election, and of the provider of each but the election.
+NAME = "cloud-provider"
+#: That of the source `k8s`, in the namespace of the pools: so the first Service need not wait for a new one.
+LEASE = "plndr-svcs-lock"
+
+PLACES = Places(root=Place(file="environment"))
+
+
+def from_environment(environment: Mapping[str, str]) -> Section | None:
+    """Return the section that stands for KUBECONFIG where there is no configuration file; None without that."""
+    keys = pools_from_environment(environment)
+    return None if keys is None else Section(provider=NAME, data=keys, places=PLACES)
+
+
+def desired(config: CloudProviderConfig) -> Desired:
+    """Return the agent, its group and the election of that."""
+    lease = {"lease": f"{config.namespace}/{LEASE}", **config.access_keys}
+    election = Section(provider="k8s", data=lease, places=PLACES)
+    agent = Section(provider=NAME, data=config.pool_keys, places=PLACES)
+    return Desired(
+        instances=(
+            Instance(kind=Kind.ELECTION, name=NAME, section=election, is_private=True),
+            Instance(kind=Kind.AGENT, name=NAME, section=agent),
+        ),
+        groups=(Group(name=NAME, election=NAME, places=PLACES),),
+        agents=(AgentItem(name=NAME, group=NAME, places=PLACES),),
+    )
 
 
 @asynccontextmanager

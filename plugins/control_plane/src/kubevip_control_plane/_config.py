@@ -15,22 +15,24 @@ class ApiServerConfig:
     """The check "apiserver": whether the API server of this very node is ready."""
 
     address: IPAddress = field(factory=lambda: ip_address("127.0.0.1"))
-    """Its address on this node. Never the virtual IP, which may lead to another node."""
+    """The API server's address on this node. Never the virtual IP, which may lead to another node."""
     port: Port = field(default=Port(6443))
-    """Its port: `--secure-port`."""
+    """The API server's port: `--secure-port`."""
     path: str = "/readyz"
     """The path to ask. `/readyz` fails while etcd does not answer and from the moment of a graceful stop on."""
     server_name: str = "kubernetes"
-    """The name that its certificate has to bear; every installer's does bear this one."""
+    """The name that the server's certificate has to bear; every installer's does bear this one."""
     ca_file: Path | None = None
-    """The CA of its certificate. Default: that of kubeadm, k3s, rke2 or k0s, or else that of the Pod's service account,
+    """The CA of the server's certificate.
+
+    Default: that of kubeadm, k3s, rke2 or k0s, or else that of the Pod's service account,
     with its token. A file that is not there yet is awaited, one that was renewed is read again; the node is unfit
     meanwhile."""
     cert_file: Path | None = None
     """A client certificate, where anonymous requests are refused. Default: none for kubeadm; for k3s, rke2 and k0s that
     of the administrator, or else that of `kubevip client-certificate`."""
     key_file: Path | None = None
-    """Its key; both or none."""
+    """The key of the client certificate; both or none."""
 
     def __attrs_post_init__(self) -> None:
         """Check how the settings relate.

@@ -33,9 +33,9 @@ class Installer:
     ca_cert: str
     """The CA of the API server's own certificate."""
     ca_key: str
-    """Its private key, which all nodes of the control plane have, and no other node."""
+    """The CA's private key, which all nodes of the control plane have, and no other node."""
     client: ClientFiles | None = None
-    """None for kubeadm, whose API server answers /readyz to everybody."""
+    """None for kubeadm, whose API server answers /readyz to any client."""
 
 
 def _rancher(name: str) -> Installer:

@@ -26,7 +26,7 @@ async def open_apiserver(config: ApiServerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_apiserver(config: ApiServerConfig, outlook: Outlook) -> Description:
-    """Say what would be asked here."""
+    """Describe the request that this node would send."""
     from kubevip_control_plane._check.apiserver import url_of
 
     return Description(lines=(f"{url_of(config)} (as {config.server_name})",))

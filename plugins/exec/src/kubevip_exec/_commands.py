@@ -34,8 +34,8 @@ KILL_SECONDS = 1.0
 def make_environment(host: Host, configured: Mapping[str, str], **facts: str) -> dict[str, str]:
     """Return a command's whole environment; the fact `group` becomes KUBEVIP_GROUP."""
     facts |= {"node": host.node_name, "instance": host.instance, "state_dir": str(host.state_dir)}
-    told = {f"KUBEVIP_{name.upper()}": value.replace("\0", "") for name, value in facts.items()}
-    return {"PATH": PATH, **configured, **told}
+    described = {f"KUBEVIP_{name.upper()}": value.replace("\0", "") for name, value in facts.items()}
+    return {"PATH": PATH, **configured, **described}
 
 
 async def run_command(words: Sequence[str], environment: Mapping[str, str], timeout_seconds: float | None) -> None:

@@ -63,11 +63,11 @@ class HookConfig:
     on_gained: Words = field(default=(), validator=_check_command)
     """Runs when this node has announced a group."""
     on_lost: Words = field(default=(), validator=_check_command)
-    """Runs when it has withdrawn a group."""
+    """Runs when this node has withdrawn a group."""
     on_unfit: Words = field(default=(), validator=_check_command)
-    """Runs when it can hold nothing of a group any more."""
+    """Runs when this node can hold no address of a group any more."""
     on_fit: Words = field(default=(), validator=_check_command)
-    """Runs when it can again."""
+    """Runs when this node can hold a group's addresses again."""
     on_stopped: Words = field(default=(), validator=_check_command)
     """Runs when kubevip stops, or the group has left the configuration."""
     arguments: Literal["none", "keepalived"] = "none"
@@ -98,9 +98,9 @@ class AnnouncerConfig:
     """Commands that a group waits for."""
 
     before: Words = field(default=(), validator=_check_command)
-    """Has to succeed before the announcers that follow this one begin."""
+    """A command that has to succeed before the announcers that follow this one begin."""
     after: Words = field(default=(), validator=_check_command)
-    """Runs when they have withdrawn, when `before` has failed, and once at the start, to clean up after a crash."""
+    """Runs after these announcers have withdrawn or `before` has failed, and at the start to clean up after a crash."""
     timeout: Duration = field(default=Duration(30.0), validator=_check_timeout)
     """How long each command may take before it is killed."""
     reserve: Duration = field(default=Duration(5.0))

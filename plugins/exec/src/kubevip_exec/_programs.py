@@ -26,7 +26,7 @@ class CommandError(KubevipError):
 
 
 class UnsafeProgramError(CommandError):
-    """Another user could change what a command runs."""
+    """Another user could change the program of a command."""
 
 
 def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:

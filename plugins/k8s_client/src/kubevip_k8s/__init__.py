@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from kubevip_k8s._api import JSON, JSON_PATCH, MERGE_PATCH, STRATEGIC_MERGE_PATCH, Api, CountsAnswers, JsonObject
     from kubevip_k8s._control_plane import open_control_plane_api, own_server
     from kubevip_k8s._copies.pool_maps import PoolMaps
-    from kubevip_k8s._copies.reflection import Change, ChangeKind, Key
+    from kubevip_k8s._copies.reflection import Change, ChangeKind
     from kubevip_k8s._copies.reflector import Reflector
     from kubevip_k8s._errors import (
         AlreadyExists,
@@ -32,10 +32,8 @@ if TYPE_CHECKING:
         error_of_event,
         error_of_status,
     )
-    from kubevip_k8s._event_writer import EventWriter
-    from kubevip_k8s._events import EVENT_BURST, Notice
+    from kubevip_k8s._events import EVENT_BURST, EventWriter, Notice
     from kubevip_k8s._http.client import HttpApi, open_api
-    from kubevip_k8s._json import as_mapping, as_sequence, as_text
     from kubevip_k8s._reachability import SupportsRecovery
     from kubevip_k8s._resources import (
         CONFIG_MAPS,
@@ -52,6 +50,7 @@ if TYPE_CHECKING:
     )
     from kubevip_k8s._retries import Retries, may_concern_one_object
     from kubevip_k8s._stand_in import StandIn
+    from kubevip_k8s.fields import Key, as_mapping, as_sequence, as_text
 
 __all__ = [
     "CONFIG_MAPS",
@@ -115,7 +114,7 @@ __all__ = [
 
 #: The modules that have these names; the light ones come first.
 _MODULES = (
-    *("_json", "_resources", "_errors", "_api", "_access", "_events", "_reachability", "_retries", "_event_writer"),
+    *("fields", "_resources", "_errors", "_api", "_access", "_events", "_reachability", "_retries"),
     *("_copies.reflection", "_copies.reflector", "_copies.pool_maps", "_stand_in", "_http.client", "_control_plane"),
 )
 

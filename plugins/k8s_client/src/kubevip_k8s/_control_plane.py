@@ -115,7 +115,7 @@ class _ControlPlaneApi:
             else:
                 self._refused_at.pop(position, None)
                 return answer
-        raise _told(failures)
+        raise _chosen_error(failures)
 
     @asynccontextmanager
     async def watch(
@@ -134,7 +134,7 @@ class _ControlPlaneApi:
                     continue
                 yield events
                 return
-        raise _told(failures)
+        raise _chosen_error(failures)
 
     async def recovered(self) -> None:
         """Return when the server answers again; see `SupportsRecovery`. It is one, whoever this node is there."""
@@ -167,7 +167,7 @@ class _ControlPlaneApi:
             self._refused_at[position] = current_time()
 
 
-def _told(failures: Sequence[ApiError]) -> ApiError:
+def _chosen_error(failures: Sequence[ApiError]) -> ApiError:
     """Return the error to raise: a refusal says more than a missing file."""
     refusal = next((error for error in failures if isinstance(error, Forbidden)), None)
     if refusal is not None:

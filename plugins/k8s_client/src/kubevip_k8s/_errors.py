@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip.errors import KubevipError
-from kubevip_k8s._json import as_mapping, as_text
+from kubevip_k8s.fields import as_mapping, as_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

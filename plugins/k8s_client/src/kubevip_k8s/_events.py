@@ -6,17 +6,26 @@ is told that it is there already, and there is one.
 
 from __future__ import annotations
 
+import logging
 import math
 import zlib
-from collections import OrderedDict
+from collections import OrderedDict, deque
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
+from anyio import Event, current_time
 from attrs import define, frozen
 
-from kubevip_k8s._json import as_mapping, as_text
+from kubevip_k8s._errors import AlreadyExists, ApiError, NotFound
+from kubevip_k8s._resources import EVENTS
+from kubevip_k8s.fields import as_mapping, as_text
 
 if TYPE_CHECKING:
-    from kubevip_k8s._api import JsonObject
+    from kubevip_k8s._api import Api, JsonObject
+
+log = logging.getLogger("kubevip.k8s")
+
+REQUEST_SECONDS = 5.0
 
 #: events.k8s.io/v1 takes 1024 bytes of note.
 LONGEST_NOTE = 1000
@@ -27,6 +36,56 @@ EVENT_BURST, PER_SECOND = 25, 1.0
 SHARES = 4
 #: So many that were said are remembered, in order not to ask the server for each; for so long, as the server does.
 MOST_REMEMBERED, REMEMBERED_SECONDS = 10_000, 3600.0
+
+
+class EventWriter:
+    """Creates Events, one after the other. Nobody waits for them; one that the server refuses is logged and forgotten.
+
+    :param controller: the reporting controller: "kubevip.io/source-k8s".
+    :param node: the node that it runs on.
+    """
+
+    def __init__(self, api: Api, *, controller: str, node: str, is_on: bool = True) -> None:
+        self._api, self._controller, self._node, self._is_on = api, controller, node, is_on
+        self._limit = EventLimit()
+        self._waiting: deque[Notice] = deque()  # bounded by the limit
+        self._wakeup = Event()
+        self._is_refused = False
+
+    @property
+    def dropped(self) -> int:
+        """How many were not sent because there were too many."""
+        return self._limit.dropped
+
+    def send(self, notice: Notice) -> None:
+        """Send an Event, unless it was sent already or there are too many."""
+        if self._is_on and self._limit.permits(notice, current_time()):
+            self._waiting.append(notice)
+            self._wakeup.set()
+
+    async def run(self) -> None:
+        """Create the Events, until cancelled."""
+        while True:
+            await self._wakeup.wait()
+            self._wakeup = Event()
+            while self._waiting:
+                await self._create(self._waiting.popleft())
+
+    async def _create(self, notice: Notice) -> None:
+        namespace, name, _ = identity_of(notice.about)
+        # wall-clock time, shown to people
+        now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
+        body = event_of(notice, controller=self._controller, node=self._node, now=now)
+        try:
+            await self._api.request("POST", EVENTS.path(namespace), body=body, timeout_seconds=REQUEST_SECONDS)
+        except (AlreadyExists, NotFound):  # another node was faster; or the namespace has gone
+            pass
+        except ApiError as error:
+            level = logging.DEBUG if self._is_refused else logging.WARNING
+            log.log(level, "cannot create an Event of %s/%s: %s", namespace, name, error)
+            self._is_refused = True
+        else:
+            self._is_refused = False
 
 
 @frozen(kw_only=True)

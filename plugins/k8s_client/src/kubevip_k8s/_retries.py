@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
     from random import Random
 
-    from kubevip_k8s._copies.reflection import Key
+    from kubevip_k8s.fields import Key
 
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
 #: The pause after an attempt that failed again: any number of refused objects cost five requests a second.
@@ -42,7 +42,7 @@ class Retries:
         self._rng = rng
         self._failed: dict[Key, tuple[Backoff, str]] = {}
         self._due: list[tuple[float, Key]] = []
-        self._news = Event()
+        self._wakeup = Event()
 
     def __contains__(self, key: Key) -> bool:
         return key in self._failed
@@ -61,9 +61,9 @@ class Retries:
     async def run(self, write: Callable[[Key], Awaitable[object]]) -> None:
         """Call `write` for one object at a time until it raises no `ApiError`; runs until cancelled."""
         while True:
-            self._news = Event()
+            self._wakeup = Event()
             with move_on_at(self._due[0][0] if self._due else math.inf):
-                await self._news.wait()
+                await self._wakeup.wait()
                 continue
             _, key = heappop(self._due)
             try:
@@ -77,4 +77,4 @@ class Retries:
     def _postpone(self, key: Key, backoff: Backoff, error: ApiError) -> None:
         self._failed[key] = backoff, str(error)
         heappush(self._due, (current_time() + backoff.next(self._rng.random()), key))
-        self._news.set()
+        self._wakeup.set()

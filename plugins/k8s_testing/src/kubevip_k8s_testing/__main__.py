@@ -96,7 +96,7 @@ def _run(arguments: argparse.Namespace, directory: Path) -> None:
 
 
 def main() -> None:
-    """Run it."""
+    """Run the server that the command line describes."""
     arguments = _arguments()
     if arguments.directory is not None:
         arguments.directory.mkdir(parents=True, exist_ok=True)

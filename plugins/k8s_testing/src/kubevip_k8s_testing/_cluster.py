@@ -16,7 +16,7 @@ from attrs import evolve
 from kubevip_k8s import NAMESPACES
 from kubevip_k8s_testing._objects.document import Document, at, mapping
 from kubevip_k8s_testing._objects.objects import Objects
-from kubevip_k8s_testing._objects.rbac import ADMIN, ANONYMOUS, Deed, User, forbidden, is_permitted, service_account
+from kubevip_k8s_testing._objects.rbac import ADMIN, ANONYMOUS, Attempt, User, forbidden, is_permitted, service_account
 from kubevip_k8s_testing._objects.requests import Answer, Request, Target, target_of
 from kubevip_k8s_testing._objects.selectors import Selection
 from kubevip_k8s_testing._objects.status import Refusal, bad_request, expired
@@ -71,7 +71,7 @@ class FakeCluster:
     # -- the scene
 
     def put(self, resource: Resource, document: Mapping[str, object]) -> Document:
-        """Create or replace an object as it is, status included, whatever its version; return what is stored."""
+        """Create or replace an object as it is, status included, whatever its version; return the stored object."""
         return copy.deepcopy(self.objects.put(resource, copy.deepcopy(dict(document))))
 
     def get(self, resource: Resource, namespace: str, name: str) -> Document | None:
@@ -116,7 +116,7 @@ class FakeCluster:
         del self._users[token]
 
     def api(self, token: str | None = None) -> MemoryApi:
-        """Return an Api of it, in memory; without a token it may do everything."""
+        """Return an Api of the cluster, in memory; without a token it has all rights."""
         return MemoryApi(self, token or self.admin_token)
 
     # -- faults
@@ -135,7 +135,7 @@ class FakeCluster:
         self.is_frozen = True
 
     def thaw(self) -> None:
-        """Answer what came meanwhile, too."""
+        """Answer requests again, the waiting ones included."""
         self.is_frozen = False
         self._wake()
 
@@ -149,7 +149,7 @@ class FakeCluster:
     # -- the driver's side
 
     def on_wake(self, listener: Callable[[], None]) -> Callable[[], None]:
-        """Call `listener` whenever a watch may have something to tell; return a function that ends the calls."""
+        """Call `listener` whenever a watch may have an event; return a function that ends the calls."""
         self._listeners.append(listener)
         return lambda: self._listeners.remove(listener)
 
@@ -225,12 +225,12 @@ class FakeCluster:
             raise Refusal(401, "Unauthorized", "Unauthorized")
         return user
 
-    def _authorize(self, user: User, deed: Deed) -> None:
+    def _authorize(self, user: User, deed: Attempt) -> None:
         if not is_permitted(self.store, user, deed):
             raise forbidden(user, deed)
 
     @staticmethod
-    def _deed(request: Request, target: Target) -> Deed:
+    def _deed(request: Request, target: Target) -> Attempt:
         match request.method, bool(target.name):
             case "GET", _ if request.is_watch:
                 verb = "watch"
@@ -246,19 +246,19 @@ class FakeCluster:
         if not name and request.method == "GET":  # apiserver/pkg/endpoints/request: a list of one is of that name
             wanted = [term.partition("=") for term in request.query.get("fieldSelector", "").split(",")]
             name = next((value.lstrip("=") for field, _, value in wanted if field == "metadata.name"), "")
-        return Deed(verb=verb, group=resource.group, resource=plural, namespace=target.namespace, name=name)
+        return Attempt(verb=verb, group=resource.group, resource=plural, namespace=target.namespace, name=name)
 
     def _answer(self, request: Request) -> Answer:
         user = self._user(request)
         if (answer := discovered(request)) is not None:
-            self._authorize(user, Deed(verb=request.method.lower(), path=request.path))
+            self._authorize(user, Attempt(verb=request.method.lower(), path=request.path))
             return answer
         if request.path == _ACCESS_REVIEWS and request.method == "POST":
             return Answer(status=201, body=self._reviewed(user, mapping(request.body)))
         try:
             target = target_of(request.path)
         except Refusal:
-            self._authorize(user, Deed(verb=request.method.lower(), path=request.path))
+            self._authorize(user, Attempt(verb=request.method.lower(), path=request.path))
             raise
         self._authorize(user, self._deed(request, target))
         if target.part == "token" and target.kind.resource.plural == "serviceaccounts":
@@ -325,7 +325,7 @@ class FakeCluster:
         asked = mapping(at(review, "spec", "resourceAttributes"))
         other = mapping(at(review, "spec", "nonResourceAttributes"))
         part = f"/{asked['subresource']}" if asked.get("subresource") else ""
-        deed = Deed(
+        deed = Attempt(
             verb=asked.get("verb") or other.get("verb", ""),
             group=asked.get("group", ""),
             resource=asked.get("resource", "") + part,

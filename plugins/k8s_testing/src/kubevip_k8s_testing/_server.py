@@ -27,7 +27,7 @@ from kubevip_k8s import Unreachable
 from kubevip_k8s_testing._objects.requests import Answer, Request
 from kubevip_k8s_testing._objects.status import Refusal, bad_request
 from kubevip_k8s_testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
-from kubevip_k8s_testing._serving.memory import Bell, Stream, thawed
+from kubevip_k8s_testing._serving.memory import Stream, Waker, thawed
 
 if TYPE_CHECKING:
     import ssl
@@ -222,7 +222,7 @@ class _Connection:
         except Refusal as refusal:
             await self._answer(Answer(status=refusal.status, body=refusal.document))
             return
-        bell = Bell(self._cluster)
+        bell = Waker(self._cluster)
         try:
             headers = [("Content-Type", "application/json"), ("Transfer-Encoding", "chunked")]
             await self._send(h11.Response(status_code=200, headers=headers))

@@ -50,7 +50,7 @@ class RealServer:
     store: str
 
     def compact(self) -> None:
-        """Have etcd forget the past: versions before now are gone. The server's watch cache keeps its copies."""
+        """Compact etcd's history: versions before now are gone. The server's watch cache keeps its copies."""
         now = _ask_etcd(f"{self.store}/v3/kv/range", {"key": "AA=="})["header"]["revision"]
         _ask_etcd(f"{self.store}/v3/kv/compaction", {"revision": now, "physical": True})
 

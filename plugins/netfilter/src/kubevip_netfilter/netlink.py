@@ -27,7 +27,7 @@ _KIND_BITS = 0x3FFF  # without the flags "nested" and "network byte order"
 
 
 class Message(NamedTuple):
-    """One message: its kind, its sequence number, what follows the header, and its flags."""
+    """One message: its kind, sequence number, body and flags."""
 
     kind: int
     sequence: int
@@ -75,7 +75,7 @@ def with_numbers(encoded: bytes, places: Iterable[int], first: int) -> bytearray
 
 
 def messages(data: bytes) -> Iterator[Message]:
-    """Decode what the kernel sent; stops at the first message that is cut short."""
+    """Decode the kernel's messages; stops at the first message that is cut short."""
     offset = 0
     while offset + _HEADER.size <= len(data):
         length, kind, flags, sequence, _ = _HEADER.unpack_from(data, offset)

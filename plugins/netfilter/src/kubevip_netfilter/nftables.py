@@ -65,7 +65,7 @@ class Transaction(tuple[Change, ...]):
 
     @cached_property
     def encoded(self) -> tuple[bytes, tuple[int, ...]]:
-        """The messages without their numbers, and where each of them is."""
+        """The messages without their numbers, and the offset of each."""
         return _encode(self)
 
 
@@ -128,12 +128,12 @@ def is_in(name: str) -> bytes:
 
 
 def goes_by(name: str) -> bytes:
-    """Take the verdict that map `name` has for register 1; end the rule if there is none."""
+    """Apply the verdict that map `name` has for register 1; end the rule if there is none."""
     return expression("lookup", text(1, name), number(2, 1), number(3, 0))
 
 
 def goes_by_device(name: str) -> bytes:
-    """Do the same for what `load_with_device` has loaded."""
+    """Apply the verdict that map `name` has for the key that `load_with_device` has loaded."""
     return expression("lookup", text(1, name), number(2, _WORD_0), number(3, 0))
 
 
@@ -175,7 +175,7 @@ def keys_of(elements: bytes) -> Iterator[bytes]:
 
 
 def query(kind: int, family: int, sequence: int, attributes: bytes = b"", *, is_list: bool = False) -> bytes:
-    """Encode one question: about one thing, or for a list of all of its kind."""
+    """Encode one request: for one object, or for a list of all objects of its kind."""
     flags = REQUEST | DUMP if is_list else REQUEST
     return message(SUBSYSTEM << 8 | kind, flags, sequence, struct.pack("!BBH", family, 0, 0) + attributes)
 

@@ -26,7 +26,7 @@ class NftablesSocket:
     """
 
     def __init__(self) -> None:
-        """Open it.
+        """Open the socket.
 
         :raises OSError: where there is no nf_tables, or no right to it.
         """
@@ -54,11 +54,11 @@ class NftablesSocket:
         self.close()
 
     def fileno(self) -> int:
-        """Return its descriptor."""
+        """Return the socket's descriptor."""
         return self._socket.fileno()
 
     def close(self) -> None:
-        """Close it. Blocks for some 10 to 30 ms after a transaction, until the kernel has done with it."""
+        """Close the socket. Blocks for some 10 to 30 ms after a transaction, until the kernel has done with it."""
         self._socket.close()
 
     def commit(self, changes: Iterable[nft.Change]) -> None:
@@ -85,7 +85,7 @@ class NftablesSocket:
                     return
 
     def generation(self) -> int:
-        """Return the number of the rule set's generation; every commit by anybody makes it grow by one."""
+        """Return the number of the rule set's generation; every program's commit makes it grow by one."""
         attributes = self._ask(nft.GETGEN, 0, b"")
         return int(struct.unpack("!I", (attributes or {})[1])[0])
 
@@ -94,7 +94,7 @@ class NftablesSocket:
         return self._ask(nft.GETTABLE, family, nft.text(1, name)) is not None
 
     def tables(self, family: int) -> list[str]:
-        """Return the names of all tables of a family, whoever made them.
+        """Return the names of all tables of a family, of all programs.
 
         :raises OSError: when the kernel refuses.
         """
@@ -102,7 +102,7 @@ class NftablesSocket:
         return [netlink.attributes_of(body, 4).get(1, b"").rstrip(b"\0").decode(errors="replace") for body in listed]
 
     def chains(self, family: int) -> list[dict[int, bytes]]:
-        """Return the attributes of all chains of a family, whoever made them.
+        """Return the attributes of all chains of a family, of all programs.
 
         :raises OSError: when the kernel refuses.
         """
@@ -146,7 +146,7 @@ class NftablesSocket:
         return bodies
 
     def _ask(self, kind: int, family: int, attributes: bytes) -> dict[int, bytes] | None:
-        """Return the attributes of the one thing asked for; None if there is none."""
+        """Return the attributes of one object; None if there is none."""
         self._forget()
         self._sequence += 1
         self._socket.send(nft.query(kind, family, self._sequence, attributes))

@@ -1,4 +1,4 @@
-"""Whether the kernel drops what comes in by a device because its answer would leave by another one (`rp_filter`)."""
+"""Finds out whether the kernel drops packets whose answer would leave by another device (`rp_filter`)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class StrictFilter(NamedTuple):
 
 
 def strict_filter(device: str, default: str, sysctls: Path = SYSCTLS) -> StrictFilter | None:
-    """Return what is wrong for addresses on `device` while the default route leads by `default`; None: nothing.
+    """Return the strict filter that hits addresses on `device` while the default route leads by `default`, or None.
 
     :param sysctls: the folder of the devices' settings.
     """

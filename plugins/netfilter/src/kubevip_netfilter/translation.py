@@ -41,12 +41,12 @@ def load_payload(word: int, base: int, offset: int, length: int) -> bytes:
 
 
 def load_original(word: int, key: int) -> bytes:
-    """Load what the first packet of the connection had, before anything was translated."""
+    """Load a field of the connection's first packet, before any translation."""
     return expression("ct", number(1, _WORD_0 + word), number(2, key), attribute(3, _ORIGINAL))
 
 
 def load_answering(word: int, key: int) -> bytes:
-    """Load what packets of the other direction have: their source is who answers."""
+    """Load a field of the packets of the other direction: their source is the server that answers."""
     return expression("ct", number(1, _WORD_0 + word), number(2, key), attribute(3, _REPLY))
 
 
@@ -79,12 +79,12 @@ def is_not_in(name: str) -> bytes:
 
 
 def goes_by(name: str) -> bytes:
-    """Take the verdict that map `name` has for the key from word 0 on; end the rule if there is none."""
+    """Apply the verdict that map `name` has for the key from word 0 on; end the rule if there is none."""
     return expression("lookup", text(1, name), number(2, _WORD_0), number(3, _VERDICT))
 
 
 def look_up(name: str, word: int) -> bytes:
-    """Put into `word`, and those behind it, what map `name` has for the key from word 0 on; end the rule without it."""
+    """Load, from `word` on, the value that map `name` has for the key from word 0 on; end the rule without one."""
     return expression("lookup", text(1, name), number(2, _WORD_0), number(3, _WORD_0 + word))
 
 
@@ -138,12 +138,12 @@ def lead_to(protocol: int, word: int, port_word: int) -> bytes:
 
 
 def masquerade() -> bytes:
-    """Have the connection come from this machine, from a port at random: two that begin at once do not collide."""
+    """Translate the source to this machine and a random port, so that two new connections do not collide."""
     return expression("masq", number(1, _FULLY_RANDOM))
 
 
 def words(*fields: bytes) -> bytes:
-    """Return a key of several fields, or what one leads to."""
+    """Return a key or a value of several fields."""
     return b"".join(field + bytes(-len(field) % 4) for field in fields)
 
 
@@ -171,7 +171,7 @@ def fields_of(sizes: Iterable[int]) -> bytes:
 
 
 def counts() -> bytes:
-    """Have each element of a set, when that is made, count the packets that meet it."""
+    """Give each new element of a set a counter of the packets that meet it."""
     return nested(17, text(1, "counter"), nested(2))
 
 

@@ -32,7 +32,7 @@ class Conditions:
     tracked: int = 0
     """Connections that the kernel tracks, of all programs."""
     most_tracked: int = 0
-    """As many as it can; 0: not known."""
+    """The most connections that the kernel can track; 0: not known."""
 
     def fills(self, share: float) -> bool:
         """Whether so much of the table of connections is in use."""
@@ -40,7 +40,7 @@ class Conditions:
 
 
 def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | None:
-    """Return what keeps clients from backends on other machines, whose addresses are of `versions`."""
+    """Return the finding if forwarding is off for backends on other machines, whose addresses are of `versions`."""
     off = [FORWARDING[version] for version in sorted(versions) if not conditions.forwards.get(version, True)]
     if not off:
         return None
@@ -52,7 +52,7 @@ def forwarding(conditions: Conditions, versions: Collection[int]) -> Finding | N
 
 
 def full_table(conditions: Conditions) -> Finding:
-    """Return what follows when the table of connections is nearly full. The text stays while it fills and empties."""
+    """Return the finding for a nearly full table of connections. The text stays while it fills and empties."""
     most = conditions.most_tracked
     return Finding(
         fact=f"the kernel tracks nearly as many connections as it can ({most:,})",
@@ -62,7 +62,7 @@ def full_table(conditions: Conditions) -> Finding:
 
 
 def dropping_chain(family: str, table: str, chain: str) -> Finding:
-    """Return what follows from a forward chain whose policy is to drop."""
+    """Return the finding for a forward chain whose policy is to drop."""
     remedy = f"nft insert rule {family} {table} {chain} ct status dnat accept"
     if (table, chain) == ("filter", "FORWARD") and family != "inet":  # iptables cannot read rules that nft made
         remedy = f"{family}tables {_ACCEPT_TRANSLATED}"
@@ -74,7 +74,7 @@ def dropping_chain(family: str, table: str, chain: str) -> Finding:
 
 
 def blocked(version: int) -> Finding:
-    """Return what follows when new connections got a backend, and none of them left this machine."""
+    """Return the finding for new connections that got a backend, and never left this machine."""
     return Finding(
         fact="a firewall drops forwarded packets (as those of Docker and ufw do), or there is no route",
         consequence="new connections do not get from this node to their backends",
@@ -83,7 +83,7 @@ def blocked(version: int) -> Finding:
 
 
 def examine(conditions: Conditions, versions: Collection[int]) -> Iterator[Finding]:
-    """Yield what `kubevip doctor` says, good or bad."""
+    """Yield the findings of `kubevip doctor`, good or bad."""
     if (bad := forwarding(conditions, versions)) is not None:
         yield bad
     elif versions:

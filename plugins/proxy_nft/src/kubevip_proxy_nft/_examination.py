@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, at what balancing in the kernel needs of this machine."""
+"""Checks, for `kubevip doctor`, the settings that balancing in the kernel needs."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
-    """Return what is found about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
+    """Return findings about forwarding, firewalls, `rp_filter`, the table of connections, and ports of TCP."""
     versions = set(_versions(outlook))
     findings = [*_conditions.examine(read_conditions(), versions), *_strict_filters(outlook)]
     if versions:

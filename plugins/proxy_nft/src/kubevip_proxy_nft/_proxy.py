@@ -1,8 +1,11 @@
-"""The proxy in the control process: says what the kernel is to do, and relays nothing itself."""
+"""The proxy in the control process: programs the kernel, and relays no traffic itself."""
 
 from __future__ import annotations
 
+import errno
 import logging
+import os
+import socket
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING
@@ -14,7 +17,6 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import close_sockets, reserve_port, show_place
 from kubevip_proxy_nft._config import NftOptions
 from kubevip_proxy_nft._kernel.counters import read_counts
-from kubevip_proxy_nft._kernel.ports import refuse_own_server, reserve_datagrams
 from kubevip_proxy_nft._kernel.settings import Settings
 from kubevip_proxy_nft._serving import KernelListener
 
@@ -26,11 +28,62 @@ if TYPE_CHECKING:
     from kubevip_proxy_nft._kernel.endings import Endings
     from kubevip_proxy_nft._kernel.table import Table
 
+_IP_FREEBIND, _IPV6_FREEBIND = 15, 78  # linux/in.h, linux/in6.h
+
+#: Addresses that no server asks for (RFC 5737, RFC 3849): one that has a port there has it on every address.
+_UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
+
 log = logging.getLogger("kubevip.nft")
 
 #: How often is read what the kernel counted. With many listeners or connections that takes longer, and the pause is so
 #: many times as long: a hundredth of a processor, however many there are.
 COUNT_SECONDS, COUNT_PAUSE = 5.0, 100
+
+
+def refuse_own_server(listener: Listener, place: str) -> None:
+    """Refuse a listener of TCP if a server listens on exactly its address. One on every address keeps the others.
+
+    :raises ProxyError: naming the place and what to do.
+    """
+    assert listener.address is not None
+    address = str(listener.address).partition("%")[0]
+    if _is_taken(address, listener.port) and not _is_taken(_UNUSED[listener.address.version], listener.port):
+        raise ProxyError(
+            f"load balancer {listener.name!r} cannot listen on {place}/tcp: "
+            "another process has the port on this address; stop that or choose another port"
+        )
+
+
+def _is_taken(address: str, port: int) -> bool:
+    is_6 = ":" in address
+    try:
+        with socket.socket(socket.AF_INET6 if is_6 else socket.AF_INET) as probe:
+            probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            probe.setsockopt(*((socket.IPPROTO_IPV6, _IPV6_FREEBIND) if is_6 else (socket.IPPROTO_IP, _IP_FREEBIND)), 1)
+            probe.bind((address, port))
+    except OSError as error:
+        return error.errno == errno.EADDRINUSE
+    return False
+
+
+def reserve_datagrams(listener: Listener, place: str) -> None:
+    """Check that no process has the port of `listener`, which is on every address.
+
+    No socket stays: it would swallow what comes while there is no backend, and clients would wait in vain. Without one
+    the kernel tells them.
+
+    :raises ProxyError: naming the place and what to do.
+    """
+    try:
+        with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
+            probe.bind(("0.0.0.0", listener.port))
+    except OSError as error:
+        reason = os.strerror(error.errno or 0).lower()
+        if error.errno == errno.EADDRINUSE:
+            reason = "another process has the port; stop that, choose another port, or name virtual IPs in bindTo"
+        elif error.errno in (errno.EACCES, errno.EPERM):
+            reason = "not permitted; a port below 1024 needs root or CAP_NET_BIND_SERVICE"
+        raise ProxyError(f"load balancer {listener.name!r} cannot have {place}/udp: {reason}") from error
 
 
 class NftProxy:
@@ -42,18 +95,18 @@ class NftProxy:
 
     def __init__(self, table: Table, endings: Endings, pool: WorkerPool, machine: Callable[[], Machine]) -> None:
         self._table, self._endings, self._pool = table, endings, pool
-        self._settings = Settings(machine, self._tell_all)
+        self._settings = Settings(machine, self._notify_all)
         self._served: dict[KernelListener, None] = {}
 
     async def run(self) -> None:
-        """Look after what all listeners share, until cancelled."""
+        """Run the tasks that all listeners share, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._settings.run)
             tg.start_soon(self._count)
             problem = ""
             while True:
                 problem = await self._table.problem.wait_for_change(problem)
-                self._tell_all()
+                self._notify_all()
 
     async def _count(self) -> None:
         limiter, is_refused = CapacityLimiter(1), False
@@ -71,13 +124,13 @@ class NftProxy:
                     is_refused = True
             await sleep(max(COUNT_SECONDS, took * COUNT_PAUSE))
 
-    def _tell_all(self) -> None:
+    def _notify_all(self) -> None:
         for served in self._served:
             served.report_health()
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
-        """Have the kernel balance while the body runs; see `kubevip.abc.Proxy`."""
+        """Balance in the kernel while the body runs; see `kubevip.abc.Proxy`."""
         options = listener.options if listener.options is not None else NftOptions()
         if not isinstance(options, NftOptions):
             raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
@@ -110,5 +163,5 @@ class NftProxy:
                 await served.leave()
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows."""
+        """Return the proxy's fields for `kubevip status`."""
         return {**self._pool.status(), "listeners": self._table.listeners, "problem": self._table.problem.value}

@@ -15,11 +15,10 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._kernel.settings import is_local
-from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
+from kubevip_proxy_nft._rules.balanced import ORDERS, TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of, end_of, key_of
 from kubevip_proxy_nft._selection import read_address, select, without_other_versions
 from kubevip_proxy_nft._tally import Tally
-from kubevip_proxy_nft._turns import ORDERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -104,7 +103,7 @@ class KernelListener:
     # Coming and going
 
     async def enter(self) -> None:
-        """Have the kernel balance; returns when it does.
+        """Put the listener into the kernel; return when it balances.
 
         :raises ProxyError: when it refuses.
         """
@@ -173,7 +172,7 @@ class KernelListener:
     # Updates of the kernel
 
     def _update(self) -> None:
-        """Tell the kernel who gets new connections, and the core how things are."""
+        """Give the kernel the backends for new connections, and report the health to the core."""
         if self._is_leaving:
             return
         watch, versions = self._watch, self._balanced.versions
@@ -189,7 +188,7 @@ class KernelListener:
         self.report_health()
 
     def _note_ends(self, used: set[End]) -> None:
-        """Note when the connections to those end that were removed, or that are down.
+        """Note when the connections to backends end that were removed, or that are down.
 
         In UDP they always end with their backend: a client with one port for all it sends would keep it for ever.
         """
@@ -210,12 +209,12 @@ class KernelListener:
         self._had |= used
 
     def count(self, counts: Mapping[bytes, Counted]) -> None:
-        """Take note of what the kernel has counted, by the keys of backends."""
+        """Record the kernel's counters, by the keys of backends."""
         if self._tally.add(counts):
             self.report_health()
 
     def report_health(self) -> None:
-        """Tell the core how things are, if that changed."""
+        """Report the listener's health to the core, if it has changed."""
         if self._is_leaving:
             return
         problem = self._table.problem.value or self._settings.problem(self._balanced) or self._watch.problem
@@ -236,7 +235,7 @@ class KernelListener:
         )
 
     def _find_blockage(self) -> str:
-        """Say so if new connections do not leave this machine; those to its own servers need not."""
+        """Describe the problem if new connections do not leave this machine, unless its own servers get them."""
         for target in self._balanced.targets if self._tally.stuck else ():
             if end_of(target.address, target.port) in self._tally.stuck and not is_local(target.address):
                 return _conditions.show(_conditions.blocked(target.address.version))

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Tally:
-    """Adds up what is read again and again, by the keys of backends."""
+    """Adds up repeated readings of the counters, by the keys of backends."""
 
     def __init__(self) -> None:
         self._counts: Mapping[bytes, Counted] = {}
@@ -25,7 +25,7 @@ class Tally:
         self._totals: dict[bytes, tuple[int, int]] = {}
         self._open: dict[bytes, int] = {}
         self.accepted = 0
-        """Connections of all backends, those included that are gone."""
+        """Connections of all backends, removed backends included."""
         self._forwarded = self._not_forwarded = 0
         self.stuck: frozenset[bytes] = frozenset()
         """The backends that got the latest new connections, if none of these left this machine."""
@@ -36,7 +36,7 @@ class Tally:
         return sum(self._open.values())
 
     def add(self, counts: Mapping[bytes, Counted]) -> bool:
-        """Take note of what the kernel has counted until now; return whether that is something new.
+        """Record the kernel's counters; return whether they have changed.
 
         Backends that it does not name are gone.
         """
@@ -70,7 +70,7 @@ class Tally:
         self._forwarded, self._not_forwarded = forwarded, max(0, not_forwarded)
 
     def of(self, backend: bytes, *, has_bytes: bool) -> Traffic:
-        """Return what one backend has and had.
+        """Return the traffic of one backend.
 
         :param has_bytes: whether all of them are counted.
         """

@@ -42,7 +42,7 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 
 def describe_nft(config: NftConfig, outlook: Outlook) -> Description:
-    """Say what would be balanced here."""
+    """Describe the listeners that would be balanced here."""
     from kubevip_dataplane.description import describe
 
     return describe("kernel", outlook)

@@ -1,4 +1,4 @@
-"""Tells the formats apart: the native one, kube-vip's own of its first year, and what is no configuration at all."""
+"""Detects a file's format: the native one, kube-vip's own of its first year, or no configuration at all."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _POOLS_ADVICE = (
 def read_format(
     data: Mapping[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return what a file wants, of whichever format it is, and warnings.
+    """Return the desired state in a file of either format, and warnings.
 
     :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
     """
@@ -76,7 +76,7 @@ def _has_pools(data: Mapping[str, object]) -> bool:
 
 
 def _of_kubernetes(data: Mapping[str, object]) -> str:
-    """Say what to do with an object of Kubernetes."""
+    """Return the advice for a file that is an object of Kubernetes."""
     kind = str(data["kind"])[:60]
     if kind == "ConfigMap" and _has_pools(data):
         return _POOLS_ADVICE

@@ -1,4 +1,4 @@
-"""Watches a file and publishes what it wants.
+"""Watches a file and publishes its desired state.
 
 Looking is a stat of the path once a second, which sees a file that is replaced by renaming, written in place, or
 reached through symbolic links that are swapped (as the kubelet does with ConfigMaps), on every file system. A change
@@ -44,7 +44,7 @@ STANDARD_INPUT = "-"
 
 
 class FileSource:
-    """Tells what one file wants, and again whenever that changes."""
+    """Publishes the desired state of one file, and again whenever that changes."""
 
     def __init__(self, path: Path, environment: Mapping[str, str] | None = None) -> None:
         self._path = path
@@ -52,7 +52,7 @@ class FileSource:
         self._limiter = CapacityLimiter(1)
 
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
-        """Read the file once; return what it wants, and warnings.
+        """Read the file once; return its desired state, and warnings.
 
         :raises ConfigError: with everything that is wrong with it.
         """
@@ -71,7 +71,7 @@ class FileSource:
         return read_configuration(data, str(self._path), self._environment)
 
     async def run(self, feed: Feed) -> None:
-        """Publish what the file wants now, after each change of it, and when `feed.reload` grows; until cancelled.
+        """Publish the desired state now, after each change of the file, and when `feed.reload` grows; until cancelled.
 
         A file that is refused or gone changes nothing: its problems go to `feed.reject`. One that still is what
         `feed.known` names is not parsed again.
@@ -96,7 +96,7 @@ class FileSource:
             seen = now
 
     async def _read(self, feed: Feed, known_digest: str = "") -> Identity | None:
-        """Read and publish, or reject; return the identity of what was read, None if there was nothing to read."""
+        """Read and publish, or reject; return the file's identity, None if there was no file to read."""
         identity: Identity | None = None
 
         def read() -> tuple[Desired, tuple[Problem, ...]] | None:

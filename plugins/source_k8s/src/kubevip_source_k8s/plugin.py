@@ -6,9 +6,8 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from kubevip import Provider, hookimpl
-from kubevip_source_k8s._config import K8sSourceConfig, Mode
+from kubevip_source_k8s._config import K8sGroupConfig, K8sSourceConfig, Mode
 from kubevip_source_k8s._environment import from_environment
-from kubevip_source_k8s._group_config import K8sGroupConfig
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence

@@ -1,4 +1,4 @@
-"""Keeps the addresses that kubevip serves in the packet filter, whatever happens to either."""
+"""Keeps the addresses that kubevip serves in the packet filter, across changes of both."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ class Starboard:
                     await self._ranges.wait_for_change(ranges)
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows of it."""
+        """Return the agent's fields for `kubevip status`."""
         ranges = self._ranges.value
         unread = [self._pools.problem] if self._pools is not None and self._pools.problem else []
         return {
@@ -90,7 +90,7 @@ class Starboard:
         return self._choose(ranges, self._machine())
 
     async def remove(self) -> None:
-        """Take all rules back, also when cancelled; a problem is logged."""
+        """Remove all rules, also when cancelled; a problem is logged."""
         with CancelScope(shield=True):  # bounded by the limits of the tools
             try:
                 if await to_thread.run_sync(self._backend.remove, limiter=self._limiter):

@@ -20,7 +20,7 @@ class BackendKind(enum.Enum):
 
 @frozen(kw_only=True)
 class StarboardConfig(PoolOptions):
-    """The address ranges, where they are read from, and what keeps them."""
+    """The address ranges, their origin, and the packet filter that gets them."""
 
     backend: BackendKind = BackendKind.AUTO
     """auto: nftables, iptables where the kernel has no nf_tables for it, and nothing beside kube-proxy in IPVS mode."""

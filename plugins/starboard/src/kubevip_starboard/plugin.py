@@ -6,15 +6,50 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Provider, StaticSource, hookimpl
+from kubevip import (
+    AgentItem,
+    Description,
+    Desired,
+    Instance,
+    Kind,
+    Place,
+    Places,
+    Provider,
+    Section,
+    StaticSource,
+    hookimpl,
+)
+from kubevip_k8s.options import pools_from_environment
 from kubevip_starboard._config import BackendKind, StarboardConfig
-from kubevip_starboard._stand_in import NAME, desired, from_environment
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 
     from kubevip import AgentProvider, Host, Outlook, SourceProvider
     from kubevip.abc import Agent, ConfigSource
+
+NAME = "starboard"
+PLACES = Places(root=Place(file="environment"))
+
+
+def from_environment(environment: Mapping[str, str]) -> Section | None:
+    """Return the section that stands for KUBECONFIG where there is no configuration file; None without that.
+
+    Also None where the Services of the cluster are served without kubevip's proxy: then kube-proxy balances them, whose
+    rules have to see the packets.
+    """
+    keys = pools_from_environment(environment)
+    plugins = environment.get("KUBEVIP_PLUGINS", "").split(",")
+    if keys is None or ("k8s" in plugins and "tcp" not in plugins):
+        return None
+    return Section(provider=NAME, data=keys, places=PLACES)
+
+
+def desired(config: StarboardConfig) -> Desired:
+    """Return the agent, on every node."""
+    section = Section(provider=NAME, data=config.pool_keys, places=PLACES)
+    agent = Instance(kind=Kind.AGENT, name=NAME, section=section)
+    return Desired(instances=(agent,), agents=(AgentItem(name=NAME, places=PLACES),))
 
 
 @asynccontextmanager
@@ -38,7 +73,7 @@ async def open_starboard(config: StarboardConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_starboard(config: StarboardConfig, outlook: Outlook) -> Description:
-    """Say which ranges are kept."""
+    """Describe the ranges that are kept."""
     ranges = ", ".join(map(str, config.ranges)) or f"the pools in ConfigMap {config.pool_names}"
     return Description(lines=(f"leads traffic past kube-proxy that is for {ranges}",))
 
@@ -87,5 +122,5 @@ def kubevip_agents() -> Iterable[AgentProvider]:
 
 @hookimpl
 def kubevip_config_sources() -> Iterable[SourceProvider]:
-    """Provide what runs the agent without a file."""
+    """Provide the source that runs the agent without a file."""
     yield STAND_IN

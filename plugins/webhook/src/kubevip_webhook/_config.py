@@ -39,7 +39,7 @@ class WebhookConfig:
     token_file: Path | None = None
     """A file whose first line is sent as `Authorization: Bearer ...`. It is read for each request."""
     ca_file: Path | None = None
-    """The authorities (PEM) that must have signed the server's certificate; None: those of the machine."""
+    """The authorities (PEM) that must have signed the server's certificate; None: the machine's own."""
     timeout: Duration = field(default=Duration(5.0))
     """How long one attempt may take."""
 

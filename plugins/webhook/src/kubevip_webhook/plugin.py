@@ -31,7 +31,7 @@ async def open_webhook(config: WebhookConfig, host: Host) -> AsyncGenerator[Obse
 
 
 def describe_webhook(config: WebhookConfig, outlook: Outlook) -> Description:
-    """Say what is posted, and to which server."""
+    """Describe the changes that are posted, and their server."""
     return Description(lines=(f"posts {', '.join(config.events)} to {config.server}",))
 
 

@@ -1,4 +1,4 @@
-"""The devices and addresses of this machine, as the kernel describes them and kept up to date by what it tells."""
+"""The devices and addresses of this machine, kept up to date by the kernel's events."""
 
 from __future__ import annotations
 
@@ -44,12 +44,12 @@ class Device:
 
     @property
     def is_up(self) -> bool:
-        """Whether it is switched on."""
+        """Whether the device is switched on."""
         return bool(self.flags & _UP)
 
     @property
     def is_loopback(self) -> bool:
-        """Whether it is `lo`, behind which there is no network."""
+        """Whether the device is `lo`, behind which there is no network."""
         return bool(self.flags & _LOOPBACK)
 
     @cached_property
@@ -80,7 +80,7 @@ _READS = 32  # messages in a row before others get a turn
 #: The kernel sends its answer to a change and the event at the same moment. In a takeover a task waits for the answer,
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
 #: An event of a link ends that delay.
-_PATIENCE_SECONDS, _MANY_PATIENCE_SECONDS = 0.005, 0.4
+_DELAY_SECONDS, _MANY_DELAY_SECONDS = 0.005, 0.4
 _MOST_TURNS = 400  # before listeners are told, if events never stop coming
 _MOST_WAITING = 50_000  # messages: more than a socket holds
 
@@ -108,7 +108,7 @@ class Devices:
         """How often all events were taken in: the devices know all that happened before this last grew."""
 
     async def open(self) -> None:
-        """Begin to listen to the kernel, then read how things are.
+        """Subscribe to the kernel's events, then read all devices and addresses.
 
         :raises AnnounceError: where netlink does not work.
         """
@@ -126,12 +126,12 @@ class Devices:
                 opened.close()
 
     async def run(self) -> None:
-        """Take in what the kernel tells, until cancelled."""
+        """Apply the kernel's events, until cancelled."""
         assert self._events is not None, "open() comes first"
         assert self._link_events is not None
         while True:
             await wait_readable(self._events)
-            await sleep(_PATIENCE_SECONDS)
+            await sleep(_DELAY_SECONDS)
             changes = await self._apply_waiting(self._events, self._link_events)
             if changes is None:
                 known = set(self._all_addresses())
@@ -161,7 +161,7 @@ class Devices:
             if len(received) < _READS:
                 self.readings += 1
                 break
-            delay = _MANY_PATIENCE_SECONDS if turn == 0 and len(changes) >= _READS else _PATIENCE_SECONDS
+            delay = _MANY_DELAY_SECONDS if turn == 0 and len(changes) >= _READS else _DELAY_SECONDS
             with move_on_after(0 if is_urgent else delay):
                 await wait_readable(link_events)
                 is_urgent = _discard_waiting(link_events)
@@ -173,7 +173,7 @@ class Devices:
         return lambda: self._listeners.discard(listener)
 
     def apply_event(self, event: AddressEvent | LinkEvent) -> bool:
-        """Take in one event; return False if it says nothing new: an address has been renewed."""
+        """Apply one event; return False if it is no change: an address has been renewed."""
         if not isinstance(event, AddressEvent) or event.prefix_length < event.address.max_prefixlen:
             self._machine, self._defaults = None, ("", "")
         if isinstance(event, AddressEvent):

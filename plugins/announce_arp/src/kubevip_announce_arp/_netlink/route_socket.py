@@ -1,4 +1,4 @@
-"""Two rtnetlink sockets: one that changes addresses, one that is told of changes."""
+"""Two rtnetlink sockets: one that changes addresses, one that receives events."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class OnDevice(Protocol):
 
 
 class OnSubnet(OnDevice, Protocol):
-    """The same, with the subnet that the device is to be used for as well; None: none."""
+    """An address on a device, with the subnet that the device is to be used for as well; None: none."""
 
     @property
     def subnet(self) -> IPv4Network | IPv6Network | None:
@@ -65,7 +65,7 @@ class AddressSocket:
         self._sequence = 0
 
     def close(self) -> None:
-        """Close it."""
+        """Close the socket."""
         self._socket.close()
 
     def add(self, items: Iterable[OnDevice], lifetime_seconds: int) -> list[int]:
@@ -76,11 +76,11 @@ class AddressSocket:
         return self._set(items, lifetime_seconds, is_new=True)
 
     def renew(self, items: Iterable[OnDevice], lifetime_seconds: int) -> list[int]:
-        """Give addresses so many seconds from now, and put those on that are not; return an errno for each."""
+        """Give addresses so many seconds from now, and add the missing ones; return an errno for each."""
         return self._set(items, lifetime_seconds, is_new=False)
 
     def delete(self, items: Iterable[OnDevice]) -> list[int]:
-        """Take addresses off devices; return an errno for each, 0 also where address or device were gone already."""
+        """Remove addresses from devices; return an errno for each, 0 also where address or device were gone already."""
         errors = self._exchange([rt.delete_address(item.address, item.index) for item in items])
         return [0 if error in _ABSENT else error for error in errors]
 
@@ -131,7 +131,7 @@ def encode_ahead(address: IPv4Address | IPv6Address, index: int, device: str, li
 
 
 def open_event_socket(groups: int = rt.GROUP_LINK | rt.GROUP_IPV4_ADDRESS | rt.GROUP_IPV6_ADDRESS) -> socket.socket:
-    """Open a non-blocking socket that the kernel tells of changes of links and addresses; see `route.events`."""
+    """Open a non-blocking socket for the kernel's events of links and addresses; `events` decodes them."""
     events = open_socket(rt.NETLINK_ROUTE, 0)
     try:
         events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, _BUFFER_BYTES)

@@ -40,7 +40,7 @@ def set_route(subnet: IPv4Network | IPv6Network, address: IPAddress, index: int,
 
 
 def delete_route(subnet: IPv6Network, index: int) -> bytes:
-    """Encode the message that removes an IPv6 route; those of IPv4 go with their address."""
+    """Encode the message that removes an IPv6 route; IPv4 routes go with their address."""
     return message(DELROUTE, REQUEST, 0, _route(subnet, index))
 
 

@@ -33,21 +33,21 @@ if TYPE_CHECKING:
     from kubevip_k8s.pools import Pool
 
 _NONE: frozenset[IPAddress] = frozenset()
-_STRANGER = "another machine, which answers for it"
+_OTHER_MACHINE = "another machine, which answers for it"
 
 
 @frozen(kw_only=True)
 class Outcome:
     """The addresses that a Service should have.
 
-    `problem` says why they differ from its request, and `is_news` whether that problem is new; `interface` is the
+    `problem` says why they differ from its request, and `is_new_problem` whether that is new; `interface` is the
     device that its pool is for, "" for any.
     """
 
     claim: Claim
     addresses: tuple[IPAddress, ...] = ()
     problem: str = ""
-    is_news: bool = False
+    is_new_problem: bool = False
     interface: str = ""
 
 
@@ -63,13 +63,13 @@ class Allocator:
         self.waiting = Waiting()
         self.problems: dict[Key, str] = {}
         """The reason for each Service that lacks a requested address."""
-        self.has_news = False
+        self.has_new_reservations = False
         """Whether new addresses have to be reserved first; the caller resets it once it has reserved them."""
         self._claims: dict[Key, Claim] = {}
         self._early = dict(reserved or {})
         self._reserved: dict[Key, tuple[IPAddress, ...]] = {}
         self._nodes: dict[str, frozenset[IPAddress]] = {}
-        self._strangers: dict[IPAddress, float] = {}
+        self._skipped: dict[IPAddress, float] = {}
         self._due: list[tuple[bool, tuple[str, Key], Key]] = []
         self._marked: set[Key] = set()
         self._is_any_free = False
@@ -117,16 +117,16 @@ class Allocator:
             self._note_free(address)
 
     def skip_address(self, address: IPAddress, *, until: float) -> None:
-        """Give nobody an address that another machine answers for, until `forget_strangers` is told that time."""
-        self._strangers[address] = until
-        self.holdings.add_other(address, _STRANGER)
+        """Skip an address that another machine answers for, until `retry_skipped` is called with that time."""
+        self._skipped[address] = until
+        self.holdings.add_other(address, _OTHER_MACHINE)
 
-    def forget_strangers(self, now: float) -> bool:
+    def retry_skipped(self, now: float) -> bool:
         """Try the skipped addresses again whose time is over; return whether there were any."""
-        over = [address for address, until in self._strangers.items() if until <= now]
+        over = [address for address, until in self._skipped.items() if until <= now]
         for address in over:
-            del self._strangers[address]
-            self.holdings.remove_other(address, _STRANGER)
+            del self._skipped[address]
+            self.holdings.remove_other(address, _OTHER_MACHINE)
             self._note_free(address)
         return bool(over)
 
@@ -147,7 +147,7 @@ class Allocator:
             if self._reserved.get(key) == claim.given:
                 del self._reserved[key]
             self._mark(key)
-        self._take_over(key, had, self._has(key))
+        self._update_holdings(key, had, self._has(key))
         self._note_elsewhere(key, before, claim)
         if before is not None and (claim is None or before.ports != claim.ports):
             self._wake_sharers(key[0])
@@ -157,7 +157,7 @@ class Allocator:
         claim = self._claims.get(key)
         return {*claim.current, *self._reserved.get(key, ())} if claim is not None else set()
 
-    def _take_over(self, key: Key, had: set[IPAddress], has: set[IPAddress]) -> None:
+    def _update_holdings(self, key: Key, had: set[IPAddress], has: set[IPAddress]) -> None:
         for address in has:
             self.holdings.add(address, self._claims[key])
         for address in had - has:
@@ -180,7 +180,7 @@ class Allocator:
 
     # Services that need a decision
 
-    def look_again(self, key: Key) -> None:
+    def reconsider(self, key: Key) -> None:
         """Decide on a Service once more: the last decision could not be written."""
         if key in self._claims:
             self._mark(key)
@@ -240,18 +240,20 @@ class Allocator:
         else:
             addresses, problem = (), ""
         if addresses and addresses != claim.given:
-            self.has_news |= self._reserved.get(key) != addresses
+            self.has_new_reservations |= self._reserved.get(key) != addresses
             self._reserved[key] = addresses
         else:
             self._reserved.pop(key, None)
-        self._take_over(key, had, self._has(key))
-        is_news = bool(problem) and self.problems.get(key) != problem
+        self._update_holdings(key, had, self._has(key))
+        is_new_problem = bool(problem) and self.problems.get(key) != problem
         if problem:
             self.problems[key] = problem
         else:
             self.problems.pop(key, None)
         interface = self.pools.interface_of(key[0])
-        return Outcome(claim=claim, addresses=addresses, problem=problem, is_news=is_news, interface=interface)
+        return Outcome(
+            claim=claim, addresses=addresses, problem=problem, is_new_problem=is_new_problem, interface=interface
+        )
 
     def _decide(self, claim: Claim) -> tuple[tuple[IPAddress, ...], str]:
         current = tuple(address for address in self.addresses_of(claim.key) if not self.why_lost(claim, address))
@@ -278,7 +280,7 @@ class Allocator:
         if claim.versions and address.version not in claim.versions:
             return f"the Service has no IPv{address.version}"
         if address in claim.in_use:
-            return f"{address} is in use by {_STRANGER}"
+            return f"{address} is in use by {_OTHER_MACHINE}"
         if address not in claim.given:
             if why := why_unusable(address):
                 return f"{address} {why}"

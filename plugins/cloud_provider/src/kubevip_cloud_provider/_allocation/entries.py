@@ -12,7 +12,7 @@ import json
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_k8s import as_mapping, as_sequence, as_text
+from kubevip_k8s import as_mapping, as_sequence, as_text, fields
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -55,7 +55,7 @@ def entries_text(config_map: JsonObject, given: Iterable[tuple[Claim, tuple[IPAd
     by_hand = [entry for entry in _entries(config_map) if not as_text(entry.get("uid"))]
     entries = [*by_hand, *(entry for claim, addresses in given for entry in _entries_of(claim, addresses))]
     text = json.dumps({"services": entries[:MOST_ENTRIES]}, separators=(",", ":"))
-    before = as_text(as_mapping(config_map.get("data")).get(KEY))
+    before = fields.text(config_map, "data", KEY)
     if text == before or (not entries and not before):
         return None
     return text
@@ -72,7 +72,7 @@ def _entries_of(claim: Claim, addresses: tuple[IPAddress, ...]) -> Iterator[Mapp
 def _entries(config_map: JsonObject) -> list[JsonObject]:
     """Return the entries that are there; text that is no such list has none."""
     try:
-        found = json.loads(as_text(as_mapping(config_map.get("data")).get(KEY)) or "{}")
+        found = json.loads(fields.text(config_map, "data", KEY) or "{}")
     except (ValueError, RecursionError):
         return []
     return [as_mapping(entry) for entry in as_sequence(as_mapping(found).get("services"))]

@@ -101,7 +101,7 @@ class CloudProvider:
         async with create_task_group() as tg:
             tg.start_soon(view.run)
             tg.start_soon(self._retries.run, partial(self._write_again, lists))
-            tg.start_soon(self._tend, view, lists, allocator)
+            tg.start_soon(self._catch_up, view, lists, allocator)
             try:
                 await self._give(view, lists, allocator)
             except Overtaken as error:
@@ -116,19 +116,19 @@ class CloudProvider:
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
-            await view.news.wait()
+            await view.changed.wait()
             await sleep(GATHER_SECONDS)
-            view.news = Event()
-            while view.is_told and (outcomes := allocator.settle(MOST_AT_ONCE)):
+            view.changed = Event()
+            while view.is_loaded and (outcomes := allocator.settle(MOST_AT_ONCE)):
                 try:
-                    if allocator.has_news:
+                    if allocator.has_new_reservations:
                         await self._reservations.write(allocator.reserved)
-                        allocator.has_news = False
+                        allocator.has_new_reservations = False
                     await self._write(outcomes, lists)
                 except ApiError as error:
                     self._note_failure(error)
                     for outcome in outcomes:
-                        allocator.look_again(outcome.claim.key)
+                        allocator.reconsider(outcome.claim.key)
                     await sleep(backoff.next(self._rng.random()))
                 else:
                     self._note_failure(None)
@@ -177,16 +177,16 @@ class CloudProvider:
         if not await self._services.write(outcome):
             self._outdated.add(claim.key)
 
-    async def _tend(self, view: View, lists: Lists, allocator: Allocator) -> None:
+    async def _catch_up(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Look again at Services that had changed when they were written to, and write lists that are out of date."""
         while True:
             await sleep(TEND_SECONDS)
-            if allocator.forget_strangers(current_time()):
-                view.news.set()
+            if allocator.retry_skipped(current_time()):
+                view.changed.set()
             while self._outdated:
-                allocator.look_again(self._outdated.pop())
-                view.news.set()
-            for namespace in tuple(view.dirty) if self._config.entries and view.is_told else ():
+                allocator.reconsider(self._outdated.pop())
+                view.changed.set()
+            for namespace in tuple(view.dirty) if self._config.entries and view.is_loaded else ():
                 view.dirty.discard(namespace)
                 try:
                     await lists.write(namespace)
@@ -201,13 +201,13 @@ class CloudProvider:
 
     async def _report(self, report: Callable[[Health], None]) -> None:
         """Report each change of the agent's health, and log new problems of the pools."""
-        told, problems = Health(), frozenset[str]()
+        reported, problems = Health(), frozenset[str]()
         while True:
             await sleep(HEALTH_SECONDS)
             health = Health(level=Level.DEGRADED, reason=self.problem) if self.problem else Health()
-            if health != told:
+            if health != reported:
                 report(health)
-                told = health
+                reported = health
             now = frozenset(map(str, self._allocator.pools.problems))
             for problem in sorted(now - problems):
                 log.warning("%s", problem)

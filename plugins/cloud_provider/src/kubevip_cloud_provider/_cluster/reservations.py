@@ -23,6 +23,7 @@ from kubevip_k8s import (
     as_mapping,
     as_sequence,
     as_text,
+    fields,
 )
 
 if TYPE_CHECKING:
@@ -61,7 +62,7 @@ class Reservations:
         except NotFound:
             pass  # where the rights permit it, the first reservation makes it
         self._metadata = as_mapping(found.get("metadata"))
-        return _addresses(as_text(as_mapping(found.get("data")).get(KEY)))
+        return _addresses(fields.text(found, "data", KEY))
 
     async def write(self, reserved: Mapping[str, tuple[IPAddress, ...]]) -> None:
         """Reserve addresses; returns when they are.

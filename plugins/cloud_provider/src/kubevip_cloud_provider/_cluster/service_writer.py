@@ -15,8 +15,8 @@ from kubevip_k8s import (
     Invalid,
     NotFound,
     Notice,
-    as_mapping,
     as_sequence,
+    fields,
 )
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class ServiceWriter:
             self._send_event(outcome, "AddressAllocated", f"has the address {addresses}", is_warning=False)
         elif is_written and claim.given and not outcome.addresses:
             log.info("Service %s: took back %s", claim.name, show_addresses(claim.given))
-        if outcome.is_news:
+        if outcome.is_new_problem:
             log.warning("Service %s: %s", claim.name, outcome.problem)
             reason = "AddressRefused" if claim.asked or claim.asked_badly else "AddressPending"
             self._send_event(outcome, reason, outcome.problem, is_warning=True)
@@ -94,7 +94,7 @@ def _check_condition(answer: JsonObject) -> None:
 
     :raises Invalid: it is older than the field, and drops it silently.
     """
-    if not as_sequence(as_mapping(answer.get("status")).get("conditions")):
+    if not as_sequence(fields.inner(answer, "status").get("conditions")):
         raise Invalid(422, "", "the API server does not know status.conditions of Services: Kubernetes 1.20 is needed")
 
 

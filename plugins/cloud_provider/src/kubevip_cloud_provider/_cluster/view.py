@@ -12,7 +12,17 @@ from attrs import evolve
 from kubevip import Latest
 from kubevip_cloud_provider._allocation import entries
 from kubevip_cloud_provider._allocation.claim import Claim, read_addresses, read_claim
-from kubevip_k8s import CONFIG_MAPS, NODES, SERVICES, ChangeKind, PoolMaps, Reflector, as_mapping, as_sequence, as_text
+from kubevip_k8s import (
+    CONFIG_MAPS,
+    NODES,
+    SERVICES,
+    ChangeKind,
+    PoolMaps,
+    Reflector,
+    as_mapping,
+    as_text,
+    fields,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -33,15 +43,15 @@ SKIP_SECONDS = 300.0
 class View:
     """Copies of the objects that the allocator needs. It is told when they are whole, and then each change.
 
-    `news` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces whose
-    list of addresses may be out of date.
+    `changed` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces
+    whose list of addresses may be out of date.
     """
 
     def __init__(self, api: Api, config: CloudProviderConfig, allocator: Allocator, rng: Random) -> None:
-        self.news = Event()
+        self.changed = Event()
         self.dirty: set[str] = set()
         self._config, self._allocator = config, allocator
-        self._is_telling = self._is_told = False
+        self._is_loading = self._is_loaded = False
         self._listed_before: dict[str, tuple[IPAddress, ...]] = {}
         self._services = Reflector(api, SERVICES, keep=partial(read_claim, rules=config.rules), rng=rng)
         self._nodes = Reflector(api, NODES, keep=_addresses_of_node, rng=rng)
@@ -78,12 +88,12 @@ class View:
                 await self._lists.synced.wait_until(bool)
             for is_known in (self._services.synced, self._nodes.synced, self._has_pools):
                 await is_known.wait_until(bool)
-            await self._tell_all()
+            await self._load_all()
             await sleep_forever()
 
-    async def _tell_all(self) -> None:
+    async def _load_all(self) -> None:
         """Give the allocator all objects before its first decision, and each change from now on."""
-        self._is_telling = True
+        self._is_loading = True
         for config_map in self.lists.values():
             self._listed_before |= entries.addresses_in(config_map)
         for (_, name), addresses in self._nodes.objects.items():
@@ -93,14 +103,14 @@ class View:
                 self._set_claim(key, claim)
             if at % SLICE == SLICE - 1:
                 await checkpoint()
-        self._is_told = True
+        self._is_loaded = True
         self.dirty.update(namespace for namespace, _ in self.lists)
-        self.news.set()
+        self.changed.set()
 
     @property
-    def is_told(self) -> bool:
+    def is_loaded(self) -> bool:
         """Whether the allocator has all objects."""
-        return self._is_told
+        return self._is_loaded
 
     def _set_claim(self, key: Key, claim: Claim) -> None:
         """Pass on a Service's claim, with the addresses that an earlier cloud provider wrote only into the list."""
@@ -117,33 +127,33 @@ class View:
             self.dirty.add(key[0])
 
     def _on_services(self, changes: Sequence[Change[Claim]]) -> None:
-        for change in changes if self._is_telling else ():
+        for change in changes if self._is_loading else ():
             if change.kind is ChangeKind.DELETED:
                 self._allocator.set_claim(change.key, None)
                 self.dirty.add(change.key[0])
             else:
                 self._set_claim(change.key, change.object)
-        self.news.set()
+        self.changed.set()
 
     def _on_nodes(self, changes: Sequence[Change[tuple[IPAddress, ...]]]) -> None:
-        for change in changes if self._is_telling else ():
+        for change in changes if self._is_loading else ():
             addresses = () if change.kind is ChangeKind.DELETED else change.object
             self._allocator.set_node(change.key[1], addresses)
-        self.news.set()
+        self.changed.set()
 
     def _on_pools(self, pools: Pools) -> None:
         self._allocator.set_pools(pools)
         self._has_pools.set(True)
-        self.news.set()
+        self.changed.set()
 
     def _on_lists(self, changes: Sequence[Change[JsonObject]]) -> None:
-        if self._is_telling:
+        if self._is_loading:
             self.dirty.update(change.key[0] for change in changes)
 
 
 def _addresses_of_node(node: JsonObject) -> tuple[IPAddress, ...]:
     """Return the addresses that a node says are its own; its names are passed over."""
-    addresses = map(as_mapping, as_sequence(as_mapping(node.get("status")).get("addresses")))
+    addresses = fields.objects(node, "status", "addresses")
     return tuple(read_addresses(as_text(it.get("address")) for it in addresses))
 
 

@@ -86,16 +86,16 @@ def _default_kubeconfig() -> Path | None:
 
 
 async def _ask(config: CloudProviderConfig) -> Overview:
-    allocator, is_told, problem = Allocator(), False, ""
+    allocator, is_loaded, problem = Allocator(), False, ""
     async with open_api(config.access) as api, create_task_group() as tg:
         view = View(api, config, allocator, Random())
         tg.start_soon(view.run)
         with move_on_after(ANSWER_SECONDS):
-            while not view.is_told and not view.problem:
+            while not view.is_loaded and not view.problem:
                 await sleep(0.01)
-        is_told, problem = view.is_told, view.problem
+        is_loaded, problem = view.is_loaded, view.problem
         tg.cancel_scope.cancel()
-    if not is_told:
+    if not is_loaded:
         raise ApiError(problem or f"the API server has not answered for {ANSWER_SECONDS:g} s")
     return overview(allocator)
 

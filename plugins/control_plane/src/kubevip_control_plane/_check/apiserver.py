@@ -62,7 +62,7 @@ class ApiServerCheck:
 
 
 def url_of(config: ApiServerConfig) -> str:
-    """Return what is asked for, for people."""
+    """Return the URL of the check, for people."""
     host = f"[{config.address}]" if config.address.version == 6 else str(config.address)
     return f"https://{host}:{config.port}{config.path}"
 

@@ -15,12 +15,12 @@ _SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 class CredentialsError(Exception):
-    """The files are not there yet, or are not what they should be; one line."""
+    """The files are missing or broken; one line."""
 
 
 @frozen(kw_only=True)
 class TlsFiles:
-    """The files of one installer, or those that are configured."""
+    """The files of one installer, or the configured files."""
 
     ca: Path
     cert: Path | None = None
@@ -50,7 +50,7 @@ def candidates(config: ApiServerConfig) -> tuple[TlsFiles, ...]:
 
 
 def _files_of(installer: Installer) -> Iterator[TlsFiles]:
-    """Yield the files that a service of systemd sees, then those that a static Pod sees."""
+    """Yield the files that a service of systemd sees, then the files that a static Pod sees."""
     ca = Path(installer.ca_cert)
     if installer.client is None:
         yield TlsFiles(ca=ca)

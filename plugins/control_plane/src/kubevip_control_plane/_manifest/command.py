@@ -1,4 +1,4 @@
-"""`kubevip manifest ...`: prints YAML for kubectl, or for the folder of static Pods; asks nobody."""
+"""`kubevip manifest ...`: prints YAML for kubectl, or for the folder of static Pods; asks no server."""
 
 from __future__ import annotations
 
@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING
 from kubevip_control_plane._installers import INSTALLERS, TALOS
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
-from kubevip_control_plane._manifest.wanted import API_PORT, BALANCES, METRICS, SERVICES_METRICS, TIMINGS, Wanted, Ways
+from kubevip_control_plane._manifest.wanted import (
+    API_PORT,
+    BALANCES,
+    METRICS,
+    SERVICES_METRICS,
+    TIMINGS,
+    ElectionKind,
+    ManifestOptions,
+)
 
 if TYPE_CHECKING:
     from kubevip import IPAddress
@@ -28,11 +36,16 @@ _PURPOSES: Mapping[str, str] = {
 }
 
 #: How the nodes elect, unless somebody says otherwise.
-_WAYS: Mapping[str, Ways] = {"pod": Ways.RAFT, "daemonset": Ways.RAFT, "deployment": Ways.K8S, "rbac": Ways.K8S}
+_WAYS: Mapping[str, ElectionKind] = {
+    "pod": ElectionKind.RAFT,
+    "daemonset": ElectionKind.RAFT,
+    "deployment": ElectionKind.K8S,
+    "rbac": ElectionKind.K8S,
+}
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Add what can be printed and how."""
+    """Add the kinds of manifest and their options."""
     version = metadata.version("kubevip-control-plane")
     kinds = parser.add_subparsers(dest="kind", required=True, metavar="KIND")
     for kind, purpose in _PURPOSES.items():
@@ -67,7 +80,7 @@ def _add_common(parser: argparse.ArgumentParser, kind: str, version: str) -> Non
     )
     parser.add_argument(
         "--election",
-        choices=[each.value for each in Ways],
+        choices=[each.value for each in ElectionKind],
         help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {_WAYS[kind].value})",
     )
     image = f"kubevip:{version}"
@@ -183,7 +196,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
     from kubevip_control_plane._manifest import objects
     from kubevip_control_plane._manifest.text import render
 
-    make: Mapping[str, Callable[[Wanted], list[dict[str, object]]]] = {
+    make: Mapping[str, Callable[[ManifestOptions], list[dict[str, object]]]] = {
         "pod": objects.pod,
         "daemonset": objects.daemonset,
         "deployment": objects.deployment,
@@ -203,25 +216,25 @@ def run(args: argparse.Namespace, client: Client) -> int:
     return 0
 
 
-def _wanted(args: argparse.Namespace) -> Wanted:
+def _wanted(args: argparse.Namespace) -> ManifestOptions:
     _refuse_empty(args)
     if args.kind == "daemonset" and args.local_policy and not args.services:
         raise ValueError("--local-policy: use it together with --services")
     if args.kind == "daemonset" and args.balance and not args.services:
         raise ValueError("--balance: use it together with --services")
-    election = Ways(args.election) if args.election is not None else _WAYS[args.kind]
-    if args.kind == "deployment" and election is Ways.RAFT:
+    election = ElectionKind(args.election) if args.election is not None else _WAYS[args.kind]
+    if args.kind == "deployment" and election is ElectionKind.RAFT:
         raise ValueError(
             "--election raft: leave it out, or print a daemonset or pod. The Pods of a Deployment run on any node, and "
             f"raft needs fixed members; they elect by the Lease {args.namespace}/{NAMESPACE_LEASE}"
         )
-    if args.kind == "rbac" and election is Ways.RAFT and args.local_policy:
+    if args.kind == "rbac" and election is ElectionKind.RAFT and args.local_policy:
         raise ValueError("--local-policy: leave it out; it grants rights to Leases, and --election raft needs none")
     vips = [_virtual_ip(text) for text in getattr(args, "vip", None) or ()]
     metrics = getattr(args, "metrics", None)
     if metrics is True:
         metrics = METRICS if vips else SERVICES_METRICS
-    return Wanted(
+    return ManifestOptions(
         election=election,
         namespace=args.namespace,
         image=args.image,
@@ -250,7 +263,7 @@ def _wanted(args: argparse.Namespace) -> Wanted:
 
 
 def _refuse_empty(args: argparse.Namespace) -> None:
-    """Refuse an option with nothing in it: left out it would mean something else, and mostly more.
+    """Refuse an empty option: leaving it out has another meaning, mostly a wider one.
 
     :raises ValueError: naming the option.
     """

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import zip_longest
 
 from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_FOLDER, Json
-from kubevip_control_plane._manifest.wanted import API_PORT, Wanted, Ways
+from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, ManifestOptions
 
 #: kube-vip's names of the Leases, so that whoever replaces it does not get a second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
@@ -15,7 +15,7 @@ CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
 GROUP_SECRET, SERVICES_PORT = "kubevip-services", 10001
 
 
-def configuration(wanted: Wanted) -> Json:
+def configuration(wanted: ManifestOptions) -> Json:
     """Return the file, of the native format."""
     written: Json = {"apiVersion": "kubevip/v1"}
     if wanted.vips:
@@ -33,12 +33,12 @@ def configuration(wanted: Wanted) -> Json:
     return written
 
 
-def _control_plane(wanted: Wanted) -> Json:
+def _control_plane(wanted: ManifestOptions) -> Json:
     """Write virtual IPs in front of the API servers, without a balancer: each has the port on all its addresses."""
     if wanted.finds_members:
         found = {"first": True} if wanted.is_first else {}
         election: Json = {"raft": {"join": str(wanted.vips[0]), **found, "pki": OWN_KEYS, **_timing(wanted)}}
-    elif wanted.election is Ways.RAFT:
+    elif wanted.election is ElectionKind.RAFT:
         members = [{"name": name, "address": str(address)} for name, address in wanted.members]
         election = {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(wanted)}}
     else:
@@ -64,11 +64,11 @@ def _control_plane(wanted: Wanted) -> Json:
     }
 
 
-def _timing(wanted: Wanted) -> Json:
+def _timing(wanted: ManifestOptions) -> Json:
     return {} if wanted.timing is None else {"timing": wanted.timing}
 
 
-def _add_agents(written: Json, wanted: Wanted) -> None:
+def _add_agents(written: Json, wanted: ManifestOptions) -> None:
     """Add the agent that gives addresses, and the one that leads traffic past kube-proxy.
 
     With Leases the first runs on the node that has that of the Services: so it is held before there is any Service, and
@@ -76,7 +76,7 @@ def _add_agents(written: Json, wanted: Wanted) -> None:
     """
     name, access = "cloud-provider", _own_server(wanted)
     by = "raft"
-    if wanted.election is Ways.K8S:
+    if wanted.election is ElectionKind.K8S:
         by = name
         election = {"type": "k8s", "lease": f"{wanted.namespace}/{SERVICES_LEASE}", **access}
         written.setdefault("elections", {})[name] = election
@@ -87,12 +87,12 @@ def _add_agents(written: Json, wanted: Wanted) -> None:
         written["agents"]["starboard"] = {**pools, **access}
 
 
-def _own_server(wanted: Wanted) -> Json:
+def _own_server(wanted: ManifestOptions) -> Json:
     """Return the way to a control-plane node's own API server, which needs neither kube-proxy nor the virtual IP."""
     return {"server": f"https://127.0.0.1:{wanted.api_port}", "tlsServerName": "kubernetes"} if wanted.vips else {}
 
 
-def _services(wanted: Wanted) -> Json:
+def _services(wanted: ManifestOptions) -> Json:
     source: Json = {"mode": "services"}
     if wanted.gives_addresses:
         source["onlyAllocated"] = True
@@ -104,7 +104,7 @@ def _services(wanted: Wanted) -> Json:
     if wanted.interface != "auto":
         source["interface"] = wanted.interface
     lease = f"{wanted.namespace}/{SERVICES_LEASE}"
-    if wanted.election is Ways.K8S:
+    if wanted.election is ElectionKind.K8S:
         source["lease"] = lease
     else:
         source |= {"election": "raft", "formerLease": lease}

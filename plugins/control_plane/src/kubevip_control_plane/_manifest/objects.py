@@ -19,7 +19,7 @@ from kubevip_control_plane._manifest.parts import (
     SERVICES,
     STATIC_POD,
     STATIC_POD_USER,
-    Part,
+    Installation,
 )
 from kubevip_control_plane._manifest.pod import (
     CONFIGURATION,
@@ -46,13 +46,13 @@ from kubevip_control_plane._manifest.rights import (
     takeover_rights,
 )
 from kubevip_control_plane._manifest.text import render
-from kubevip_control_plane._manifest.wanted import Wanted, Ways
+from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 
-def pod(wanted: Wanted) -> list[Json]:
+def pod(wanted: ManifestOptions) -> list[Json]:
     """Return a static Pod for a node of the control plane; it needs no API server to start."""
     made = _object("v1", "Pod", wanted, STATIC_POD)
     if wanted.vips:
@@ -60,8 +60,8 @@ def pod(wanted: Wanted) -> list[Json]:
     return [made | {"spec": static_spec(wanted)}]
 
 
-def daemonset(wanted: Wanted) -> list[Json]:
-    """Return what runs kubevip on every node of the control plane; for Services alone, on every node."""
+def daemonset(wanted: ManifestOptions) -> list[Json]:
+    """Return the objects that run kubevip on every node of the control plane; for Services alone, on every node."""
     part = SERVICES if wanted.is_services and not wanted.vips else CONTROL_PLANE
     objects: list[Json] = []
     annotations = wanted.annotations
@@ -86,8 +86,8 @@ def daemonset(wanted: Wanted) -> list[Json]:
     return [*objects, *_pools(wanted, part), _object("apps/v1", "DaemonSet", wanted, part) | {"spec": spec}]
 
 
-def deployment(wanted: Wanted) -> list[Json]:
-    """Return what holds the addresses of one namespace's services, as its ConfigMap lists them."""
+def deployment(wanted: ManifestOptions) -> list[Json]:
+    """Return the objects that hold the addresses of one namespace's services, as its ConfigMap lists them."""
     spec: Json = {
         "replicas": wanted.replicas,
         "selector": {"matchLabels": CONFIG_MAP.labels},
@@ -103,13 +103,13 @@ def deployment(wanted: Wanted) -> list[Json]:
     ]
 
 
-def rbac(wanted: Wanted) -> list[Json]:
+def rbac(wanted: ManifestOptions) -> list[Json]:
     """Return the service account and its rights for Services of the whole cluster, and for the Leases to elect by.
 
     Raft needs none of the latter: a group that it elects for holds the addresses of Services, too.
     """
     roles: Sequence[Json] = _role(wanted, ACCOUNT, _rights_to_services(wanted), is_cluster_wide=True)
-    if wanted.election is Ways.K8S:
+    if wanted.election is ElectionKind.K8S:
         roles = _service_roles(wanted, ACCOUNT, (CONTROL_PLANE_LEASE,))
     elif wanted.gives_addresses:
         roles = (*_role(wanted, ACCOUNT, POOL_RIGHTS), *roles)
@@ -118,30 +118,30 @@ def rbac(wanted: Wanted) -> list[Json]:
 
 def static_pod_rights(namespace: str) -> list[Json]:
     """Return the rights of `rbac` for the user in the client certificate of a static Pod that elects by a Lease."""
-    wanted = Wanted(election=Ways.K8S, namespace=namespace, image="none", is_services=True)
+    wanted = ManifestOptions(election=ElectionKind.K8S, namespace=namespace, image="none", is_services=True)
     user = {"apiGroup": "rbac.authorization.k8s.io", "kind": "User", "name": STATIC_POD_USER.name}
     roles = _service_roles(wanted, STATIC_POD_USER, (CONTROL_PLANE_LEASE,))
     return [it | {"subjects": [user]} if "subjects" in it else it for it in roles]
 
 
-def _account(wanted: Wanted, part: Part) -> Json:
+def _account(wanted: ManifestOptions, part: Installation) -> Json:
     return _object("v1", "ServiceAccount", wanted, part)
 
 
-def _roles(wanted: Wanted, part: Part) -> tuple[Json, ...]:
+def _roles(wanted: ManifestOptions, part: Installation) -> tuple[Json, ...]:
     """Return the rights of a DaemonSet: for the Leases that it elects by, and for Services where it serves them."""
-    leases = (CONTROL_PLANE_LEASE,) if part is CONTROL_PLANE and wanted.election is Ways.K8S else ()
+    leases = (CONTROL_PLANE_LEASE,) if part is CONTROL_PLANE and wanted.election is ElectionKind.K8S else ()
     if wanted.is_services:
         return _service_roles(wanted, part, leases)
     return _role(wanted, part, election_rights(*leases))
 
 
-def _service_roles(wanted: Wanted, part: Part, leases: Sequence[str]) -> tuple[Json, ...]:
+def _service_roles(wanted: ManifestOptions, part: Installation, leases: Sequence[str]) -> tuple[Json, ...]:
     """Return the rights to serve Services, and to stand for their Leases and for further ones.
 
     Nodes that elect among themselves take their Lease over from Pods of the same account that stand for it.
     """
-    is_raft = wanted.election is Ways.RAFT
+    is_raft = wanted.election is ElectionKind.RAFT
     to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
     in_namespace = (
         *(any_lease_rights() if wanted.is_local_policy else to_elect),
@@ -152,7 +152,7 @@ def _service_roles(wanted: Wanted, part: Part, leases: Sequence[str]) -> tuple[J
     return (*_role(wanted, part, in_namespace), *_role(wanted, part, to_serve, is_cluster_wide=True))
 
 
-def _rights_to_services(wanted: Wanted, *, follows_nodes: bool = False) -> tuple[Right, ...]:
+def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False) -> tuple[Right, ...]:
     return (
         *SERVICE_RIGHTS,
         *(NODE_RIGHTS if follows_nodes or wanted.gives_addresses else ()),
@@ -160,7 +160,7 @@ def _rights_to_services(wanted: Wanted, *, follows_nodes: bool = False) -> tuple
     )
 
 
-def _pools(wanted: Wanted, part: Part) -> Iterator[Json]:
+def _pools(wanted: ManifestOptions, part: Installation) -> Iterator[Json]:
     """Yield the ConfigMaps of the cloud provider."""
     if wanted.gives_addresses:
         yield _named("ConfigMap", RESERVATIONS, wanted, part)
@@ -168,14 +168,16 @@ def _pools(wanted: Wanted, part: Part) -> Iterator[Json]:
         yield _named("ConfigMap", POOLS, wanted, part) | {"data": pool_data(wanted.pools)}
 
 
-def _named(kind: str, name: str, wanted: Wanted, part: Part) -> Json:
-    """Return an object without data, so that applying it again keeps what kubevip has written into it."""
+def _named(kind: str, name: str, wanted: ManifestOptions, part: Installation) -> Json:
+    """Return an object without data, so that applying it again keeps the data that kubevip has written."""
     made = _object("v1", kind, wanted, part)
     made["metadata"]["name"] = name
     return made
 
 
-def _role(wanted: Wanted, part: Part, rights: Sequence[Right], *, is_cluster_wide: bool = False) -> tuple[Json, Json]:
+def _role(
+    wanted: ManifestOptions, part: Installation, rights: Sequence[Right], *, is_cluster_wide: bool = False
+) -> tuple[Json, Json]:
     kind = "ClusterRole" if is_cluster_wide else "Role"
     group = "rbac.authorization.k8s.io"
     role: Json = _object(f"{group}/v1", kind, wanted, part) | {"rules": list(rules(rights))}
@@ -186,7 +188,7 @@ def _role(wanted: Wanted, part: Part, rights: Sequence[Right], *, is_cluster_wid
     return role, binding
 
 
-def _object(version: str, kind: str, wanted: Wanted, part: Part) -> Json:
+def _object(version: str, kind: str, wanted: ManifestOptions, part: Installation) -> Json:
     metadata: Json = {"name": part.name, "namespace": wanted.namespace, "labels": part.labels}
     if kind.startswith("Cluster"):
         metadata = {"name": part.cluster_wide(wanted.namespace), "labels": part.labels}

@@ -1,4 +1,4 @@
-"""The parts of kubevip that a cluster may run side by side, and what each is called: no two share any name."""
+"""The names of the installations of kubevip that a cluster may run side by side: no two share any name."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from attrs import frozen
 
 
 @frozen(kw_only=True)
-class Part:
+class Installation:
     """The names that one manifest gives.
 
     `name` is that of its objects and the value of the label that selects its Pods. `instance` is what its Pods are
@@ -18,7 +18,7 @@ class Part:
 
     @property
     def labels(self) -> dict[str, str]:
-        """The labels of its Pods."""
+        """The labels of the installation's Pods."""
         return {"app.kubernetes.io/name": "kubevip", "app.kubernetes.io/instance": self.name}
 
     def cluster_wide(self, namespace: str) -> str:
@@ -27,13 +27,13 @@ class Part:
 
 
 # The prefix kube- is reserved for Kubernetes' own namespaces, so that no namespace is called like these instances.
-STATIC_POD = Part(name="kubevip", instance="kube-api")
-CONTROL_PLANE = Part(name="kubevip-control-plane", instance="kube-api")
-SERVICES = Part(name="kubevip-services", instance="kube-svc")
-CONFIG_MAP = Part(name="kubevip-configmap")
-ACCOUNT = Part(name="kubevip")
+STATIC_POD = Installation(name="kubevip", instance="kube-api")
+CONTROL_PLANE = Installation(name="kubevip-control-plane", instance="kube-api")
+SERVICES = Installation(name="kubevip-services", instance="kube-svc")
+CONFIG_MAP = Installation(name="kubevip-configmap")
+ACCOUNT = Installation(name="kubevip")
 #: The user in the client certificate of a static Pod, and the name of its roles.
-STATIC_POD_USER = Part(name="kubevip-static-pod")
+STATIC_POD_USER = Installation(name="kubevip-static-pod")
 
 #: The Lease of the Pods of CONFIG_MAP in their namespace.
 NAMESPACE_LEASE = "plunder-lock"

@@ -1,4 +1,4 @@
-"""The Pod that runs kubevip: on the node's own network, with what the node has to remember kept on the node."""
+"""The Pod that runs kubevip: on the node's own network, with its state directory on the node."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from typing import Any
 
 from kubevip_control_plane._installers import CLIENT_FOLDER
-from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Part
-from kubevip_control_plane._manifest.wanted import Wanted, Ways
+from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Installation
+from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
 #: The same as in the systemd unit; root without any other capability can do what the files of root allow.
 CAPABILITIES = ("NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE")
@@ -34,12 +34,12 @@ Volume = tuple[Json, Json]
 _NODE_NAME: Json = {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}}
 
 
-def static_spec(wanted: Wanted) -> Json:
+def static_spec(wanted: ManifestOptions) -> Json:
     """Return the spec of a static Pod on a node of the control plane, which can refer to no object of the API.
 
     Only init containers see the private key of a CA. They open no connection, and leave their work in the state folder.
     """
-    installer, by_lease = wanted.way, wanted.election is Ways.K8S
+    installer, by_lease = wanted.way, wanted.election is ElectionKind.K8S
     volumes = [_state(), _annotation() if wanted.vips else _host("config", CONFIG_FOLDER, "Directory")]
     environment: dict[str, str] = {}
     if by_lease and installer.client is None:
@@ -90,12 +90,12 @@ def _add_init_container(spec: Json, name: str, arguments: Sequence[str], volumes
     spec["volumes"] += [volume for volume, _ in volumes if volume not in spec["volumes"]]
 
 
-def control_plane_spec(wanted: Wanted) -> Json:
+def control_plane_spec(wanted: ManifestOptions) -> Json:
     """Return the spec of a Pod of the API on a node of the control plane."""
     volumes = [_state()]
     if wanted.has_configuration:
         volumes.append(_configuration(CONTROL_PLANE))
-        if wanted.election is Ways.RAFT:
+        if wanted.election is ElectionKind.RAFT:
             volumes.append(_host("keys", f"{CONFIG_FOLDER}/pki", "Directory", at="/etc/kubevip-keys"))
     else:
         volumes.append(_host("config", CONFIG_FOLDER, "Directory"))
@@ -109,14 +109,14 @@ def control_plane_spec(wanted: Wanted) -> Json:
     return spec
 
 
-def services_spec(wanted: Wanted) -> Json:
-    """Return the spec of a Pod, on whatever node, that holds the addresses of the cluster's Services."""
+def services_spec(wanted: ManifestOptions) -> Json:
+    """Return the spec of a Pod, on any node, that holds the addresses of the cluster's Services."""
     spec = _spec(wanted, SERVICES, [_state(SERVICES.instance), _configuration(SERVICES)])
     spec["serviceAccountName"] = SERVICES.name
     return spec
 
 
-def config_map_spec(wanted: Wanted) -> Json:
+def config_map_spec(wanted: ManifestOptions) -> Json:
     """Return the spec of a Pod that holds the addresses of one namespace's services."""
     environment = {"vip_configmap": wanted.config_map, "vip_arp": "true"}
     if wanted.interface != "auto":
@@ -138,8 +138,8 @@ def config_map_spec(wanted: Wanted) -> Json:
 
 
 def _spec(
-    wanted: Wanted,
-    part: Part,
+    wanted: ManifestOptions,
+    part: Installation,
     volumes: Sequence[Volume],
     *,
     arguments: Sequence[str] = (),
@@ -193,13 +193,13 @@ def _probe(*, period_seconds: int, failures: int) -> Json:
     }
 
 
-def _requests(wanted: Wanted) -> Json:
+def _requests(wanted: ManifestOptions) -> Json:
     """Return the requests of a Pod.
 
     Raft uses far less of a processor than this. But the request is also the Pod's weight against busy neighbours, and a
     late heartbeat costs the address; so it weighs as much as kubeadm's API server. A Lease allows seconds of delay.
     """
-    return {"cpu": "250m" if wanted.election is Ways.RAFT else "50m", "memory": "128Mi"}
+    return {"cpu": "250m" if wanted.election is ElectionKind.RAFT else "50m", "memory": "128Mi"}
 
 
 def _security(*capabilities: str) -> Json:
@@ -215,12 +215,12 @@ def _security(*capabilities: str) -> Json:
 
 
 def _state(instance: str = "") -> Volume:
-    """Return the volume of what the node has to remember for an instance."""
+    """Return the volume of an instance's state directory."""
     path = f"{STATE_FOLDER}-{instance}" if instance else STATE_FOLDER
     return _host("state", path, "DirectoryOrCreate", at=STATE_FOLDER, is_writable=True)
 
 
-def _configuration(part: Part) -> Volume:
+def _configuration(part: Installation) -> Volume:
     """Return the volume of the ConfigMap. The kubelet never updates a subPath, so only a roll-out changes a Pod."""
     mount = _mount("config", f"{CONFIG_FOLDER}/config.yaml") | {"subPath": "config.yaml"}
     return {"name": "config", "configMap": {"name": part.name}}, mount
@@ -233,7 +233,7 @@ def _annotation() -> Volume:
 
 
 def _file(path: str, *, name: str = "") -> Volume:
-    """Return the volume of one file, for which the kubelet waits, without what is beside it."""
+    """Return the volume of one file, for which the kubelet waits, without the rest of its folder."""
     return _host(name or path.rpartition("/")[2].replace(".", "-"), path, "File")
 
 

@@ -29,13 +29,13 @@ _EXPECTED = "expected NAMESPACE=RANGE, such as default=192.168.0.200/29 or globa
 
 @frozen
 class Pool:
-    """Addresses for the Services of a namespace; "global": of those that have no pool."""
+    """Addresses for the Services of a namespace; "global": of all namespaces without a pool."""
 
     namespace: str
     networks: tuple[Network, ...]
 
     def __contains__(self, address: IPAddress) -> bool:
-        """Say whether an address lies in it."""
+        """Return whether an address lies in the pool."""
         return any(address in network for network in self.networks)
 
 

@@ -11,7 +11,7 @@ from kubevip_control_plane._manifest.pools import CONFIG_MAP, OTHER_CONFIG_MAPS,
 
 @frozen(kw_only=True)
 class Right:
-    """Some verbs on one kind of object; `names`: on those objects only. A POST cannot be limited to a name."""
+    """Some verbs on one kind of object; `names`: on the named objects only. A POST cannot be limited to a name."""
 
     group: str
     resource: str
@@ -20,7 +20,7 @@ class Right:
     names: tuple[str, ...] = ()
 
     def rule(self) -> dict[str, object]:
-        """Return it as a rule of a Role or ClusterRole."""
+        """Return the right as a rule of a Role or ClusterRole."""
         rule: dict[str, object] = {
             "apiGroups": [self.group],
             "resources": [self.resource],
@@ -41,7 +41,7 @@ _EVENTS = Right(
 
 
 def election_rights(*leases: str) -> tuple[Right, ...]:
-    """Return the rights in the Leases' namespace that standing for them takes."""
+    """Return the rights that a candidate needs in the namespace of its Leases."""
     return (
         Right(group=_LEASES, resource="leases", verbs=("create",), why="make the Lease where there is none"),
         Right(
@@ -68,7 +68,7 @@ def takeover_rights(lease: str) -> tuple[Right, ...]:
 
 
 def any_lease_rights() -> tuple[Right, ...]:
-    """Return the rights in a namespace that standing for Leases takes whose names nobody knows beforehand."""
+    """Return the rights that a candidate needs for Leases whose names are not known beforehand."""
     return (
         Right(
             group=_LEASES,

@@ -14,7 +14,7 @@ class _Dumper(yaml.SafeDumper):
     """Writes a text of several lines as such a one."""
 
     def ignore_aliases(self, data: object) -> bool:
-        """Write equal parts out: nobody should have to look for an anchor."""
+        """Write equal parts out, so that no reader has to look for an anchor."""
         return True
 
 

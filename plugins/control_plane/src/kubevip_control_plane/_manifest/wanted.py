@@ -31,7 +31,7 @@ _NODE = re.compile(r"(?=.{1,253}$)[a-z0-9]([-a-z0-9.]*[a-z0-9])?")
 _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
-class Ways(Enum):
+class ElectionKind(Enum):
     """The election of the nodes."""
 
     RAFT = "raft"
@@ -39,10 +39,10 @@ class Ways(Enum):
 
 
 @frozen(kw_only=True)
-class Wanted:
+class ManifestOptions:
     """The options of one manifest."""
 
-    election: Ways = Ways.RAFT
+    election: ElectionKind = ElectionKind.RAFT
     namespace: str = "kube-system"
     image: str
     installer: str = "kubeadm"
@@ -80,7 +80,7 @@ class Wanted:
     """The address and port at which each Pod serves metrics."""
 
     def __attrs_post_init__(self) -> None:
-        """Check what the parts have to do with each other.
+        """Check that the options fit together.
 
         :raises ValueError: naming the option and the remedy.
         """
@@ -100,9 +100,9 @@ class Wanted:
             raise ValueError("--first: use it together with --vip and --election raft")
         if self.is_static and not self.vips and self.interface != "auto":
             raise ValueError("--interface: use it together with --vip")
-        if self.vips and self.election is Ways.RAFT and not self.members and not self.is_static:
+        if self.vips and self.election is ElectionKind.RAFT and not self.members and not self.is_static:
             raise ValueError("--vip: with raft also name the members: --members n1=192.168.0.70,n2=...")
-        if self.members and (self.election is Ways.K8S or not self.vips):
+        if self.members and (self.election is ElectionKind.K8S or not self.vips):
             raise ValueError("--members: belongs to --election raft together with --vip")
         self._check_members()
         if self.addresses and not self.is_services:
@@ -111,7 +111,7 @@ class Wanted:
             raise ValueError("--pool: use it together with --services")
         if self.uses_existing_pools and not self.is_services:
             raise ValueError("--existing-pools: use it together with --services")
-        if self.timing is not None and not (self.has_configuration and self.election is Ways.RAFT):
+        if self.timing is not None and not (self.has_configuration and self.election is ElectionKind.RAFT):
             raise ValueError("--timing: use it together with --vip or --services, and with --election raft")
         self._check_cluster()
         if self.is_last_resort and not self.finds_nodes:
@@ -144,7 +144,7 @@ class Wanted:
             )
 
     def _check_pools(self) -> None:
-        """Check that no Service can get an address that is somebody else's.
+        """Check that no Service can get an address that is already in use.
 
         :raises ValueError: naming the option and the remedy.
         """
@@ -177,13 +177,13 @@ class Wanted:
 
     @property
     def annotations(self) -> dict[str, str]:
-        """The annotations that tell a Prometheus in the cluster where the metrics of a Pod are."""
+        """The annotations by which a Prometheus in the cluster finds the metrics of a Pod."""
         if self.metrics is None:
             return {}
         return {"prometheus.io/scrape": "true", "prometheus.io/port": self.metrics.rpartition(":")[2]}
 
     def _check_members(self) -> None:
-        """Check what raft would refuse, and what would leave out an address or a member.
+        """Refuse members that raft would refuse, and options that would leave out an address or a member.
 
         :raises ValueError: naming the option and the remedy.
         """
@@ -204,13 +204,13 @@ class Wanted:
 
     @property
     def finds_members(self) -> bool:
-        """Whether the nodes of the control plane elect among themselves, and nobody lists them."""
-        return self.is_static and bool(self.vips) and self.election is Ways.RAFT
+        """Whether the nodes of the control plane elect among themselves, without a list of members."""
+        return self.is_static and bool(self.vips) and self.election is ElectionKind.RAFT
 
     @property
     def finds_nodes(self) -> bool:
         """Whether the nodes that serve Services elect among themselves, and find one another by the API."""
-        return self.is_services and not self.vips and self.election is Ways.RAFT
+        return self.is_services and not self.vips and self.election is ElectionKind.RAFT
 
     @property
     def has_configuration(self) -> bool:
@@ -220,7 +220,7 @@ class Wanted:
     @property
     def needs_account(self) -> bool:
         """Whether a DaemonSet needs rights in the API."""
-        return self.election is Ways.K8S or self.is_services
+        return self.election is ElectionKind.K8S or self.is_services
 
     @property
     def checks_with_token(self) -> bool:

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import frozen
 
+from kubevip_k8s import fields
 from kubevip_k8s._errors import BadAnswer, error_of_event
-from kubevip_k8s._json import as_mapping, as_text
+from kubevip_k8s.fields import Key, as_mapping, as_text
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -21,9 +22,6 @@ if TYPE_CHECKING:
 
 #: The part of an object that is kept.
 KeptT = TypeVar("KeptT")
-
-#: An object's namespace ("" without one) and name.
-Key = tuple[str, str]
 
 
 class ChangeKind(enum.Enum):
@@ -96,7 +94,7 @@ class Reflection(Generic[KeptT]):
 
     def is_ahead_of(self, page: JsonObject) -> bool:
         """Return whether a page of a newer list is of an older version than the copy: the server has gone back."""
-        now, then = as_text(as_mapping(page.get("metadata")).get("resourceVersion")), self.version or ""
+        now, then = fields.text(page, "metadata", "resourceVersion"), self.version or ""
         return now.isdecimal() and then.isdecimal() and int(now) < int(then)
 
     def end_list(self) -> list[Change[KeptT]]:
@@ -158,7 +156,7 @@ def key_of(found: JsonObject) -> Key:
 
 def version_of(found: JsonObject) -> str:
     """Return an object's resourceVersion, "" if it has none."""
-    return as_text(as_mapping(found.get("metadata")).get("resourceVersion"))
+    return fields.text(found, "metadata", "resourceVersion")
 
 
 def _object(value: object) -> JsonObject:

@@ -16,7 +16,7 @@ from kubevip_k8s._errors import BadAnswer, TimedOut, TooLarge, Unauthorized, Unr
 from kubevip_k8s._http.lines import Lines
 from kubevip_k8s._http.listing import Listing
 from kubevip_k8s._http.session import Sessions
-from kubevip_k8s._login.trust import describe_distrust
+from kubevip_k8s._login.tls import describe_distrust
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Mapping
@@ -86,9 +86,9 @@ class HttpApi:
         data = None if body is None else json.dumps(body, separators=(",", ":")).encode()
         try:
             with fail_after(timeout_seconds):
-                async with self._asked(method, path, query, data, content_type) as response:
+                async with self._send_request(method, path, query, data, content_type) as response:
                     text = await _read_whole(what, response, MOST_ANSWER_BYTES)
-                    return _decoded(what, text) if each is None else await _taken_apart(what, text, each)
+                    return _decoded(what, text) if each is None else await _decode_items(what, text, each)
         except TimeoutError:
             self._sessions.record_outcome(is_answered=False)
             raise TimedOut(f"{what}: no complete answer within {round(timeout_seconds, 1):g} s") from None
@@ -103,7 +103,7 @@ class HttpApi:
             try:
                 with fail_after(min(idle_seconds, ACCEPT_SECONDS)):
                     response = await stack.enter_async_context(
-                        self._asked("GET", path, {**query, "watch": "true"}, None, JSON)
+                        self._send_request("GET", path, {**query, "watch": "true"}, None, JSON)
                     )
             except TimeoutError:
                 self._sessions.record_outcome(is_answered=False)
@@ -111,7 +111,7 @@ class HttpApi:
             yield _Events(what, response, idle_seconds)
 
     @asynccontextmanager
-    async def _asked(
+    async def _send_request(
         self, method: str, path: str, query: Mapping[str, str], data: bytes | None, content_type: str
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
         """Send a request; entered with an answer that is no refusal. Left, its connection is free or closed."""
@@ -235,7 +235,7 @@ def _decoded(what: str, text: bytes) -> JsonObject:
     return cast("JsonObject", value)
 
 
-async def _taken_apart(what: str, text: bytes, each: Callable[[object], None]) -> JsonObject:
+async def _decode_items(what: str, text: bytes, each: Callable[[object], None]) -> JsonObject:
     """Decode a list and give its objects to `each`, with a pause after every few of them; return the rest of it."""
     listing = Listing(what, text)
     while listing.decode(each):

@@ -6,7 +6,8 @@ from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_k8s._json import as_mapping, as_sequence, as_text
+from kubevip_k8s import fields
+from kubevip_k8s.fields import as_mapping, as_sequence, as_text
 
 if TYPE_CHECKING:
     from kubevip import IPAddress
@@ -22,7 +23,7 @@ IN_USE = "kubevip.io/AddressInUse"
 
 def condition_of(service: JsonObject, kind: str) -> JsonObject:
     """Return the condition of a Service that has the type `kind`; an empty object where there is none."""
-    conditions = map(as_mapping, as_sequence(as_mapping(service.get("status")).get("conditions")))
+    conditions = fields.objects(service, "status", "conditions")
     return next((it for it in conditions if it.get("type") == kind), as_mapping(None))
 
 
@@ -33,7 +34,7 @@ def allocation_of(service: JsonObject) -> JsonObject:
 
 def ingress_addresses(service: JsonObject) -> tuple[IPAddress, ...]:
     """Return the addresses in `status.loadBalancer`, whichever load balancer wrote them."""
-    ingress = as_sequence(as_mapping(as_mapping(service.get("status")).get("loadBalancer")).get("ingress"))
+    ingress = as_sequence(fields.inner(service, "status", "loadBalancer").get("ingress"))
     found: dict[IPAddress, None] = {}
     for item in ingress:
         with suppress(ValueError):  # an item may have a host name alone

@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING
 
 from kubevip import Place, Places, Problem, Severity
-from kubevip_k8s._json import as_mapping, as_text
+from kubevip_k8s.fields import as_mapping, as_text
 from kubevip_k8s.pools._pools import Pool, Pools, keys_of
 from kubevip_k8s.pools._ranges import AddressRange, read_network, read_range
 
@@ -151,11 +151,11 @@ class _Reader:
     def _warn_of_overlaps(self, pools: Mapping[str, Pool]) -> None:
         """Warn of each pool's first overlap with another one: no address is given twice, but both run out together."""
         listed = sorted(((found, key) for key, pool in pools.items() for found in pool.ranges), key=_place_of)
-        told: set[str] = set()
+        warned: set[str] = set()
         reach: tuple[AddressRange, str] | None = None
         for found, key in listed:
-            if reach is not None and found.first in reach[0] and key != reach[1] and key not in told:
-                told.add(key)
+            if reach is not None and found.first in reach[0] and key != reach[1] and key not in warned:
+                warned.add(key)
                 message = f"has addresses in common with {reach[1]} ({found.first} is one): each is given once only"
                 self._problem(key, message, Severity.WARNING)
             if reach is None or found.version != reach[0].version or int(found.last) > int(reach[0].last):

@@ -13,7 +13,7 @@ _CLUSTER_ADDRESSES = ipaddress.ip_network("10.96.0.0/12")
 
 
 def complete(resource: Resource, document: Document, number: int) -> None:
-    """Fill in what is left out; `number` is one that no other object has had, for what has to be allotted."""
+    """Fill in the default fields; `number` is unique to the object, and gives it addresses and ports."""
     if resource.kind == "Service":
         _complete_service(document, number)
     elif resource.kind == "Namespace":

@@ -9,17 +9,17 @@ Document = dict[str, Any]
 
 
 def mapping(value: object) -> Document:
-    """Return an object as it is, and an empty one instead of anything else."""
+    """Return a JSON object as it is, and an empty one for any other value."""
     return cast("Document", value) if isinstance(value, dict) else {}
 
 
 def items(value: object) -> list[Any]:
-    """Return the items of a list, and none of anything else."""
+    """Return the items of a list, and no items for any other value."""
     return list(cast("list[object]", value)) if isinstance(value, list) else []
 
 
 def at(document: Document, *path: str) -> Any:
-    """Return what is at a place, None if there is no such place."""
+    """Return the value at a path, None if there is no such path."""
     value: Any = document
     for step in path:
         value = mapping(value).get(step)

@@ -1,4 +1,4 @@
-"""The kinds that the fake cluster serves, and in what the server treats them differently."""
+"""The kinds that the fake cluster serves, and the differences between them."""
 
 from __future__ import annotations
 

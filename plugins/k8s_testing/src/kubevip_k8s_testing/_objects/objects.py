@@ -12,7 +12,6 @@ from kubevip_k8s import NAMESPACES
 from kubevip_k8s_testing._objects.defaults import complete
 from kubevip_k8s_testing._objects.document import Document, mapping, metadata_of
 from kubevip_k8s_testing._objects.kinds import KINDS, full_name
-from kubevip_k8s_testing._objects.owners import record_owners
 from kubevip_k8s_testing._objects.patches import APPLY_PATCH, patched
 from kubevip_k8s_testing._objects.status import Refusal, bad_request
 from kubevip_k8s_testing._objects.store import Change, Key, Store
@@ -35,6 +34,29 @@ _KEPT = (
     "deletionGracePeriodSeconds",
     "generation",
 )
+
+
+def record_owners(document: Document, old: Document | None, manager: str) -> None:
+    """Give the annotations that differ from `old` to `manager`; "": to no recorded manager."""
+    metadata, before = metadata_of(document), mapping((old or {}).get("metadata"))
+    if not (manager or before.get("managedFields")):
+        return
+    now, then = mapping(metadata.get("annotations")), mapping(before.get("annotations"))
+    owners: dict[str, str] = {
+        name.removeprefix("f:"): entry["manager"]
+        for entry in before.get("managedFields", ())
+        for name in mapping(mapping(entry["fieldsV1"].get("f:metadata")).get("f:annotations"))
+    }
+    owned: dict[str, Document] = {}
+    for name, value in now.items():
+        if owner := owners.get(name, "") if then.get(name) == value else manager:
+            owned.setdefault(owner, {})[f"f:{name}"] = {}
+    metadata.pop("managedFields", None)
+    if owned:
+        metadata["managedFields"] = [
+            {"manager": owner, "operation": "Update", "fieldsV1": {"f:metadata": {"f:annotations": names}}}
+            for owner, names in owned.items()
+        ]
 
 
 def _ignore(change: Change) -> None:
@@ -73,17 +95,17 @@ class Objects:
         self.on_change: Callable[[Change], None] = _ignore
 
     def write(self, key: Key, document: Document | None) -> None:
-        """Store it, or delete it, and tell."""
+        """Store or delete an object, and notify the watches."""
         self.on_change(self._store.write(key, document))
 
     def put(self, resource: Resource, document: Document) -> Document:
-        """Create or replace without asking anything."""
+        """Create or replace an object without any check."""
         metadata = metadata_of(document)
         if resource.is_namespaced:
             metadata.setdefault("namespace", "default")
         key = Key(resource=resource, namespace=metadata.get("namespace", ""), name=metadata["name"])
         old = self._store.get(key)
-        self._dress(KINDS[resource], document, old)
+        self._set_server_fields(KINDS[resource], document, old)
         record_owners(document, old, "")
         self.write(key, document)
         return document
@@ -117,7 +139,7 @@ class Objects:
         if self._store.get(key) is not None:
             text = f'{full_name(resource)} "{key.name}" already exists'
             raise Refusal(409, "AlreadyExists", text, details=_details(resource, key.name))
-        self._dress(target.kind, document, None)
+        self._set_server_fields(target.kind, document, None)
         if not request.query.get("dryRun"):
             self.write(key, document)
         return copy.deepcopy(document)
@@ -164,7 +186,7 @@ class Objects:
         return self._update(target, request, old, self._decoded(target, changed)), False
 
     def remove(self, target: Target, request: Request) -> Document:
-        """Delete an object, or mark it for deletion while it has finalizers; return the Status or what is left.
+        """Delete an object, or mark it for deletion while it has finalizers; return the Status or the object.
 
         :raises Refusal: 404, or 409 when a precondition does not hold.
         """
@@ -245,7 +267,7 @@ class Objects:
             if document.get("status") is None:
                 document.pop("status", None)
         check(resource, document, old)
-        self._dress(kind, document, old)
+        self._set_server_fields(kind, document, old)
         record_owners(document, old, request.query.get("fieldManager", ""))
         if _same(document, old):  # a write that changes nothing has no version
             return copy.deepcopy(old)
@@ -256,8 +278,8 @@ class Objects:
                 self.write(_key(target), document)
         return copy.deepcopy(document)
 
-    def _dress(self, kind: Kind, document: Document, old: Document | None) -> None:
-        """Write what only the server writes."""
+    def _set_server_fields(self, kind: Kind, document: Document, old: Document | None) -> None:
+        """Write the fields that only the server writes."""
         resource, metadata = kind.resource, metadata_of(document)
         document |= {"apiVersion": resource.api_version, "kind": resource.kind}
         if old is None:

@@ -42,7 +42,7 @@ def service_account(namespace: str, name: str) -> User:
 
 
 @frozen(kw_only=True)
-class Deed:
+class Attempt:
     """The question: a verb on a resource, or on another path ("/metrics")."""
 
     verb: str
@@ -81,7 +81,7 @@ def _rules(store: Store, user: User, namespace: str) -> Iterator[Document]:
                 yield from (role or {}).get("rules") or ()
 
 
-def _permits(rule: Document, deed: Deed) -> bool:
+def _permits(rule: Document, deed: Attempt) -> bool:
     if not {"*", deed.verb} & set(rule.get("verbs") or ()):
         return False
     if deed.path:
@@ -95,7 +95,7 @@ def _permits(rule: Document, deed: Deed) -> bool:
     )
 
 
-def is_permitted(store: Store, user: User, deed: Deed) -> bool:
+def is_permitted(store: Store, user: User, deed: Attempt) -> bool:
     """Return whether a user may do it."""
     if MASTERS in user.groups:
         return True
@@ -109,7 +109,7 @@ def is_permitted(store: Store, user: User, deed: Deed) -> bool:
     return any(_permits(rule, deed) for rule in _rules(store, user, deed.namespace))
 
 
-def forbidden(user: User, deed: Deed) -> Refusal:
+def forbidden(user: User, deed: Attempt) -> Refusal:
     """Return the refusal: it names the user, the verb and the object, and not the right that would have sufficed."""
     if deed.path:
         return Refusal(403, "Forbidden", f'forbidden: User "{user.name}" cannot {deed.verb} path "{deed.path}"')

@@ -38,7 +38,7 @@ class Request:
 
     @property
     def is_watch(self) -> bool:
-        """Whether it asks for a watch."""
+        """Whether the request asks for a watch."""
         return self.method == "GET" and self.query.get("watch") in _TRUE
 
     def has(self, flag: str) -> bool:
@@ -65,7 +65,7 @@ class Target:
 
 
 def target_of(path: str) -> Target:
-    """Return what a path names.
+    """Return the resource and object that a path names.
 
     :raises Refusal: 404: no resource that is served.
     """

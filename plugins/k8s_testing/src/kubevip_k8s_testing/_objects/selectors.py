@@ -101,7 +101,7 @@ class Selection:
 
     @property
     def is_narrow(self) -> bool:
-        """Whether anything but the namespace is selected by."""
+        """Whether the selection is by more than the namespace."""
         return bool(self.labels or self.fields)
 
     def selects(self, resource: Resource, document: Document | None) -> bool:

@@ -40,7 +40,7 @@ class Refusal(Exception):
 
 
 def bad_request(message: str) -> Refusal:
-    """Return the refusal of what cannot be understood."""
+    """Return the refusal of a request that cannot be understood."""
     return Refusal(400, "BadRequest", message)
 
 

@@ -1,4 +1,4 @@
-"""The objects of the fake cluster, their versions and what was changed in which order: etcd's part."""
+"""The objects of the fake cluster, their versions and the order of their changes: etcd's part."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class Store:
         return self._objects.get(key)
 
     def all_keys(self) -> tuple[Key, ...]:
-        """Return what there is."""
+        """Return the keys of all objects."""
         return tuple(self._objects)
 
     def write(self, key: Key, document: Document | None) -> Change:
@@ -111,11 +111,11 @@ class Store:
         self._log.clear()
 
     def save(self) -> Backup:
-        """Return what there is now."""
+        """Return a backup of all objects."""
         return Backup(version=self.version, objects=dict(self._objects))
 
     def restore(self, backup: Backup) -> None:
-        """Be as it was, with the version of then; the past is forgotten."""
+        """Restore a backup, with its version; the history is forgotten."""
         self.version, self._objects = backup.version, dict(backup.objects)
         self.compact()
 

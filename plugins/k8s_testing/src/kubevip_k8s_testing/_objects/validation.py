@@ -35,7 +35,7 @@ _STRINGS = {"Lease": (("spec", "holderIdentity"),)}
 
 
 def check_shape(resource: Resource, document: Document) -> None:
-    """Check what does not even decode.
+    """Refuse an object that does not even decode.
 
     :raises Refusal: 400.
     """
@@ -59,7 +59,7 @@ def check_shape(resource: Resource, document: Document) -> None:
 
 
 def check(resource: Resource, document: Document, old: Document | None) -> None:
-    """Check what an object says; `old` is what it replaces.
+    """Validate the fields of an object, which replaces `old`.
 
     :raises Refusal: 422, with every problem.
     """

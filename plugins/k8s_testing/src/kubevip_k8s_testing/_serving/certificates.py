@@ -1,4 +1,4 @@
-"""A certificate authority that lives as long as a test, and what it signs for an API server."""
+"""A certificate authority that lives as long as a test, and the certificates that it signs for an API server."""
 
 from __future__ import annotations
 

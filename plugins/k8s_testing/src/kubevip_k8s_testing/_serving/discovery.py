@@ -50,7 +50,7 @@ def _place(version: str) -> str:
 
 
 def _schema(place: str) -> Answer:
-    """No schema of anything: only that PATCH takes `fieldValidation`, without which `kubectl apply` asks for more."""
+    """Return an empty schema whose PATCH takes `fieldValidation`, without which `kubectl apply` asks for more."""
     kinds = [kind.resource for kind in KINDS.values() if _place(kind.resource.api_version) == place]
     parameters = [{"name": name, "in": "query"} for name in ("dryRun", "fieldManager", "fieldValidation", "force")]
     paths = {

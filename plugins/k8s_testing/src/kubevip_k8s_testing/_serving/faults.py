@@ -14,14 +14,14 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Delay:
-    """It is carried out and answered `seconds` later."""
+    """The request is carried out and answered `seconds` later."""
 
     seconds: float
 
 
 @frozen(kw_only=True)
 class Stall:
-    """It is never answered. `is_carried_out`: but done."""
+    """The request is never answered. `is_carried_out`: but done."""
 
     is_carried_out: bool = False
 
@@ -35,7 +35,7 @@ class Drop:
 
 @frozen(kw_only=True)
 class Fail:
-    """It is refused with an HTTP status (429, 500, 503), and Retry-After if `retry_after_seconds` is given."""
+    """The request is refused with an HTTP status (429, 500, 503), and Retry-After if that is given."""
 
     status: int = 500
     reason: str = "InternalError"
@@ -65,7 +65,7 @@ class Rule:
     hits: int = field(default=0, init=False)
 
     def strikes(self, request: Request) -> bool:
-        """Return whether it strikes this request; counts it if so."""
+        """Return whether the rule strikes this request; count it if so."""
         if (self.times is not None and self.hits >= self.times) or not self.when(request):
             return False
         self.hits += 1

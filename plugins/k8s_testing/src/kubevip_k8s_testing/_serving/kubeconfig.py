@@ -29,6 +29,6 @@ def kubeconfig(url: str, token: str, *, authority: bytes | None = None) -> str:
 
 
 def write_kubeconfig(path: Path, url: str, token: str, *, authority: bytes | None = None) -> None:
-    """Write one that only its owner can read."""
+    """Write a kubeconfig that only its owner can read."""
     path.touch(mode=0o600)
     path.write_text(kubeconfig(url, token, authority=authority))

@@ -37,8 +37,8 @@ class Cluster(Protocol):
     def on_wake(self, listener: Callable[[], None]) -> Callable[[], None]: ...
 
 
-class Bell:
-    """The cluster rings it to make waiting tasks look again."""
+class Waker:
+    """Wakes the tasks that wait for a change of the cluster."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._event = Event()
@@ -57,7 +57,7 @@ class Bell:
 
 async def thawed(cluster: Cluster) -> None:
     """Wait until a cluster is not frozen."""
-    bell = Bell(cluster)
+    bell = Waker(cluster)
     try:
         while cluster.is_frozen:
             await bell.wait(float("inf"))
@@ -138,7 +138,7 @@ class MemoryApi:
             raise TimedOut(f"no answer to a watch of {path} within {idle_seconds} s") from None
         except Refusal as refusal:
             raise error_of_status(refusal.status, refusal.document) from None
-        bell = Bell(self._cluster)
+        bell = Waker(self._cluster)
         try:
             yield _Events(self._cluster, watch, bell, idle_seconds)
         finally:
@@ -155,7 +155,7 @@ class MemoryApi:
 class Stream:
     """The events of a watch as they come due: changes at once, bookmarks after a quiet time, then the end."""
 
-    def __init__(self, cluster: Cluster, watch: Watch, bell: Bell) -> None:
+    def __init__(self, cluster: Cluster, watch: Watch, bell: Waker) -> None:
         self._cluster, self._watch, self._bell = cluster, watch, bell
         self._ends_at = current_time() + watch.timeout_seconds
         self._said_at = current_time()
@@ -167,7 +167,7 @@ class Stream:
         """
         watch = self._watch
         while True:
-            if not self._cluster.is_frozen and (events := watch.take()):
+            if not self._cluster.is_frozen and (events := watch.pop_events()):
                 self._said_at = current_time()
                 return events
             if watch.is_cut:
@@ -187,7 +187,7 @@ class Stream:
 
 
 class _Events:
-    def __init__(self, cluster: Cluster, watch: Watch, bell: Bell, idle_seconds: float) -> None:
+    def __init__(self, cluster: Cluster, watch: Watch, bell: Waker, idle_seconds: float) -> None:
         self._stream, self._idle_seconds = Stream(cluster, watch, bell), idle_seconds
         self._ready: list[Document] = []
 

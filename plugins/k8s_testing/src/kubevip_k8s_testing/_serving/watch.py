@@ -1,4 +1,4 @@
-"""A watch: selects the changes that it tells, and ends in time."""
+"""A watch: selects the changes that it sends, and ends in time."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Watch:
     _pending: deque[Document] = field(factory=lambda: deque[Document]())
 
     def start_with(self, documents: tuple[Document, ...]) -> None:
-        """Tell of what there is already, as a watch without a version is told."""
+        """Send the existing objects, as a watch without a version does."""
         self._pending.extend(_event("ADDED", document) for document in documents)
 
     def follow(self, change: Change) -> None:
@@ -50,7 +50,7 @@ class Watch:
             self._pending.append(_event("DELETED", change.old | {"metadata": change.old["metadata"] | version}))
 
     def refuse(self, refusal: Refusal) -> None:
-        """End it with an ERROR event."""
+        """End the watch with an ERROR event."""
         self._pending.append({"type": "ERROR", "object": refusal.document})
         self.is_over = True
 
@@ -61,7 +61,7 @@ class Watch:
         document = {"kind": resource.kind, "apiVersion": resource.api_version, "metadata": metadata}
         return {"type": "BOOKMARK", "object": document}
 
-    def take(self) -> tuple[Document, ...]:
+    def pop_events(self) -> tuple[Document, ...]:
         """Return the events that were not taken yet, oldest first."""
         events = tuple(self._pending)
         self._pending.clear()

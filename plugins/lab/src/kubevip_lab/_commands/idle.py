@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 _SETTLE_SECONDS = 3.0
 #: With Services: the threads that raised their addresses end; and each is told its address, one after the other.
-_SERVICES_SETTLE_SECONDS, _TOLD_SECONDS = 15.0, 0.05
+_SERVICES_SETTLE_SECONDS, _EACH_SERVICE_SECONDS = 15.0, 0.05
 _WIDTHS = (6, 9, 8, 7, 9, 9, 9, 11, 9)
 _HEADINGS = ("NODE", "ROLE", "PROCESS", "CPU", "RESIDENT", "SHARED/N", "PRIVATE", "SWITCHES/S", "WRITTEN")
 
@@ -77,7 +77,7 @@ def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, tim
     with open_watch(lab, 0.01) as watch:
         holder = wait_until_ready(lab, watch, timeout)
     show.report_progress(f"{holder} holds the address; measuring for {seconds:.0f} s")
-    settle_seconds = _SERVICES_SETTLE_SECONDS + services * _TOLD_SECONDS if services else _SETTLE_SECONDS
+    settle_seconds = _SERVICES_SETTLE_SECONDS + services * _EACH_SERVICE_SECONDS if services else _SETTLE_SECONDS
     time.sleep(settle_seconds)  # noqa: TID251 - there is no event loop here
     processes = {node: processes_of(lab, node) for node in lab.nodes}
     before = {pid: usage(pid) for pids in processes.values() for pid in pids}

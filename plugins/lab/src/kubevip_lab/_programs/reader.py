@@ -38,8 +38,8 @@ def main(pages: list[str]) -> None:
             answers, longest = answers + 1, max(longest, time.monotonic() - began)
         if time.monotonic() - said_at >= SAY_SECONDS:
             said_at = time.monotonic()
-            told = {"answers": answers, "longest_ms": round(1000 * longest), "wrong": len(wrong)}
-            print(json.dumps({**told, "first_wrong": wrong[:MOST_WRONG]}), flush=True)
+            totals = {"answers": answers, "longest_ms": round(1000 * longest), "wrong": len(wrong)}
+            print(json.dumps({**totals, "first_wrong": wrong[:MOST_WRONG]}), flush=True)
         time.sleep(READ_SECONDS)  # noqa: TID251 -- there is no event loop here
 
 

@@ -17,7 +17,7 @@ from kubevip_lab._programs.record import ANSWERED, RECORD
 
 _REQUESTS = 100  # on one connection
 _SECONDS = 1.0
-_PATIENCE_SECONDS = 2.0
+_GRACE_SECONDS = 2.0
 
 
 class Storm:
@@ -34,7 +34,7 @@ class Storm:
     def connect(self) -> None:
         """Open one more; one that cannot be opened is left to `serve`."""
         try:
-            connection = socket.create_connection(self._target, _PATIENCE_SECONDS)
+            connection = socket.create_connection(self._target, _GRACE_SECONDS)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.sendall(self._request)
         except OSError:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kubevip_netfilter import netlink
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
-from kubevip_proxy_nft._rules.provocation import provocation
+from kubevip_proxy_nft._rules.connections import provocation
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -25,7 +25,7 @@ class Conntrack:
     """A socket for ctnetlink. Used by one thread at a time."""
 
     def __init__(self) -> None:
-        """Open it.
+        """Open the socket.
 
         :raises OSError: where the kernel tracks no connections, or there is no right to ask it.
         """
@@ -33,7 +33,7 @@ class Conntrack:
         self._sequence = 0
 
     def close(self) -> None:
-        """Close it."""
+        """Close the socket."""
         self._socket.close()
 
     def connections(self, balanced: Balanced) -> list[Connection]:
@@ -72,7 +72,7 @@ class Conntrack:
                 yield place
 
     def end(self, connections: Iterable[Connection]) -> None:
-        """Have the kernel forget connections, and clients of TCP hear of their end.
+        """Delete connections in the kernel, and let clients of TCP learn of their end.
 
         :raises OSError: when the kernel refuses.
         """
@@ -102,7 +102,7 @@ def _provoke(connection: Connection) -> None:
 
 
 def explain(error: OSError) -> str:
-    """Say what is wrong, and what to do."""
+    """Describe an error and its remedy."""
     if error.errno in (errno.EPERM, errno.EACCES):
         return "no right to end connections: give kubevip the capability CAP_NET_ADMIN"
     return f"conntrack: {(error.strerror or str(error)).lower()}"

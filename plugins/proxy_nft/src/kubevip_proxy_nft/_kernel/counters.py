@@ -1,4 +1,4 @@
-"""Reads what the kernel counted: connections and bytes of each backend of each listener, and what is open now."""
+"""Reads the kernel's counters: connections and bytes of each backend of each listener, and open connections."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ _KEY_SIZES = {"4_at": 12, "6_at": 24, "4_any": 8, "6_any": 8}
 
 
 def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float]:
-    """Return what was counted, and how many seconds of processor that took; blocks for so long.
+    """Return the counters, and how many seconds of processor it took to read them; blocks for so long.
 
     :raises OSError: when the kernel refuses.
     """

@@ -45,7 +45,7 @@ class Endings:
         self._problem = ""
 
     async def connections(self, balanced: Balanced, *, is_translated: bool = True) -> Sequence[Connection]:
-        """Return the connections to a listener that were given a backend, or those that were given none."""
+        """Return the connections to a listener that were given a backend, or the connections that were given none."""
         key, listing = key_of(balanced), self._next.setdefault(is_translated, _Listing())
         listing.asked[key] = balanced
 
@@ -63,7 +63,7 @@ class Endings:
         return [one for one in listing.found.get(key, ()) if one.is_translated == is_translated]
 
     async def end(self, connections: Sequence[Connection]) -> None:
-        """End connections, and tell their clients."""
+        """End connections, and notify their clients."""
         if connections:
             with CancelScope(shield=True):
                 async with self._lock:

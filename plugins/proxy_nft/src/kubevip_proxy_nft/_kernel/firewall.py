@@ -1,4 +1,4 @@
-"""Finds forward chains of other programs that drop balanced connections, as those of Docker and ufw do.
+"""Finds forward chains of other programs, such as Docker and ufw, that drop balanced connections.
 
 An accept in one table does not overrule a drop in another, so kubevip's own table cannot help. Rules of iptables-legacy
 cannot be read here; the daemon notices their effect (`Tally.stuck`).

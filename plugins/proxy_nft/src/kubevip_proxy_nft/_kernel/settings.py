@@ -34,7 +34,7 @@ _TRACKED, _MOST_TRACKED = "net.netfilter.nf_conntrack_count", "net.netfilter.nf_
 
 
 def read_conditions() -> Conditions:
-    """Return what the kernel is set to now."""
+    """Return the kernel's current settings."""
     forwards = {version: value != 0 for version, name in FORWARDING.items() if (value := _read(name)) is not None}
     return Conditions(forwards=forwards, tracked=_read(_TRACKED) or 0, most_tracked=_read(_MOST_TRACKED) or 0)
 
@@ -53,7 +53,7 @@ class Settings:
         self._is_nearly_full = False
 
     def problem(self, balanced: Balanced) -> str:
-        """Say which setting is in the way of a listener, and the remedy; "": none is."""
+        """Name the setting that hinders a listener, and the remedy; "": none does."""
         finding = self._finding(balanced)
         return "" if finding is None else _conditions.show(finding)
 
@@ -76,7 +76,7 @@ class Settings:
         return self._strict[device]
 
     async def run(self) -> None:
-        """Look after them until cancelled."""
+        """Follow the settings until cancelled."""
         while True:
             for _ in range(LOOKS_PER_MACHINE):
                 await sleep(LOOK_SECONDS)
@@ -86,7 +86,7 @@ class Settings:
             self._changed()
 
     def refresh_settings(self) -> None:
-        """Read them, and tell of what changed."""
+        """Read the settings, and report changes."""
         before, self._conditions = self._conditions, read_conditions()
         was_nearly_full = self._is_nearly_full
         self._is_nearly_full = self._conditions.fills(EMPTIER if was_nearly_full else NEARLY_FULL)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import logging
+import os
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
@@ -51,7 +52,7 @@ class Table:
         self._wake = Event()
         self._asked, self._done = 0, Latest(0)
         self.problem = Latest("")
-        """Why the kernel does not do what is wanted."""
+        """The reason why the kernel lacks the wanted rules."""
 
     @property
     def listeners(self) -> int:
@@ -59,7 +60,7 @@ class Table:
         return len(self._wanted)
 
     def put(self, place: Place, owner: object, elements: Wanted) -> None:
-        """Have `elements` for the listener at `place`, soon; the previous owner has no say any more."""
+        """Queue `elements` for the listener at `place`; they replace the previous owner's."""
         self._wanted[place] = owner, elements
         self._change(place)
 
@@ -70,7 +71,7 @@ class Table:
             self._change(place)
 
     async def settle(self) -> None:
-        """Return when the kernel does what was wanted until now, or `problem` says why not."""
+        """Return when the kernel has all queued changes, or `problem` says why not."""
         asked = self._asked
         await self._done.wait_until(lambda done: done >= asked)
 
@@ -82,7 +83,7 @@ class Table:
     # The kernel
 
     async def run(self) -> None:
-        """Carry out what is wanted, until cancelled."""
+        """Commit the queued changes, until cancelled."""
         limiter = CapacityLimiter(1)
         while True:
             await self._wake.wait()
@@ -134,7 +135,7 @@ class Table:
             log.warning(
                 "the kernel has no flowtable (%s): established connections take their usual way; it needs the modules "
                 "nf_flow_table, nf_flow_table_inet and nft_flow_offload",
-                (error.strerror or str(error)).rpartition(": ")[2].lower(),
+                os.strerror(error.errno or 0).lower(),
             )
 
     def close(self) -> None:
@@ -149,7 +150,7 @@ class Table:
             self.open()
         left = list(due.items())
         while left:
-            draft, done = rules.Draft(self.name, self._chains), list[tuple[Place, Wanted]]()
+            draft, done = rules.TransactionDraft(self.name, self._chains), list[tuple[Place, Wanted]]()
             while left and (not done or draft.size < MOST_ELEMENTS):
                 place, elements = left.pop()
                 draft.replace(self._present.get(place, {}), elements)
@@ -197,7 +198,7 @@ async def open_table(instance: str, devices: Sequence[str] = ()) -> AsyncGenerat
 
 
 def explain(error: OSError) -> str:
-    """Say what is wrong, and what to do."""
+    """Describe an error and its remedy."""
     if error.errno in (errno.EPERM, errno.EACCES):
         return (
             "the packet filter refuses: give kubevip the capability CAP_NET_ADMIN, and end any other kubevip of the "

@@ -81,7 +81,7 @@ def _rules_that_draw(version: int, place: str, draws: str, turns: int, *, has_so
 
 
 def rules_of_destinations() -> Iterator[bytes]:
-    """Yield what finds the listener of a new connection."""
+    """Yield the rules that find the listener of a new connection."""
     yield to.is_for_others() + nft.verdict(nft.ACCEPT)
     for place in ("at", "any"):
         for version in FAMILIES:
@@ -137,7 +137,7 @@ def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
 
 
 def _load_key(version: int, place: str) -> tuple[bytes, int]:
-    """Load what the keys of listeners consist of; return that, and the next word."""
+    """Load the fields of a listener's key; return these expressions, and the next word."""
     family = FAMILIES[version]
     loads = to.load_meta(0, nft.META_L4PROTO)
     word = 1

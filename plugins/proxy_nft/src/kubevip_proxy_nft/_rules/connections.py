@@ -1,6 +1,12 @@
 """Connections that the kernel tracks, as messages of ctnetlink (include/uapi/linux/netfilter/nfnetlink_conntrack.h).
 
 The kernel picks out those of one listener itself (CTA_FILTER, Linux 5.8), so others cost nothing here.
+
+A segment of TCP that makes a client say where it is in a connection whose end it does not know of.
+
+Its number is out of the window, so the client answers with the numbers that it expects (RFC 9293 3.10.7.4). That answer
+meets a machine without such a connection, which resets it, with the right number (3.10.7.1). Samba's CTDB tells clients
+of a moved address in the same way. Pure.
 """
 
 from __future__ import annotations
@@ -19,6 +25,8 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_nft._rules.balanced import Balanced
 
+_ACK = 0x10
+
 _SUBSYSTEM, _GET, _DELETE = 1, 1, 2
 _ORIGINAL, _REPLY, _PROTOINFO, _FILTER = 1, 2, 4, 25  # of enum ctattr_type; _FILTER is checked by a test
 _DESTINATION_IP, _PROTOCOL, _DESTINATION_PORT = 1 << 1, 1 << 3, 1 << 5  # nf_internals.h: CTA_FILTER_F_CTA_...
@@ -31,6 +39,25 @@ _OVER = (7, 8)
 
 #: An address and a port.
 End = tuple[IPv4Address | IPv6Address, int]
+
+
+def provocation(source: End, destination: End) -> bytes:
+    """Return the packet, with the header of IP."""
+    tcp = struct.pack("!HHIIBBHHH", source[1], destination[1], 0, 0, 5 << 4, _ACK, 0, 0, 0)
+    addresses = source[0].packed + destination[0].packed
+    checksum = _checksum(addresses + struct.pack("!II", len(tcp), _TCP) + tcp)
+    tcp = tcp[:16] + struct.pack("!H", checksum) + tcp[18:]
+    if source[0].version == 6:
+        return struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, 64) + addresses + tcp
+    # the kernel fills in length, identification and checksum (raw(7))
+    return struct.pack("!BBHHHBBH", 0x45, 0, 0, 0, 0, 64, _TCP, 0) + addresses + tcp
+
+
+def _checksum(data: bytes) -> int:
+    total: int = sum(struct.unpack(f"!{len(data) // 2}H", data))
+    while total >> 16:
+        total = (total & 0xFFFF) + (total >> 16)
+    return ~total & 0xFFFF
 
 
 @frozen(kw_only=True)
@@ -48,12 +75,12 @@ class Connection:
 
     @property
     def is_translated(self) -> bool:
-        """Whether it was given a backend."""
+        """Whether the connection was given a backend."""
         return self.backend != self.listener
 
 
 def question(balanced: Balanced, version: int) -> bytes:
-    """Ask for all connections to a listener; with IPv6 for those to its port at any address."""
+    """Encode the request for all connections to a listener; with IPv6 for its port at any address."""
     flags = _PROTOCOL | _DESTINATION_PORT
     ip = b""
     # Until late in 2026 kernels compared addresses of IPv6 the wrong way round, and listed all others
@@ -67,7 +94,7 @@ def question(balanced: Balanced, version: int) -> bytes:
 
 
 def ending(connection: Connection) -> bytes:
-    """Have the kernel forget a connection: its packets are translated no more."""
+    """Encode the request that deletes a connection: its packets are translated no more."""
     version = connection.client[0].version
     return _message(_DELETE, REQUEST | ACK, version, nested(_ORIGINAL, connection.tuple_))
 
@@ -107,7 +134,7 @@ def is_over(body: bytes) -> bool:
 
 
 def listener_among(key: bytes, listeners: Collection[bytes]) -> bytes | None:
-    """Return whose connection it is that went to `key`: that of the address, or of every one, if there is one."""
+    """Return the listener of a connection to `key`: the one of that address, else the one of every address."""
     if key in listeners:
         return key
     everywhere = key[:4] + key[-4:]

@@ -22,7 +22,7 @@ _NAME = "established"
 
 
 def install(table: str, devices: Iterable[str]) -> list[Change]:
-    """Have the connections of `table` that are established pass quickly between `devices`."""
+    """Return the changes that let established connections of `table` pass quickly between `devices`."""
     hooked = nft.nested(3, *(nft.text(1, device) for device in devices))
     hook = nft.nested(3, nft.number(1, _INGRESS), nft.number(2, 0), hooked)
     name, title = nft.text(1, table), nft.text(2, _NAME)

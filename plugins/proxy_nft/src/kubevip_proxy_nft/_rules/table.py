@@ -59,14 +59,14 @@ _PROTOCOL, _PORT, _MARK = 12, 13, 19  # as nft(8) numbers types, so that it can 
 
 
 @frozen
-class Last:
+class RangeEnd:
     """The last key of an element that is a range, and begins with its key."""
 
     key: bytes
 
 
 #: The targets of the elements of a set or map, by their keys: a chain, a value, or nothing in a set.
-Elements = Mapping[bytes, str | bytes | Last | None]
+Elements = Mapping[bytes, str | bytes | RangeEnd | None]
 
 
 def table_name(instance: str) -> str:
@@ -102,7 +102,7 @@ def install_refusals(table: str) -> list[Change]:
     return _chain(table, "input", chains.rules_that_refuse(), _INPUT, 0, "filter")
 
 
-class Draft:
+class TransactionDraft:
     """The changes of one transaction, beginning with a table that has the chains `chains`."""
 
     def __init__(self, table: str, chains: Iterable[str]) -> None:
@@ -110,17 +110,17 @@ class Draft:
         self._new_chains: list[Change] = []
         self._old_chains: dict[str, None] = {}
         self._size = 0
-        self._gone: defaultdict[str, dict[bytes, Last | None]] = defaultdict(dict)
-        self._added: defaultdict[str, dict[bytes, str | bytes | Last | None]] = defaultdict(dict)
+        self._gone: defaultdict[str, dict[bytes, RangeEnd | None]] = defaultdict(dict)
+        self._added: defaultdict[str, dict[bytes, str | bytes | RangeEnd | None]] = defaultdict(dict)
 
     def replace(self, before: Mapping[str, Elements], after: Mapping[str, Elements]) -> None:
-        """Have the elements of one listener be `after` instead of `before`."""
+        """Replace the elements `before` of one listener by `after`."""
         for title in before.keys() | after.keys():
             old, new = before.get(title, {}), after.get(title, {})
             self._size += len(old) + len(new)
             for key, value in old.items():
                 if key not in new or new[key] != value:
-                    self._gone[title][key] = value if isinstance(value, Last) else None
+                    self._gone[title][key] = value if isinstance(value, RangeEnd) else None
                     if isinstance(value, str) and chains.is_of_one_listener(value):
                         self._old_chains[value] = None
             for key, value in new.items():
@@ -137,11 +137,11 @@ class Draft:
 
     @property
     def size(self) -> int:
-        """How many elements it is about."""
+        """The number of elements that the transaction changes."""
         return self._size
 
     def changes(self) -> list[Change]:
-        """Return what the kernel is to do: all or nothing."""
+        """Return the changes of the transaction."""
         changes = [*self._new_chains, *self._elements(nft.DELSETELEM, 0, self._gone)]
         for chain in self._old_chains:
             self.chains.discard(chain)
@@ -181,7 +181,7 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
         }
         if balanced.sources:
             found[f"sources{version}_{place}"] = {
-                key + first: Last(key + last) for first, last in _ranges(balanced.sources, version)
+                key + first: RangeEnd(key + last) for first, last in _ranges(balanced.sources, version)
             }
         if balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
@@ -207,7 +207,7 @@ def _ranges(networks: Iterable[IPv4Network | IPv6Network], version: int) -> Iter
 
 
 def key_of(balanced: Balanced) -> bytes:
-    """Return what the keys of a listener begin with."""
+    """Return the prefix of a listener's keys."""
     address = b"" if balanced.address is None else balanced.address.packed
     return to.words(bytes((balanced.transport,)), address, struct.pack("!H", balanced.port))
 
@@ -261,7 +261,7 @@ def _chain(
 
 def _encode(elements: Elements) -> Iterator[bytes]:
     for key, value in elements.items():
-        if isinstance(value, Last):
+        if isinstance(value, RangeEnd):
             yield to.range_element(key, value.key)
         elif isinstance(value, bytes):
             yield to.value_element(key, value)

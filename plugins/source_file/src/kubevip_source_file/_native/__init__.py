@@ -1,1 +1,1 @@
-"""The native format (`apiVersion: kubevip/v1`): its shape, and what it wants."""
+"""The native format (`apiVersion: kubevip/v1`): its shape, and its reader."""

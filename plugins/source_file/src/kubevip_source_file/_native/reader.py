@@ -57,7 +57,7 @@ _USUAL_PROXIES = {"udp": "nft"}
 
 
 def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return what a native file wants, and warnings.
+    """Return the desired state in a native file, and warnings.
 
     :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
     """
@@ -111,7 +111,7 @@ class _Reader:
             return None
 
     def _file(self, data: dict[str, object]) -> NativeFile:
-        """Structure the top level; sections that are not what they should be are noted and left out."""
+        """Structure the top level; malformed sections are noted and left out."""
         section = Section(provider="file", data=data, places=self.places)
         try:
             return structure(section, NativeFile)
@@ -228,7 +228,7 @@ class _Reader:
             return None
 
     def _incomplete_vip(self, data: Mapping[str, object], index: int) -> VirtualIP:
-        """Return what can be read of an entry with mistakes, so that its references are checked, too."""
+        """Return the readable part of an entry with mistakes, so that its references are checked, too."""
         name = text_at(data, "name") or f"virtualIPs[{index}]"
         self.incomplete.add(("virtual IP", name))
         listed = data.get("announce")
@@ -292,7 +292,7 @@ class _Reader:
     def _incomplete_balancer(
         self, data: Mapping[str, object], options: Mapping[str, Section], index: int
     ) -> LoadBalancer:
-        """Return what can be read of an entry with mistakes, so that its references are checked, too."""
+        """Return the readable part of an entry with mistakes, so that its references are checked, too."""
         name = text_at(data, "name") or f"loadBalancers[{index}]"
         self.incomplete.add(("load balancer", name))
         bound = data.get("bindTo")
@@ -323,7 +323,7 @@ class _Reader:
         return Section(provider="healthCheck", data=cast("Mapping[str, object]", data), places=places)
 
     def _split_options(self, data: Mapping[str, object], index: int) -> tuple[dict[str, object], dict[str, Section]]:
-        """Take out the section that is named like the provider, or the type: `http: {requestTimeout: 60s}`."""
+        """Split off the section that is named like the provider, or the type: `http: {requestTimeout: 60s}`."""
         own = dict(data)
         options: dict[str, Section] = {}
         for name in (data.get("proxy", _USUAL_PROXIES.get(text_at(data, "type").lower())), data.get("type")):
@@ -392,5 +392,5 @@ def text_at(data: Mapping[str, object], key: str) -> str:
 
 
 def is_list(value: object) -> bool:
-    """Say whether a value is a list of YAML."""
+    """Return whether a value is a list of YAML."""
     return isinstance(value, list)

@@ -1,4 +1,4 @@
-"""The sections of a native file as a whole: mistyped names, empty ones, and what their entries together come to."""
+"""Checks the sections of a native file as a whole: mistyped names, empty sections, and their entries together."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SECTIONS = (*KINDS, "cluster", "groups", "virtualIPs", "loadBalancers")
 
 
 def spell_sections(data: Mapping[str, object], places: Places) -> tuple[dict[str, object], Places, list[Problem]]:
-    """Return `data` with its sections spelt as they should be, so that what is in them is read; and the mistakes.
+    """Return `data` with its sections spelt correctly, so that their content is read; and the mistakes.
 
     A section without anything in it, as it is when all its lines are comments, is left out.
     """
@@ -45,7 +45,7 @@ def _section_meant(key: str) -> str:
 
 
 def unannounced(desired: Desired) -> Iterator[Problem]:
-    """Yield a warning for each address that no device gets, or of which no neighbour is told when it moves."""
+    """Yield a warning for each address that no device gets, or whose moves are announced to no neighbour."""
     providers = {it.name: it.section.provider for it in desired.instances if it.kind is Kind.ELECTION}
     elections = {group.name: group.election for group in desired.groups}
     for vip in desired.vips:

@@ -100,7 +100,7 @@ def warnings_beside_native(environment: Mapping[str, str]) -> tuple[Problem, ...
 def override(
     data: dict[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Places, tuple[Problem, ...]]:
-    """Write what the environment says into `data`, whose keys are spelt as in `OVERRIDES`.
+    """Write the values of the environment into `data`, whose keys are spelt as in `OVERRIDES`.
 
     :returns: the places of the result, and warnings.
     """

@@ -51,7 +51,7 @@ PACKET_KEYS = ("enablePacket", "packetAPIKey", "packetProject")
 def read_original(
     data: Mapping[str, object], places: Places, environment: Mapping[str, str]
 ) -> tuple[Desired, tuple[Problem, ...]]:
-    """Return what a file of the original format and the environment want, and warnings.
+    """Return the desired state in a file of the original format and the environment, and warnings.
 
     :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
     """
@@ -148,7 +148,7 @@ class _Reader:
             return None
 
     def _file(self, data: Mapping[str, object]) -> OriginalFile:
-        """Structure the top level key by key; those that are not what they should be are noted and left out."""
+        """Structure the top level key by key; malformed keys are noted and left out."""
         good: dict[str, object] = {}
         for key, value in data.items():
             section = Section(provider="file", data={key: value}, places=self.places)

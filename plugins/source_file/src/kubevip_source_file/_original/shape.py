@@ -1,4 +1,4 @@
-"""The shape of kube-vip's own configuration file (v0.1.5 to v0.1.7): its keys in any case, and what they hold."""
+"""The shape of kube-vip's own configuration file (v0.1.5 to v0.1.7): its keys in any case, and their values."""
 
 from __future__ import annotations
 

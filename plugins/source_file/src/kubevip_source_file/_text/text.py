@@ -1,4 +1,4 @@
-"""The text of a file before it is YAML: how it is encoded, and what editors, templates and web pages leave in it."""
+"""The text of a file before it is YAML: its encoding, and the traces of editors, templates and web pages."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def decode(data: bytes) -> str:
 
 
 def explain(text: str, line: int, message: str) -> list[Finding]:
-    """Say why a parser that stopped at `line` cannot read `text`, in the words of its author; else return `message`."""
+    """Explain, in its author's words, why a parser that stopped at `line` cannot read `text`; else return `message`."""
     lines = text.splitlines()
     if fences := [number for number, it in enumerate(lines, 1) if _FENCE.match(it)]:
         which = " and ".join(map(str, fences))
@@ -84,18 +84,18 @@ def _unfilled(lines: list[str]) -> Iterator[Finding]:
 
 
 def may_have_hints(data: bytes) -> bool:
-    """Say whether it is worth a look at each value: a text of plain characters without any braces has no hint."""
+    """Return whether the values are worth a look: a text of plain characters without any braces has no hint."""
     return not data.isascii() or any(mark in data for mark in (b"{{", b"{%", b"<%", b"${"))
 
 
 def placeholder(text: str) -> str:
-    """Say what is wrong with a text that a template or a shell should have replaced; "" when it is none."""
+    """Describe a placeholder that a template or a shell should have replaced; "" when the text is none."""
     found = _PLACEHOLDER.search(text)
     return f'"{found[0][:60]}" is a placeholder that nobody has filled in' if found is not None else ""
 
 
 def look_alike(text: str) -> str:
-    """Say which character of `text` looks like another one that was probably meant; "" when there is none."""
+    """Name a character of `text` that looks like another one that was probably meant; "" when there is none."""
     for character in text:
         if character == "\t" or character.isascii():
             continue

@@ -63,7 +63,7 @@ class _KeyError(Exception):
 
 
 def _strange_key(key: object) -> str:
-    """Say what is wrong with a key that is no string."""
+    """Describe the mistake of a key that is no string."""
     if isinstance(key, int | float) and not isinstance(key, bool):
         return f"{key} stands where a key is expected: is the comma before it one too many? A key is text: quote it"
     return "a key is not a string; quote it"
@@ -71,7 +71,7 @@ def _strange_key(key: object) -> str:
 
 @define  # not frozen, which is slower to make: a large file has a hundred thousand
 class _Node:
-    """A value, its line and those of what is in it, how many values it is and how deep they nest."""
+    """A value, the lines of it and its children, the number of values in it, and their depth."""
 
     value: object
     line: int
@@ -287,7 +287,7 @@ def _scalar(event: yaml.ScalarEvent) -> object:
 
 
 def _resolve(text: str) -> object:
-    """Return what a plain scalar stands for in the core schema (YAML 1.2.2, 10.3.2)."""
+    """Return the value of a plain scalar in the core schema (YAML 1.2.2, 10.3.2)."""
     if not _NO_STRING.fullmatch(text):
         return text
     if _NULL.fullmatch(text):

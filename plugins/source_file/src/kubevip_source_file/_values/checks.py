@@ -78,7 +78,7 @@ def object_name(_: object, attribute: Attribute[Any], name: str) -> None:
 
 
 def free_text_problem(name: str) -> str:
-    """Return why `name` cannot be that of a load balancer, which is anything that prints on a line; "" if it can."""
+    """Return why `name` cannot be that of a load balancer, which is any printable line; "" if it can."""
     if name.strip() and name.isprintable() and len(name) <= 200:
         return ""
     return f"expected a name of up to 200 characters that print, got {name[:80]!r}"

@@ -14,7 +14,7 @@ _NETMASK = re.compile(r"[0-9]+(\.[0-9]+){3}")
 
 
 def split_prefix(data: Mapping[str, object], key: str) -> tuple[Mapping[str, object], str]:
-    """Return `data` with the address at `key` alone, and what stands behind its slash, "" if there is none."""
+    """Return `data` with the address at `key` alone, and the text behind its slash, "" if there is none."""
     value = data.get(key)
     if not isinstance(value, str) or "/" not in value:
         return data, ""
@@ -48,7 +48,7 @@ def prefix_length(address: IPAddress, text: str) -> int | None:
 
 
 def prefix_in(variable: str, address: IPAddress) -> str:
-    """Return what a variable of kube-vip says for `address`: "24", "32,128" (IPv4 and IPv6) or "auto"."""
+    """Return the prefix length for `address` in a variable of kube-vip: "24", "32,128" (IPv4 and IPv6) or "auto"."""
     parts = [part.strip().removeprefix("/") for part in variable.split(",")]
     said = parts[-1] if address.version == 6 else parts[0]
     is_default = said == "auto" or (address.version == 6 and parts == ["32"])
@@ -56,7 +56,7 @@ def prefix_in(variable: str, address: IPAddress) -> str:
 
 
 def _meant(text: str) -> str:
-    """Say which length a netmask stands for."""
+    """Name the prefix length that a netmask stands for."""
     if not _NETMASK.fullmatch(text):
         return ""
     try:

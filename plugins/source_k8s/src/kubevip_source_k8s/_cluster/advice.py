@@ -9,39 +9,39 @@ from anyio import Event, sleep
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from kubevip_source_k8s._objects.fields import Key
-    from kubevip_source_k8s._objects.wish import Wish
+    from kubevip_k8s.fields import Key
+    from kubevip_source_k8s._objects.request import AddressRequest
 
 #: Advice has to hold for so long: a cloud provider gives a new Service its address within a second.
-PATIENCE_SECONDS = 5.0
+DELAY_SECONDS = 5.0
 
 
 class Advice:
     """Sends the advice of each address request.
 
-    :param send: takes the owner of the wish, the reason and the note.
+    :param send: takes the owner of the request, the reason and the note.
     """
 
     def __init__(self, send: Callable[[str, str, str], None]) -> None:
         self._send = send
-        self._waiting: dict[Key, Wish] = {}
-        self._news = Event()
+        self._waiting: dict[Key, AddressRequest] = {}
+        self._wakeup = Event()
 
-    def set_wish(self, key: Key, wish: Wish | None) -> None:
+    def set_request(self, key: Key, request: AddressRequest | None) -> None:
         """Set the current request of a Service; None: it has none."""
-        if wish is None or not wish.advice:
+        if request is None or not request.advice:
             self._waiting.pop(key, None)
         else:
-            self._waiting[key] = wish
-            self._news.set()
+            self._waiting[key] = request
+            self._wakeup.set()
 
     async def run(self) -> None:
         """Send the advice that still holds after a while, until cancelled."""
         while True:
-            await self._news.wait()
-            self._news, due = Event(), tuple(self._waiting)
-            await sleep(PATIENCE_SECONDS)
+            await self._wakeup.wait()
+            self._wakeup, due = Event(), tuple(self._waiting)
+            await sleep(DELAY_SECONDS)
             for key in due:
-                if (wish := self._waiting.pop(key, None)) is not None:
-                    for reason, note in wish.advice:
-                        self._send(wish.owner, reason, note)
+                if (request := self._waiting.pop(key, None)) is not None:
+                    for reason, note in request.advice:
+                        self._send(request.owner, reason, note)

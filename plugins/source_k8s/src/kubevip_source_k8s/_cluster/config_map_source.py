@@ -10,7 +10,7 @@ from kubevip.errors import ConfigError
 from kubevip_k8s import CONFIG_MAPS, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
 from kubevip_source_k8s._cluster.publication import CONTROLLER, Publication
 from kubevip_source_k8s._objects.entries import Entries, read_entries, with_names
-from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, Backing, kept_config_map, kept_service
+from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_config_map, kept_service
 from kubevip_source_k8s._objects.terms import terms_of
 from kubevip_source_k8s._objects.translation import Translator
 
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
     from kubevip import Feed, Problem
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_source_k8s._config import K8sSourceConfig
-    from kubevip_source_k8s._objects.kept import Listed
-    from kubevip_source_k8s._objects.wish import Wish
+    from kubevip_source_k8s._objects.kept import EndpointList
+    from kubevip_source_k8s._objects.request import AddressRequest
 
 
 class ConfigMapSource:
@@ -39,14 +39,14 @@ class ConfigMapSource:
         )
         self._services = Reflector(api, SERVICES, keep=kept_service, namespace=namespace, rng=rng)
         self._endpoints = Reflector(api, endpoints, keep=kept, namespace=namespace, rng=rng)
-        self._backing = Backing()
+        self._endpoint_index = EndpointIndex()
         self._translator = Translator(terms_of(config, node))
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._owner = f"{CONFIG_MAPS.kind} {namespace}/{config.config_map}"
         self._publication = Publication(
             self._translator, self._event_writer, node=node, about=self._about, owner=lambda key: self._owner
         )
-        self._wishes: dict[str, Wish] = {}
+        self._requests: dict[str, AddressRequest] = {}
         self._is_refused = False
         self._feed: Feed | None = None
 
@@ -68,7 +68,7 @@ class ConfigMapSource:
         return {
             "mode": self._config.mode.value,
             "config_map": "/".join(self._key),
-            "entries": len(self._wishes),
+            "entries": len(self._requests),
             "snapshots": self._publication.snapshots,
             "requests": sum(it.requests for it in reflectors),
             "answers": dict(self._api.answers) if isinstance(self._api, CountsAnswers) else {},
@@ -94,7 +94,7 @@ class ConfigMapSource:
             if change.key != self._key:
                 continue
             if change.kind is ChangeKind.DELETED:
-                self._apply_entries(Entries(wishes={}))
+                self._apply_entries(Entries(requests={}))
                 continue
             try:
                 with_udp = self._config.proxy not in ("", "tcp")
@@ -113,28 +113,29 @@ class ConfigMapSource:
 
     def _apply_entries(self, entries: Entries) -> None:
         """Apply the listed entries; a refused entry keeps its last good version."""
-        kept = {key: self._wishes[key] for key in entries.refused if key in self._wishes}
-        self._wishes = {**entries.wishes, **kept}
-        self._publication.set_further(entries.problems)
+        kept = {key: self._requests[key] for key in entries.refused if key in self._requests}
+        self._requests = {**entries.requests, **kept}
+        self._publication.set_other_problems(entries.problems)
         self._publication.touch(again=self._is_refused)  # so that the refusal is over, also if all is as before
         self._is_refused = False
         self._name_ports()
 
     def _name_ports(self) -> None:
-        named: dict[Hashable, Wish] = {
-            key: with_names(wish, self._services.objects.get(wish.service)) for key, wish in self._wishes.items()
+        named: dict[Hashable, AddressRequest] = {
+            key: with_names(request, self._services.objects.get(request.service))
+            for key, request in self._requests.items()
         }
-        self._translator.set_wishes(named)
-        for wish in named.values():
-            self._translator.set_endpoints(wish.service, self._backing.endpoints(wish.service))
+        self._translator.set_requests(named)
+        for request in named.values():
+            self._translator.set_endpoints(request.service, self._endpoint_index.endpoints(request.service))
         self._publication.touch()
 
     def _on_services(self, changes: Sequence[Change[JsonObject]]) -> None:
         if not changes or any(self._translator.serves(change.key) for change in changes):
             self._name_ports()
 
-    def _on_endpoints(self, changes: Sequence[Change[Listed]]) -> None:
-        for service in self._backing.apply_changes(changes):
+    def _on_endpoints(self, changes: Sequence[Change[EndpointList]]) -> None:
+        for service in self._endpoint_index.apply_changes(changes):
             if self._translator.serves(service):
-                self._translator.set_endpoints(service, self._backing.endpoints(service))
+                self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
         self._publication.touch()

@@ -26,7 +26,7 @@ log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 
-#: After an attempt that failed the Lease is left alone for so long, unless there is news of it.
+#: After an attempt that failed the Lease is left alone for so long, unless it changes.
 RETRY_SECONDS = 1.0
 #: The longest pause after one that the API did not answer, or refused.
 TROUBLE_SECONDS = 10.0
@@ -53,7 +53,7 @@ class FormerLeases:
         self._memory, self._on_taken = memory, on_taken
         self._leases: dict[str, FormerLease] = {self._base.name: FormerLease()}
         self._addresses: dict[str, IPAddress | None] = {self._base.name: None}
-        self._news = Event()
+        self._wakeup = Event()
         self._followed: set[Reflector[JsonObject]] = set()
         self._trouble = ""
         follow = partial(remembering_reflector, api, LEASES, kept_lease, rng, memory, self._base.namespace)
@@ -95,7 +95,7 @@ class FormerLeases:
         if name not in self._leases:
             self._leases[name], self._addresses[name] = FormerLease(), address
             if self._local.synced.value:
-                self._see(self._local, name)
+                self._observe_copy(self._local, name)
         return self._leases[name].is_taken
 
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
@@ -110,12 +110,12 @@ class FormerLeases:
             await can_hold()
             while True:
                 await is_allowed()
-                news, now = self._news, current_time()
+                wakeup, now = self._wakeup, current_time()
                 if due := [name for name, lease in self._leases.items() if lease.free_at <= now]:
-                    await self._take_lease(self._rng.choice(due))  # other nodes take others meanwhile
+                    await self._acquire_lease(self._rng.choice(due))  # other nodes take others meanwhile
                     continue
                 with move_on_at(min(lease.free_at for lease in self._leases.values())):
-                    await news.wait()
+                    await wakeup.wait()
 
     def _on_changes(self, reflector: Reflector[JsonObject], changes: Sequence[Change[JsonObject]]) -> None:
         if not reflector.synced.value:
@@ -126,17 +126,17 @@ class FormerLeases:
             names |= self._leases.keys()
         for name in names & self._leases.keys():
             if (name == self._base.name) is (reflector is self._shared):
-                self._see(reflector, name)
+                self._observe_copy(reflector, name)
                 if self._memory is not None and self._leases[name].is_taken:
                     self._memory.touch(is_urgent=True)  # save the reflector's copy
 
-    def _see(self, reflector: Reflector[JsonObject], name: str) -> None:
+    def _observe_copy(self, reflector: Reflector[JsonObject], name: str) -> None:
         self._observe_lease(name, reflector.objects.get((self._base.namespace, name)))
 
     def _observe_lease(self, name: str, found: JsonObject | None) -> None:
         lease = self._leases[name]
         was_taken, was_of_kubevip = lease.is_taken, lease.is_of_kubevip
-        lease.see(found, current_time())
+        lease.observe(found, current_time())
         if lease.is_taken != was_taken:
             what = (
                 "the nodes hold its addresses, which they share out by raft" if lease.is_taken else "somebody took it"
@@ -144,10 +144,10 @@ class FormerLeases:
             log.info("Lease %s/%s: %s", self._base.namespace, name, what)
         if (lease.is_taken, lease.is_of_kubevip) != (was_taken, was_of_kubevip):
             self._on_taken(self._addresses[name])
-        self._news.set()
-        self._news = Event()
+        self._wakeup.set()
+        self._wakeup = Event()
 
-    async def _take_lease(self, name: str) -> None:
+    async def _acquire_lease(self, name: str) -> None:
         lease, namespace = self._leases[name], self._base.namespace
         body, version = lease.taken(micro_time(datetime.now(UTC))), lease.version
         try:

@@ -29,7 +29,7 @@ from kubevip_k8s import (
     Reflector,
     as_mapping,
 )
-from kubevip_source_k8s._objects.fields import text
+from kubevip_k8s.fields import text
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     Founding,
@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from random import Random
 
     from kubevip_k8s import Api, Change, JsonObject
-    from kubevip_source_k8s._group_config import K8sGroupConfig
+    from kubevip_source_k8s._config import K8sGroupConfig
 
 log = logging.getLogger("kubevip.k8s")
 
@@ -84,7 +84,7 @@ class GroupAgent:
             self._nodes_changed.set()
 
     async def _keep_file(self, report: Callable[[Health], None]) -> None:
-        backoff, told = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), ""
+        backoff, reported = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), ""
         written: Founding | None = None
         list_at = current_time()
         while True:
@@ -95,13 +95,13 @@ class GroupAgent:
                     await to_thread.run_sync(self._write, founding, await self._list_nodes(), limiter=self._limiter)
                     written, list_at = founding, current_time() + backoff.next(self._rng.random())
             except (ApiError, GroupError, OSError) as error:
-                if str(error) != told:
+                if str(error) != reported:
                     log.warning("the group of this node's election cannot be looked up: %s", error)
-                told = str(error)
-                report(Health(level=Level.DEGRADED, reason=told))
+                reported = str(error)
+                report(Health(level=Level.DEGRADED, reason=reported))
                 await sleep(RETRY_SECONDS * self._rng.uniform(0.5, 1.0))
                 continue
-            told = ""
+            reported = ""
             report(Health())
             with move_on_after(SECRET_SECONDS):
                 await self._nodes_changed.wait()

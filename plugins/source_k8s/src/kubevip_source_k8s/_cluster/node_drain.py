@@ -9,9 +9,9 @@ from anyio import Event, create_task_group, move_on_after
 
 from kubevip import Latest
 from kubevip_k8s import NODES, Reflector
+from kubevip_k8s.fields import inner
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._config import NodeState
-from kubevip_source_k8s._objects.fields import inner
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED, Ban
 
 if TYPE_CHECKING:

@@ -9,20 +9,45 @@ from __future__ import annotations
 import logging
 from typing import TYPE_CHECKING
 
-from anyio import sleep
+from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip_k8s import NODES, ApiError
-from kubevip_source_k8s._objects.fields import objects, text
+from kubevip_k8s.fields import objects, text
+from kubevip_source_k8s._objects.quorum.subnets import Subnets
 
 if TYPE_CHECKING:
-    from kubevip import Latest, Snapshot
+    from collections.abc import Callable
+
+    from anyio.abc import TaskStatus
+
+    from kubevip import Latest, Machine, Snapshot
     from kubevip_k8s import Api
+
+#: Subnets seldom change, and a holder has to read thousands of addresses to find them.
+LOOK_SECONDS = 30.0
 
 log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 #: The kubelet reports its addresses every 10 s; after that they change with the machine's only.
 FIRST_SECONDS, AGAIN_SECONDS = 15.0, 600.0
+
+
+async def follow_subnets(
+    read_machine: Callable[[], Machine], on_change: Callable[[Subnets], None], *, task_status: TaskStatus[None]
+) -> None:
+    """Call `on_change` with the subnets, and again when they change; started after the first call."""
+    limiter = CapacityLimiter(1)
+
+    async def read() -> Subnets:
+        return await to_thread.run_sync(lambda: Subnets.of(read_machine()), limiter=limiter)
+
+    on_change(known := await read())
+    task_status.started()
+    while True:
+        await sleep(LOOK_SECONDS)
+        if (found := await read()) != known:
+            on_change(known := found)
 
 
 class OwnNode:

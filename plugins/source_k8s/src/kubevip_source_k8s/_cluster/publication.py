@@ -42,7 +42,7 @@ class Publication:
 
     :param about: returns the object that is named as problems name it ("Service shop/web"), and its kind; events are
         about it.
-    :param owner: returns that name for what a wish was set under.
+    :param owner: returns that name for what a request was set under.
     :param granted: told which addresses are granted to whom.
     """
 
@@ -62,9 +62,9 @@ class Publication:
         self._about, self._owner, self._on_granted = about, owner, granted
         self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
         self._problems: Mapping[str, Problem] = {}
-        self._further: tuple[Problem, ...] = ()
+        self._other_problems: tuple[Problem, ...] = ()
         self._published: Desired | None = None
-        self._news = Event()
+        self._wakeup = Event()
         self.is_pending = True
         """Whether there are changes that were not translated yet."""
 
@@ -83,23 +83,23 @@ class Publication:
         if again:
             self._published = None
         self.is_pending = True
-        self._news.set()
+        self._wakeup.set()
 
-    def set_further(self, problems: tuple[Problem, ...]) -> None:
+    def set_other_problems(self, problems: tuple[Problem, ...]) -> None:
         """Set the problems of objects that are not translated."""
-        self._further = problems
+        self._other_problems = problems
         self.touch()
 
     async def run(self, feed: Feed, is_ready: Callable[[], bool]) -> None:
         """Publish until cancelled; nothing before `is_ready`: an unlisted object could be taken for removed."""
         while not is_ready():
             with move_on_after(LOOK_SECONDS):
-                await self._news.wait()
-            self._news = Event()
-        self._news.set()
+                await self._wakeup.wait()
+            self._wakeup = Event()
+        self._wakeup.set()
         while True:
-            await self._news.wait()
-            self._news = Event()
+            await self._wakeup.wait()
+            self._wakeup = Event()
             while self._translator.work(SLICE):
                 await checkpoint()
             translation, self.is_pending = self._translator.now, False
@@ -107,9 +107,9 @@ class Publication:
                 self._published = translation.desired
                 self.snapshots += 1
                 feed.publish(translation.desired)
-            if (now := (self._further, translation.problems)) != self._found:
+            if (now := (self._other_problems, translation.problems)) != self._found:
                 self._found = now
-                self._tell_problems()
+                self._report_problems()
             self._on_granted(translation.granted)
             await sleep(PAUSE_SECONDS)
 
@@ -118,33 +118,33 @@ class Publication:
         seen, held, failed = Snapshot(), dict[str, float | None](), dict[str, str]()
         while True:
             snapshot = status.value
-            for line in () if snapshot.problems == seen.problems else snapshot.problems:
-                if line not in seen.problems:
-                    self.send_event(
-                        line.partition(": ")[0], "LeftOut", line
-                    )  # a problem of the core's begins with the object
+            for problem in () if snapshot.config_problems == seen.config_problems else snapshot.config_problems:
+                if problem not in seen.config_problems:
+                    self.send_event(problem.place.file, "LeftOut", str(problem))
             for name, vip in snapshot.vips_since(seen).items():
                 if vip is None or not vip.is_held:
                     held.pop(name, None)
                 elif name not in held or held[name] != vip.held_since:
                     held[name] = vip.held_since
                     what, when = f"is held by node {self._node}", f"{vip.held_since}"
-                    self._tell_of(vip.address, "AddressHeld", what, when=when, is_warning=False)
+                    self._send_address_event(vip.address, "AddressHeld", what, when=when, is_warning=False)
                 if vip is None or vip.health.level is not Level.FAILED:
                     failed.pop(name, None)
                 elif failed.get(name) != vip.health.reason:
                     failed[name] = vip.health.reason
                     why = f"cannot be held by node {self._node}: {vip.health.reason}"
-                    self._tell_of(vip.address, "AddressFailed", why)
+                    self._send_address_event(vip.address, "AddressFailed", why)
             seen = snapshot
             await sleep(GATHER_SECONDS)
             await status.wait_for_change(snapshot)
 
-    def _tell_of(self, address: IPAddress, reason: str, what: str, *, when: str = "", is_warning: bool = True) -> None:
+    def _send_address_event(
+        self, address: IPAddress, reason: str, what: str, *, when: str = "", is_warning: bool = True
+    ) -> None:
         for key in self._translator.sharers(address):
             self.send_event(self._owner(key), reason, f"{address} {what}", when=when, is_warning=is_warning)
 
-    def _tell_problems(self) -> None:
+    def _report_problems(self) -> None:
         """Log each new problem, and send it as an Event."""
         further, found = self._found
         problems = (*further, *(problem for some in found.values() for problem in some))

@@ -15,12 +15,11 @@ from kubevip_source_k8s._cluster.advice import Advice
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
-from kubevip_source_k8s._cluster.own_node import OwnNode
-from kubevip_source_k8s._cluster.own_subnets import follow_subnets
+from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
-from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, Backing, kept_service
-from kubevip_source_k8s._objects.service import OWNER, Rules, wish_of
+from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service
+from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
 from kubevip_source_k8s._objects.terms import PLACES, source_name, terms_of
 from kubevip_source_k8s._objects.translation import Translator
 
@@ -30,12 +29,12 @@ if TYPE_CHECKING:
 
     from kubevip import Feed, IPAddress, Machine, PersistentMap, Problem, Snapshot
     from kubevip_k8s import Api, Change, JsonObject
+    from kubevip_k8s.fields import Key
     from kubevip_source_k8s._cluster.memory import Memory
     from kubevip_source_k8s._config import K8sSourceConfig
-    from kubevip_source_k8s._objects.fields import Key
-    from kubevip_source_k8s._objects.kept import Listed
+    from kubevip_source_k8s._objects.kept import EndpointList
     from kubevip_source_k8s._objects.quorum.subnets import Subnets
-    from kubevip_source_k8s._objects.wish import Wish
+    from kubevip_source_k8s._objects.request import AddressRequest
 
 
 #: An election that has just opened may know no leader for so long.
@@ -55,10 +54,10 @@ class Scope:
         self.services: Reflector[JsonObject] = remembering_reflector(
             api, SERVICES, kept_service, rng, memory, namespace
         )
-        self.endpoints: Reflector[Listed] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
+        self.endpoints: Reflector[EndpointList] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
         self.needs_endpoints = Latest(False)
         """Whether any Service has ever depended on endpoints; until then they are not listed."""
-        self.waiting: dict[Key, Wish] = {}
+        self.waiting: dict[Key, AddressRequest] = {}
         """Requests that wait for the first list of endpoints; until then their Services stay as they were."""
         self._where = f"in namespace {namespace}" if namespace is not None else "of the cluster"
         self._kinds: dict[str, Reflector[Any]] = {  # Any: of whatever
@@ -77,9 +76,9 @@ class Scope:
         is_listed = self.services.synced.value or bool(self.services.refusal.value)
         return is_listed and (not self.waiting or bool(self.endpoints.refusal.value))
 
-    def wait(self, key: Key, wish: Wish) -> None:
+    def wait(self, key: Key, request: AddressRequest) -> None:
         """Keep the request of a Service until its endpoints are known."""
-        self.waiting[key] = wish
+        self.waiting[key] = request
         self.needs_endpoints.set(True)
 
     def problems(self) -> Iterator[Problem]:
@@ -113,7 +112,7 @@ class ServicesSource:
         memory: Memory | None = None,
         machine: Callable[[], Machine] | None = None,
     ) -> None:
-        """Prepare.
+        """Make the source; it sends no request before `run`.
 
         :param memory: saves the known objects beyond the end of the process.
         :param machine: reads the devices of this node; None: its subnets are not known.
@@ -130,7 +129,7 @@ class ServicesSource:
             one_per_family=config.write_status and not config.only_allocated,
         )
         self._scopes = [Scope(api, config, namespace, rng, memory) for namespace in config.namespaces or (None,)]
-        self._backing = Backing()
+        self._endpoint_index = EndpointIndex()
         terms = terms_of(config, node)
         self._former: FormerLeases | None = None
         if config.former_lease is not None:
@@ -197,7 +196,7 @@ class ServicesSource:
             for scope in self._scopes:
                 tg.start_soon(scope.services.run, partial(self._on_services, scope))
                 tg.start_soon(self._follow_endpoints, scope)
-                tg.start_soon(self._let_go_on, scope)
+                tg.start_soon(self._apply_waiting, scope)
                 for reflector in scope.reflectors:
                     tg.start_soon(self._follow_refusal, reflector)
             tg.start_soon(self._publication.run, feed, self._is_ready)
@@ -253,38 +252,38 @@ class ServicesSource:
 
     def _on_services(self, scope: Scope, changes: Sequence[Change[JsonObject]]) -> None:
         self._remember()
-        is_news = not self._publication.snapshots  # an empty first list is one, too
+        has_changed = not self._publication.snapshots  # an empty first list is one, too
         for change in changes:
             is_gone = change.kind is ChangeKind.DELETED
-            wish = None if is_gone else wish_of(change.object, self._rules)
-            self._advice.set_wish(change.key, wish)
-            if wish is None or scope.endpoints.synced.value or not self._translator.needs_endpoints(wish):
-                is_news |= self._apply_wish(scope, change.key, wish)
+            request = None if is_gone else request_of(change.object, self._rules)
+            self._advice.set_request(change.key, request)
+            if request is None or scope.endpoints.synced.value or not self._translator.needs_endpoints(request):
+                has_changed |= self._apply_request(scope, change.key, request)
             else:
-                scope.wait(change.key, wish)
-        if is_news:
+                scope.wait(change.key, request)
+        if has_changed:
             self._publication.touch()
         self._writer.touch(change.key for change in changes)
         if scope.waiting and scope.endpoints.refusal.value:
-            self._tell_refusals()
+            self._report_refusals()
 
-    def _apply_wish(self, scope: Scope, key: Key, wish: Wish | None) -> bool:
+    def _apply_request(self, scope: Scope, key: Key, request: AddressRequest | None) -> bool:
         scope.waiting.pop(key, None)
-        is_news = self._translator.set_wish(key, wish)
-        if wish is not None:
-            self._translator.set_endpoints(wish.service, self._backing.endpoints(wish.service))
-        return is_news
+        has_changed = self._translator.set_request(key, request)
+        if request is not None:
+            self._translator.set_endpoints(request.service, self._endpoint_index.endpoints(request.service))
+        return has_changed
 
     async def _follow_endpoints(self, scope: Scope) -> None:
         await scope.needs_endpoints.wait_until(bool)
         await scope.endpoints.run(self._on_endpoints)
 
-    async def _let_go_on(self, scope: Scope) -> None:
+    async def _apply_waiting(self, scope: Scope) -> None:
         """Apply the waiting requests, some at a time, when the endpoints have been listed."""
         await scope.endpoints.synced.wait_until(bool)
         while scope.waiting:
-            for key, wish in list(islice(scope.waiting.items(), SLICE)):
-                self._apply_wish(scope, key, wish)
+            for key, request in list(islice(scope.waiting.items(), SLICE)):
+                self._apply_request(scope, key, request)
             self._publication.touch()
             await checkpoint()
 
@@ -292,15 +291,15 @@ class ServicesSource:
         seen = ""
         while True:
             seen = await reflector.refusal.wait_for_change(seen)
-            self._tell_refusals()
+            self._report_refusals()
 
-    def _tell_refusals(self) -> None:
+    def _report_refusals(self) -> None:
         """Report the collections that may not be read, also to the Services that wait for them."""
-        self._publication.set_further(tuple(problem for scope in self._scopes for problem in scope.problems()))
+        self._publication.set_other_problems(tuple(problem for scope in self._scopes for problem in scope.problems()))
         for scope in self._scopes:
             if why := scope.endpoints.refusal.value:
-                for wish in islice(scope.waiting.values(), EVENT_BURST):
-                    self._publication.send_event(wish.owner, "LeftOut", f"its endpoints cannot be read: {why}")
+                for request in islice(scope.waiting.values(), EVENT_BURST):
+                    self._publication.send_event(request.owner, "LeftOut", f"its endpoints cannot be read: {why}")
 
     async def _election_is_open(self, status: Latest[Snapshot]) -> None:
         """Return when this node takes part in the election that holds the addresses; at once if none is named."""
@@ -312,7 +311,7 @@ class ServicesSource:
             await sleep(SETTLE_SECONDS)
 
     def _on_taken(self, address: IPAddress | None) -> None:
-        self._translator.look_again(address)
+        self._translator.reconsider(address)
         self._publication.touch()
 
     def _on_subnets(self, subnets: Subnets) -> None:
@@ -327,13 +326,13 @@ class ServicesSource:
         if self._memory is not None:
             self._memory.touch()
 
-    def _on_endpoints(self, changes: Sequence[Change[Listed]]) -> None:
+    def _on_endpoints(self, changes: Sequence[Change[EndpointList]]) -> None:
         self._remember()
-        is_news = not self._publication.snapshots
-        for service in self._backing.apply_changes(changes):
+        has_changed = not self._publication.snapshots
+        for service in self._endpoint_index.apply_changes(changes):
             if self._translator.serves(service):
-                is_news |= self._translator.set_endpoints(service, self._backing.endpoints(service))
-        if is_news:
+                has_changed |= self._translator.set_endpoints(service, self._endpoint_index.endpoints(service))
+        if has_changed:
             self._publication.touch()
 
     def _grant(self, granted: PersistentMap[Hashable, tuple[IPAddress, ...]]) -> None:

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Latest, PersistentMap
     from kubevip_k8s import Api, JsonObject
-    from kubevip_source_k8s._objects.fields import Key
+    from kubevip_k8s.fields import Key
 
 log = logging.getLogger("kubevip.k8s")
 
@@ -99,7 +99,7 @@ class StatusWriter:
         self._alone_from = math.inf
         self._taken_back: set[Key] = set()
         self._dirty: dict[Key, None] = {}
-        self._news = Event()
+        self._wakeup = Event()
         self.requests = 0
         """How many patches were sent."""
         self.problem = ""
@@ -113,7 +113,7 @@ class StatusWriter:
             self.touch(self._services())
             return
         self.touch(granted.changed_since(before))
-        self._news.set()  # the Services that waited for it are among the dirty ones
+        self._wakeup.set()  # the Services that waited for it are among the dirty ones
 
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Follow the addresses that this node holds and the groups that it leads, until cancelled."""
@@ -128,7 +128,7 @@ class StatusWriter:
     def touch(self, services: Iterable[Key]) -> None:
         """Look at these again: they have changed."""
         self._dirty.update(dict.fromkeys(services))
-        self._news.set()
+        self._wakeup.set()
 
     async def run(self) -> None:
         """Write, until cancelled."""
@@ -139,9 +139,9 @@ class StatusWriter:
     async def _write_changes(self) -> None:
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
-            await self._news.wait()
+            await self._wakeup.wait()
             await sleep(GATHER_SECONDS)
-            self._news = Event()
+            self._wakeup = Event()
             try:
                 await self._settle_all()
             except ApiError as error:
@@ -149,7 +149,7 @@ class StatusWriter:
                     log.warning("cannot write the status of Services: %s", error)
                 self.problem = str(error)
                 await sleep(backoff.next(self._rng.random()))
-                self._news.set()
+                self._wakeup.set()
             else:
                 self.problem = ""
                 backoff.reset()

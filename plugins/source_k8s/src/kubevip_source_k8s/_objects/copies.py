@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from attrs import frozen
 
+from kubevip_k8s.fields import Key
 from kubevip_source_k8s._objects.endpoints import Endpoint
-from kubevip_source_k8s._objects.fields import Key
-from kubevip_source_k8s._objects.kept import Listed
+from kubevip_source_k8s._objects.kept import EndpointList
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -63,7 +63,7 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
 
 def _plain(kept: Any) -> Any:
     """Return the kept fields of an object, for JSON: Services are kept as JSON, endpoints are not."""
-    if not isinstance(kept, Listed):
+    if not isinstance(kept, EndpointList):
         return kept
     return {
         "service": kept.service,
@@ -77,7 +77,9 @@ def _kept(plain: Any) -> Any:
     if "endpoints" not in plain:
         return cast("JsonObject", plain)
     namespace, name = cast("tuple[str, str]", plain["service"])
-    return Listed(service=(namespace, name), endpoints=tuple(map(_endpoint, cast("list[Any]", plain["endpoints"]))))
+    return EndpointList(
+        service=(namespace, name), endpoints=tuple(map(_endpoint, cast("list[Any]", plain["endpoints"])))
+    )
 
 
 def _endpoint(plain: Any) -> Endpoint:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import Backend
-from kubevip_source_k8s._objects.fields import inner, number, objects, text, texts
+from kubevip_k8s.fields import inner, number, objects, text, texts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence

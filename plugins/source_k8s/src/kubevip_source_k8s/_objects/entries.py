@@ -13,16 +13,16 @@ from attrs import evolve, frozen
 
 from kubevip import Problem
 from kubevip.errors import ConfigError
+from kubevip_k8s.fields import inner, key_of, objects, text
 from kubevip_source_k8s._objects.endpoints import ServicePort
-from kubevip_source_k8s._objects.fields import inner, key_of, objects, text
-from kubevip_source_k8s._objects.wish import Wish, places_of, read_address
+from kubevip_source_k8s._objects.request import AddressRequest, places_of, read_address
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from kubevip import Places
     from kubevip_k8s import JsonObject
-    from kubevip_source_k8s._objects.wish import Network
+    from kubevip_source_k8s._objects.request import Network
 
 SERVICES_KEY = "plndr-services"
 PROTOCOLS = ("TCP", "UDP")
@@ -43,7 +43,7 @@ class Entries:
     `refused` are the keys of entries that are not right, whose last good ones stay.
     """
 
-    wishes: Mapping[str, Wish]
+    requests: Mapping[str, AddressRequest]
     problems: tuple[Problem, ...] = ()
     refused: frozenset[str] = frozenset()
 
@@ -59,26 +59,26 @@ def read_entries(config_map: JsonObject, permitted: Sequence[Network] = (), *, w
     places = places_of(owner)
     written = inner(config_map, "data").get(SERVICES_KEY)
     if written is None or written == "":
-        return Entries(wishes={})
-    wishes: dict[str, Wish] = {}
-    listed: dict[tuple[object, ...], Wish] = {}
+        return Entries(requests={})
+    requests: dict[str, AddressRequest] = {}
+    listed: dict[tuple[object, ...], AddressRequest] = {}
     problems: list[Problem] = []
     refused: set[str] = set()
     for index, entry in enumerate(_listed(written, places)):
         try:
-            wish = _wish(entry, namespace, owner, index, permitted)
-            if wish.ports[0].protocol == "UDP" and not with_udp:
-                raise ValueError(f"{wish.service[1]}: {_NO_UDP}")
+            request = _read_request(entry, namespace, owner, index, permitted)
+            if request.ports[0].protocol == "UDP" and not with_udp:
+                raise ValueError(f"{request.service[1]}: {_NO_UDP}")
         except ValueError as error:
             problems.append(places.problem(str(error), "data", SERVICES_KEY, "services", index))
             if key := _key(entry):
                 refused.add(key)
             continue
-        if why := _repetition(key := _key(entry), wish, wishes, listed):
-            problems.append(wish.places.problem(why))
+        if why := _repetition(key := _key(entry), request, requests, listed):
+            problems.append(request.places.problem(why))
             continue
-        wishes[key] = listed[_listener(wish)] = wish
-    return Entries(wishes=wishes, problems=tuple(problems), refused=frozenset(refused - wishes.keys()))
+        requests[key] = listed[_listener(request)] = request
+    return Entries(requests=requests, problems=tuple(problems), refused=frozenset(refused - requests.keys()))
 
 
 def _listed(written: object, places: Places) -> list[JsonObject]:
@@ -105,16 +105,21 @@ def _key(entry: JsonObject) -> str:
     return text(entry, "uid") or (f"{name}:{entry.get('port')}" if name else "")
 
 
-def _repetition(key: str, wish: Wish, wishes: Mapping[str, Wish], listed: Mapping[tuple[object, ...], Wish]) -> str:
+def _repetition(
+    key: str,
+    request: AddressRequest,
+    requests: Mapping[str, AddressRequest],
+    listed: Mapping[tuple[object, ...], AddressRequest],
+) -> str:
     """Describe how an entry repeats an earlier one, which counts, with the remedy; "" if it is new."""
-    (port,) = wish.ports
-    if (other := listed.get(_listener(wish))) is not None:
+    (port,) = request.ports
+    if (other := listed.get(_listener(request))) is not None:
         (address,) = other.addresses
         return (
             f"{other.label} leads {address} to port {port.number}/{port.protocol} of this Service already; this one, "
-            f"for {wish.addresses[0]}, is left out: remove one of them, or give it another port"
+            f"for {request.addresses[0]}, is left out: remove one of them, or give it another port"
         )
-    if (other := wishes.get(key)) is not None:
+    if (other := requests.get(key)) is not None:
         return (
             f'{other.label} has the uid "{key}" already; this one, for port {port.number}/{port.protocol}, is left '
             "out: remove one of them, or give it a uid of its own"
@@ -122,12 +127,14 @@ def _repetition(key: str, wish: Wish, wishes: Mapping[str, Wish], listed: Mappin
     return ""
 
 
-def _listener(wish: Wish) -> tuple[object, ...]:
+def _listener(request: AddressRequest) -> tuple[object, ...]:
     """Return the fields that no two entries may have in common: they would be one listener."""
-    return (wish.service, wish.ports, wish.addresses[0].version)
+    return (request.service, request.ports, request.addresses[0].version)
 
 
-def _wish(entry: JsonObject, namespace: str, owner: str, index: int, permitted: Sequence[Network]) -> Wish:
+def _read_request(
+    entry: JsonObject, namespace: str, owner: str, index: int, permitted: Sequence[Network]
+) -> AddressRequest:
     name, port, protocol = text(entry, "serviceName"), entry.get("port"), text(entry, "type").upper() or "TCP"
     if not name:
         raise ValueError('missing "serviceName"')
@@ -139,7 +146,7 @@ def _wish(entry: JsonObject, namespace: str, owner: str, index: int, permitted: 
         address = read_address(text(entry, "vip"), permitted)
     except ValueError as error:
         raise ValueError(f"{name}: vip: {error}") from None
-    return Wish(
+    return AddressRequest(
         owner=owner,
         path=("data", SERVICES_KEY, "services", index),
         ports_at=("port",),
@@ -150,12 +157,12 @@ def _wish(entry: JsonObject, namespace: str, owner: str, index: int, permitted: 
     )
 
 
-def with_names(wish: Wish, service: JsonObject | None) -> Wish:
+def with_names(request: AddressRequest, service: JsonObject | None) -> AddressRequest:
     """Return the request of an entry with the name of its port, which only the Service has."""
     if service is None:
-        return wish
-    (wanted,) = wish.ports
+        return request
+    (wanted,) = request.ports
     for port in objects(service, "spec", "ports"):
         if port.get("port") == wanted.number and (text(port, "protocol") or "TCP") == wanted.protocol:
-            return evolve(wish, ports=(evolve(wanted, name=text(port, "name")),))
-    return wish
+            return evolve(request, ports=(evolve(wanted, name=text(port, "name")),))
+    return request

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
+from kubevip_k8s.fields import inner, key_of, objects, text, texts
 from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
-from kubevip_source_k8s._objects.fields import inner, key_of, objects, text, texts
 from kubevip_source_k8s._objects.service import MOST_PORTS, PREFIX, SOURCES_ANNOTATION
 from kubevip_source_k8s._objects.status import WRITTEN
 
@@ -26,15 +26,15 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
     from kubevip_k8s import Change, JsonObject, Resource
+    from kubevip_k8s.fields import Key
     from kubevip_source_k8s._objects.endpoints import Endpoint
-    from kubevip_source_k8s._objects.fields import Key
 
 #: The fields that name an object, in its Events and in a patch of it.
 _IDENTITY = ("namespace", "name", "uid", "resourceVersion")
 
 
 @frozen(kw_only=True)
-class Listed:
+class EndpointList:
     """The endpoints of `service` that one object lists."""
 
     service: Key
@@ -71,19 +71,19 @@ def kept_config_map(value: JsonObject) -> JsonObject:
     return {"metadata": _picked(inner(value, "metadata"), _IDENTITY), "data": data}
 
 
-def kept_slice(value: JsonObject) -> Listed:
+def kept_slice(value: JsonObject) -> EndpointList:
     """Return the kept fields of an EndpointSlice."""
     namespace, _ = key_of(value)
     service = text(value, "metadata", "labels", SERVICE_NAME)
-    return Listed(service=(intern(namespace), service), endpoints=endpoints_of_slice(value))
+    return EndpointList(service=(intern(namespace), service), endpoints=endpoints_of_slice(value))
 
 
-def kept_endpoints(value: JsonObject) -> Listed:
+def kept_endpoints(value: JsonObject) -> EndpointList:
     """Return the kept fields of an Endpoints object, which has the name of its Service."""
-    return Listed(service=key_of(value), endpoints=endpoints_of_endpoints(value))
+    return EndpointList(service=key_of(value), endpoints=endpoints_of_endpoints(value))
 
 
-ENDPOINTS_BY: Mapping[EndpointsFrom, tuple[Resource, Callable[[JsonObject], Listed]]] = {
+ENDPOINTS_BY: Mapping[EndpointsFrom, tuple[Resource, Callable[[JsonObject], EndpointList]]] = {
     EndpointsFrom.SLICES: (ENDPOINT_SLICES, kept_slice),
     EndpointsFrom.ENDPOINTS: (ENDPOINTS, kept_endpoints),
 }
@@ -102,13 +102,15 @@ def _picked(value: JsonObject, names: Iterable[str]) -> dict[str, object]:
     return {name: intern(it) if isinstance(it, str) else it for name, it in found.items()}
 
 
-class Backing:
+class EndpointIndex:
     """The endpoints of each Service, collected from EndpointSlices or Endpoints objects."""
 
     def __init__(self) -> None:
-        self._parts: dict[Key, dict[Key, Listed]] = {}
+        self._parts: dict[Key, dict[Key, EndpointList]] = {}
 
-    def put(self, key: Key, part: Listed, *, before: Listed | None = None, is_gone: bool = False) -> tuple[Key, ...]:
+    def put(
+        self, key: Key, part: EndpointList, *, before: EndpointList | None = None, is_gone: bool = False
+    ) -> tuple[Key, ...]:
         """Store an object, which was `before`; return the Services that it is or was about."""
         moved = before is not None and before.service != part.service
         if before is not None and (is_gone or moved):
@@ -120,7 +122,7 @@ class Backing:
             self._parts.setdefault(part.service, {})[key] = part
         return (part.service, before.service) if before is not None and moved else (part.service,)
 
-    def apply_changes(self, changes: Iterable[Change[Listed]]) -> list[Key]:
+    def apply_changes(self, changes: Iterable[Change[EndpointList]]) -> list[Key]:
         """Apply changes; return the Services that they concern, in order, each once."""
         services: dict[Key, None] = {}
         for it in changes:

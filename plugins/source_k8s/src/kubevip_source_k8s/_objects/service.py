@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import Severity
+from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
 from kubevip_k8s.pools import allocated_addresses, allocation_of, ingress_addresses
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
-from kubevip_source_k8s._objects.fields import inner, key_of, number, objects, text, texts
+from kubevip_source_k8s._objects.request import AddressRequest, places_of, read_address
 from kubevip_source_k8s._objects.status import is_marked
-from kubevip_source_k8s._objects.wish import Wish, places_of, read_address
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kubevip import IPAddress, Places, Problem
     from kubevip_k8s import JsonObject
-    from kubevip_source_k8s._objects.wish import Network
+    from kubevip_source_k8s._objects.request import Network
 
 PREFIX = "kube-vip.io/"
 #: How problems name a Service: this, its namespace, a slash and its name.
@@ -105,7 +105,7 @@ def names_address(service: JsonObject) -> bool:
     return bool(annotation or text(service, "spec", "loadBalancerIP") or allocated_addresses(service))
 
 
-def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
+def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
     """Return the request of a Service; None for a Service that is not ours."""
     if not is_ours(service, rules):
         return None
@@ -119,7 +119,7 @@ def wish_of(service: JsonObject, rules: Rules) -> Wish | None:
         ports = ()  # nobody is let in rather than everybody
     interface = reader.interface()
     reader.look_for_what_is_not_supported(rules)
-    return Wish(
+    return AddressRequest(
         owner=owner,
         service=(namespace, name),
         addresses=addresses,

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kubevip_k8s.fields import objects, text
 from kubevip_k8s.pools import IN_USE, condition_of
-from kubevip_source_k8s._objects.fields import objects, text
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip import Group, Instance, Kind, Place, Places, Section
-from kubevip_source_k8s._objects.translation import Terms
+from kubevip_source_k8s._objects.translation import SourceSettings
 
 if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
@@ -17,7 +17,7 @@ PLACES = Places(root=Place(file="source k8s"))
 OWN, OWN_LOCAL = "services", "services-local"
 
 
-def terms_of(config: K8sSourceConfig, node: str) -> Terms:
+def terms_of(config: K8sSourceConfig, node: str) -> SourceSettings:
     """Return the settings that all objects of the source share on this node."""
     own = config.group is None and config.election is None
     group = config.group or OWN
@@ -30,7 +30,7 @@ def terms_of(config: K8sSourceConfig, node: str) -> Terms:
         groups = (Group(name=group, election=OWN),)
     elif config.election is not None:
         groups = (Group(name=group, election=config.election, places=PLACES),)
-    return Terms(
+    return SourceSettings(
         node=node,
         group=group,
         balances=config.balances,

@@ -14,19 +14,19 @@ from typing import TYPE_CHECKING, TypeVar
 from attrs import evolve, field, frozen
 
 from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
-from kubevip_source_k8s._objects.balancers import balancers_of
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
+from kubevip_source_k8s._objects.request import balancers_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
 
     from kubevip import Instance, IPAddress, Problem
+    from kubevip_k8s.fields import Key
     from kubevip_source_k8s._objects.endpoints import Endpoint
-    from kubevip_source_k8s._objects.fields import Key
     from kubevip_source_k8s._objects.quorum.ban import Ban
-    from kubevip_source_k8s._objects.wish import Wish
+    from kubevip_source_k8s._objects.request import AddressRequest
 
 
 #: Where the group of all addresses is written, which no object of the cluster is to blame for.
@@ -34,7 +34,7 @@ GROUP = Place(file="source k8s", path=("group",))
 
 
 @frozen(kw_only=True)
-class Terms:
+class SourceSettings:
     """The settings that all objects share.
 
     `group` holds the addresses; those that only nodes with an endpoint of their own may hold have each a group of its
@@ -87,7 +87,7 @@ class _Grant:
 
 
 @frozen(kw_only=True)
-class _Part:
+class _Result:
     """The result of one request."""
 
     balancers: tuple[LoadBalancer, ...] = ()
@@ -97,14 +97,16 @@ class _Part:
 
 T = TypeVar("T")
 
-_NOTHING = _Part()
+_NOTHING = _Result()
 _NOBODY: tuple[Endpoint, ...] = ()
 
 
 class Translator:
     """Works out the desired state from each change, a little at a time."""
 
-    def __init__(self, terms: Terms, may_hold: Callable[[IPAddress | None], bool] = lambda address: True) -> None:
+    def __init__(
+        self, terms: SourceSettings, may_hold: Callable[[IPAddress | None], bool] = lambda address: True
+    ) -> None:
         """Prepare.
 
         :param may_hold: says whether an address may be held here that only some nodes may hold; None: all the others.
@@ -115,12 +117,12 @@ class Translator:
         self._subnets = Subnets()
         self._devices: Counter[str] = Counter()
         self._near: Counter[bool | None] = Counter()
-        self._wishes: dict[Hashable, Wish] = {}
+        self._requests: dict[Hashable, AddressRequest] = {}
         self._endpoints: dict[Key, tuple[Endpoint, ...]] = {}
         self._of_service: dict[Key, dict[Hashable, None]] = {}
         self._claims: dict[IPAddress, set[Hashable]] = {}
         self._grants: dict[IPAddress, _Grant] = {}
-        self._parts: dict[Hashable, _Part] = {}
+        self._parts: dict[Hashable, _Result] = {}
         self._problems: PersistentMap[Hashable, tuple[Problem, ...]] = PersistentMap()
         self._granted: PersistentMap[Hashable, tuple[IPAddress, ...]] = PersistentMap()
         self._together = Parts(self._neighbours, self._desired)
@@ -128,47 +130,47 @@ class Translator:
         self._dirty: dict[Hashable, None] = {}
 
     def __len__(self) -> int:
-        return len(self._wishes)
+        return len(self._requests)
 
-    def needs_endpoints(self, wish: Wish) -> bool:
+    def needs_endpoints(self, request: AddressRequest) -> bool:
         """Return whether the result of a request depends on endpoints."""
-        return self._terms.balances or wish.only_local
+        return self._terms.balances or request.only_local
 
     def serves(self, service: Key) -> bool:
         """Return whether any request leads to `service`."""
         return service in self._of_service
 
-    def set_wish(self, key: Hashable, wish: Wish | None) -> bool:
+    def set_request(self, key: Hashable, request: AddressRequest | None) -> bool:
         """Set the request of an object, None for none; return whether it has changed."""
-        before = self._wishes.get(key)
-        if before == wish and (before is None or wish is None or before.problems == wish.problems):
+        before = self._requests.get(key)
+        if before == request and (before is None or request is None or before.problems == request.problems):
             return False
         if before is not None:
             self._forget(key, before)
-        if wish is None:
-            self._wishes.pop(key, None)
+        if request is None:
+            self._requests.pop(key, None)
         else:
-            self._wishes[key] = wish
-            self._dirty_addresses.update(dict.fromkeys(wish.addresses))
-            for address in wish.addresses:
+            self._requests[key] = request
+            self._dirty_addresses.update(dict.fromkeys(request.addresses))
+            for address in request.addresses:
                 self._claims.setdefault(address, set()).add(key)
-            self._of_service.setdefault(wish.service, {})[key] = None
+            self._of_service.setdefault(request.service, {})[key] = None
         self._dirty[key] = None
         return True
 
-    def _forget(self, key: Hashable, wish: Wish) -> None:
-        self._dirty_addresses.update(dict.fromkeys(wish.addresses))
-        for address in wish.addresses:
+    def _forget(self, key: Hashable, request: AddressRequest) -> None:
+        self._dirty_addresses.update(dict.fromkeys(request.addresses))
+        for address in request.addresses:
             self._claims[address].discard(key)
-        served = self._of_service[wish.service]
+        served = self._of_service[request.service]
         served.pop(key, None)
         if not served:
-            del self._of_service[wish.service]
+            del self._of_service[request.service]
 
-    def set_wishes(self, wishes: Mapping[Hashable, Wish]) -> bool:
+    def set_requests(self, requests: Mapping[Hashable, AddressRequest]) -> bool:
         """Set the requests of all objects; return whether any has changed."""
-        gone = [self.set_wish(key, None) for key in [key for key in self._wishes if key not in wishes]]
-        return any([*gone, *(self.set_wish(key, wish) for key, wish in wishes.items())])
+        gone = [self.set_request(key, None) for key in [key for key in self._requests if key not in requests]]
+        return any([*gone, *(self.set_request(key, request) for key, request in requests.items())])
 
     def set_endpoints(self, service: Key, endpoints: tuple[Endpoint, ...]) -> bool:
         """Set the endpoints of a Service; return whether a request depends on a change in them."""
@@ -181,24 +183,24 @@ class Translator:
         touched = self._of_service.get(service, ())
         self._dirty.update(dict.fromkeys(touched))
         for key in touched:
-            if (wish := self._wishes[key]).only_local:
-                self._dirty_addresses.update(dict.fromkeys(wish.addresses))
+            if (request := self._requests[key]).only_local:
+                self._dirty_addresses.update(dict.fromkeys(request.addresses))
         return bool(touched)
 
-    def look_again(self, address: IPAddress | None) -> None:
+    def reconsider(self, address: IPAddress | None) -> None:
         """Decide again whether this node may hold `address`; None: every address."""
         self._dirty_addresses.update(dict.fromkeys(self._claims if address is None else (address,)))
 
     def set_subnets(self, subnets: Subnets) -> None:
         """Set the subnets of this node."""
         self._subnets = subnets
-        self.look_again(None)
+        self.reconsider(None)
 
     def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
         """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
         if ban != self._ban:
             self._ban = ban
-            self.look_again(None)
+            self.reconsider(None)
         self._is_drained = is_drained
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
@@ -246,9 +248,9 @@ class Translator:
         return grant.sharers if (grant := self._grants.get(address)) is not None else ()
 
     def _translate(self, key: Hashable) -> None:
-        wish, before = self._wishes.get(key), self._parts.pop(key, _NOTHING)
-        part = _NOTHING if wish is None else self._part(key, wish)
-        if wish is not None:
+        request, before = self._requests.get(key), self._parts.pop(key, _NOTHING)
+        part = _NOTHING if request is None else self._result(key, request)
+        if request is not None:
             self._parts[key] = part
         self._together.touch((*before.granted, *part.granted))
         self._problems = _with(self._problems, key, part.problems)
@@ -275,7 +277,7 @@ class Translator:
         """Decide the owner of `address` and its virtual IP; objects that depend on that are translated again."""
 
         def rank(key: Hashable) -> tuple[bool, tuple[str, ...], str]:
-            return address not in self._wishes[key].shown, self._wishes[key].rank, str(key)
+            return address not in self._requests[key].shown, self._requests[key].rank, str(key)
 
         claims = sorted(self._claims.get(address, ()), key=rank)
         self._dirty.update(dict.fromkeys(claims))
@@ -292,33 +294,35 @@ class Translator:
 
     def _share(self, address: IPAddress, claims: Sequence[Hashable]) -> _Grant:
         """Decide which of the objects that ask for an address have it."""
-        first = self._wishes[claims[0]]
+        first = self._requests[claims[0]]
         sharers: list[Hashable] = []
         refused: dict[Hashable, Problem] = {}
         taken: dict[tuple[int, str], str] = {}
         of_node = f"node {self._terms.node} has it as its own; choose another" if self._subnets.is_own(address) else ""
         for key in claims:
-            wish = self._wishes[key]
-            if why := of_node or wish.why_not_share(address, first, taken):
-                refused[key] = wish.places.problem(f"{address}: {why}")
+            request = self._requests[key]
+            if why := of_node or request.why_not_share(address, first, taken):
+                refused[key] = request.places.problem(f"{address}: {why}")
                 continue
             sharers.append(key)
-            taken.update({(port.number, port.protocol): wish.label for port in wish.ports})
+            taken.update({(port.number, port.protocol): request.label for port in request.ports})
         return _Grant(sharers=tuple(sharers), refused=refused)
 
     def _place(self, address: IPAddress, grant: _Grant) -> _Grant:
         """Add the virtual IP and its group, if this node stands for the address."""
-        terms, wishes = self._terms, [self._wishes[key] for key in grant.sharers]
-        local = [wish for wish in wishes if wish.only_local]
-        if terms.writes_status and not any(address in wish.shown or self._nodes_of(wish) - {""} for wish in local):
+        terms, requests = self._terms, [self._requests[key] for key in grant.sharers]
+        local = [request for request in requests if request.only_local]
+        if terms.writes_status and not any(
+            address in request.shown or self._nodes_of(request) - {""} for request in local
+        ):
             # Users wait for the status before they start Pods. So the common group holds the address until the status
             # has it, which also finds out whether another machine answers for it.
             local = []
-        if not wishes or (local and not any(active(self._local(wish)) for wish in local)):
+        if not requests or (local and not any(active(self._local(request)) for request in local)):
             return grant
         if self._ban is not None or not self._may_hold(address if local else None):
             return grant
-        first = wishes[0]
+        first = requests[0]
         vip = VirtualIP(
             name=str(address),
             address=address,
@@ -342,41 +346,41 @@ class Translator:
         vip = evolve(vip, moves_group=vip.interface == terms.interface)  # no tenant's device moves the others
         return evolve(grant, vip=vip, is_near=not is_far)
 
-    def _is_ready_only_elsewhere(self, wishes: Sequence[Wish]) -> bool:
+    def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
         """Return whether all endpoints on this node are terminating, and another node has a ready one."""
-        ready = {it.node for wish in wishes for it in self.endpoints(wish.service) if it.is_ready and it.node}
+        ready = {it.node for request in requests for it in self.endpoints(request.service) if it.is_ready and it.node}
         return bool(ready) and self._terms.node not in ready
 
-    def _local(self, wish: Wish) -> tuple[Endpoint, ...]:
-        """Return the endpoints of `wish` on this node."""
-        return tuple(it for it in self.endpoints(wish.service) if it.node == self._terms.node)
+    def _local(self, request: AddressRequest) -> tuple[Endpoint, ...]:
+        """Return the endpoints of `request` on this node."""
+        return tuple(it for it in self.endpoints(request.service) if it.node == self._terms.node)
 
-    def _nodes_of(self, wish: Wish) -> set[str]:
-        """Return the nodes that have an endpoint of `wish` to send clients to."""
-        return {it.node for it in self.endpoints(wish.service) if active((it,))}
+    def _nodes_of(self, request: AddressRequest) -> set[str]:
+        """Return the nodes that have an endpoint of `request` to send clients to."""
+        return {it.node for it in self.endpoints(request.service) if active((it,))}
 
     # Load balancers
 
-    def _part(self, key: Hashable, wish: Wish) -> _Part:
-        problems = list(wish.problems)
+    def _result(self, key: Hashable, request: AddressRequest) -> _Result:
+        problems = list(request.problems)
         granted: list[IPAddress] = []
-        for address in wish.addresses:
+        for address in request.addresses:
             grant = self._grants[address]
             if (refusal := grant.refused.get(key)) is not None:
                 problems.append(refusal)
             else:
                 granted.append(address)
         if granted and self._ban is not None:
-            candidates = self._nodes_of(wish) if wish.only_local else None
+            candidates = self._nodes_of(request) if request.only_local else None
             if why := self._ban.explain(candidates):
-                problems.append(wish.places.problem(why))
-        standing = [address for address in granted if self._grants[address].vip is not None]
+                problems.append(request.places.problem(why))
+        holdable = [address for address in granted if self._grants[address].vip is not None]
         balancers: list[LoadBalancer] = []
         if self._terms.balances:
-            endpoints = self._local(wish) if wish.only_local else self.endpoints(wish.service)
-            balancers, lacking = balancers_of(wish, standing, endpoints, self._terms.proxy)
+            endpoints = self._local(request) if request.only_local else self.endpoints(request.service)
+            balancers, lacking = balancers_of(request, holdable, endpoints, self._terms.proxy)
             problems += lacking
-        return _Part(balancers=tuple(balancers), problems=tuple(problems), granted=tuple(granted))
+        return _Result(balancers=tuple(balancers), problems=tuple(problems), granted=tuple(granted))
 
 
 def _with(

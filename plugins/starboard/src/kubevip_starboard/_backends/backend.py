@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class NotSupported(AgentError):
-    """The machine lacks what the backend needs."""
+    """The machine lacks a program or kernel feature that the backend needs."""
 
 
 class Backend(Protocol):
@@ -28,7 +28,7 @@ class Backend(Protocol):
         ...
 
     def keep(self, ranges: Ranges) -> bool:
-        """Make what is there what is wanted, in one transaction; return whether it was not.
+        """Make the rules accept `ranges`, in one transaction; return whether they had to change.
 
         Nobody else's rules are touched.
 
@@ -38,7 +38,7 @@ class Backend(Protocol):
         ...
 
     def remove(self) -> bool:
-        """Leave nothing behind; return whether there was anything.
+        """Remove all rules; return whether there were any.
 
         :raises AgentError: when it did not work this time.
         """

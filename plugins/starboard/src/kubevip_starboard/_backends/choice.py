@@ -75,7 +75,7 @@ class RightBackend:
 
 
 def has_device(name: str) -> bool:
-    """Say whether this network namespace has a device of that name."""
+    """Return whether this network namespace has a device of that name."""
     try:
         socket.if_nametoindex(name)
     except OSError:

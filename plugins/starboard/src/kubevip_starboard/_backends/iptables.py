@@ -80,7 +80,7 @@ class IptablesBackend:
 
 
 def _run(tool: str, *arguments: str, given: str = "") -> str:
-    """Run a tool and return what it prints.
+    """Run a tool and return its output.
 
     :raises NotSupported: where it is missing, or the kernel lacks what it is for.
     :raises AgentError: when it fails; the message is its own, in one line.

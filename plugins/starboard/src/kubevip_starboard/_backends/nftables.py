@@ -101,7 +101,7 @@ class NftablesBackend:
         return True
 
     def _has(self, netlink: NftablesSocket, expected: rules.Intervals) -> bool:
-        """Say whether the table has all its rules and these ranges."""
+        """Return whether the table has all its rules and these ranges."""
         if any(netlink.rules_in_chain(INET, self._table, chain) != rules.RULES_IN_CHAIN for chain in rules.CHAINS):
             return False
         try:

@@ -1,1 +1,1 @@
-"""Compares the wanted rules with those in the packet filter, for each backend. Pure."""
+"""Compares the wanted rules with the packet filter's rules, for each backend. Pure."""

@@ -26,7 +26,7 @@ def chain_name(instance: str) -> str:
 
 
 def restore_text(saved: str, chain: str, networks: Iterable[tuple[str, Network]]) -> str:
-    """Return what `iptables-restore --noflush` has to be told so that the networks are accepted; "" if nothing.
+    """Return the input of `iptables-restore --noflush` that accepts the networks; "" if no change is needed.
 
     :param saved: the output of `iptables-save -t nat`.
     :param networks: of one family, each with the key that names it.
@@ -41,7 +41,7 @@ def restore_text(saved: str, chain: str, networks: Iterable[tuple[str, Network]]
 
 
 def removal_text(saved: str, chain: str) -> str:
-    """Return what `iptables-restore --noflush` has to be told so that nothing of ours is left; "" if nothing is."""
+    """Return the input of `iptables-restore --noflush` that removes our rules; "" if there are none."""
     lines = saved.splitlines()
     if not any(line.startswith(f":{chain} ") for line in lines):
         return ""

@@ -48,13 +48,13 @@ def table_name(instance: str) -> str:
 
 
 def intervals(networks: Iterable[Network]) -> Intervals:
-    """Return what the sets are to have for these networks."""
+    """Return the elements of the sets for these networks."""
     listed = list(networks)
     return {version: frozenset(intervals_of(it for it in listed if it.version == version)) for version in SETS}
 
 
 def install(table: str, wanted: Intervals) -> list[Change]:
-    """Replace what there is of the table by a new one with these ranges, in one transaction."""
+    """Replace the table by a new one with these ranges, in one transaction."""
     name = nft.text(1, table)
     changes = [*remove(table), Change(INET, nft.NEWTABLE, nft.CREATE, name)]
     for number, (pools, size, kind, _, _) in enumerate(SETS.values(), 1):
@@ -72,7 +72,7 @@ def install(table: str, wanted: Intervals) -> list[Change]:
 
 
 def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
-    """Change the ranges of a table that has those of `before`; costs what differs."""
+    """Change a table's ranges from `before` to `after`; only the differences are sent."""
     changes: list[Change] = []
     for version, (pools, *_) in SETS.items():
         where = nft.text(1, table) + nft.text(2, pools)

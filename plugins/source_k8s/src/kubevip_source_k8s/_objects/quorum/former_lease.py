@@ -11,8 +11,8 @@ import math
 import re
 from typing import TYPE_CHECKING
 
+from kubevip_k8s.fields import inner, text
 from kubevip_k8s.leases import RAFT_HOLDER
-from kubevip_source_k8s._objects.fields import inner, text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -51,7 +51,7 @@ class FormerLease:
     """The known state of one Lease. Times are readings of one clock, given by the caller.
 
     `is_taken`: it belongs to the nodes that elect among themselves, which may hold its addresses. `holder`: its holder
-    otherwise, "" for nobody. `free_at`: from when on it may be taken; infinity: not before there is news.
+    otherwise, "" for nobody. `free_at`: from when on it may be taken; infinity: not before it changes.
     `is_of_kubevip`: its last known holder is a kubevip, of whatever release.
     """
 
@@ -61,7 +61,7 @@ class FormerLease:
         self._record: object = None
         self._version = ""
 
-    def see(self, lease: JsonObject | None, now: float) -> None:
+    def observe(self, lease: JsonObject | None, now: float) -> None:
         """Record the Lease as the API has it; None: there is no such Lease."""
         spec = inner(lease or _NOTHING, "spec")
         record = (lease is not None, dict(spec))

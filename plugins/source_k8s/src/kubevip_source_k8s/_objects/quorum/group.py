@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_k8s import as_mapping, as_sequence
-from kubevip_source_k8s._objects.fields import inner, objects, text
+from kubevip_k8s.fields import inner, objects, text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable

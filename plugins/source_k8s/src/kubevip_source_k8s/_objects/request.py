@@ -7,20 +7,67 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
-from kubevip import Place, Places, why_unusable
+from kubevip import LoadBalancer, Place, Places, Section, why_unusable
+from kubevip_source_k8s._objects.endpoints import backends_of, resting_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
     from kubevip import IPAddress, Problem
-    from kubevip_source_k8s._objects.endpoints import ServicePort
-    from kubevip_source_k8s._objects.fields import Key
+    from kubevip_k8s.fields import Key
+    from kubevip_source_k8s._objects.endpoints import Endpoint, ServicePort
+
+#: The proxy for each transport where the source names none.
+_PROXIES = {"tcp": "tcp", "udp": "nft"}
 
 Network = IPv4Network | IPv6Network
 
 
+def balancers_of(
+    request: AddressRequest, addresses: Sequence[IPAddress], endpoints: Sequence[Endpoint], proxy: str
+) -> tuple[list[LoadBalancer], list[Problem]]:
+    """Return a load balancer for each port of `request` and each family of `addresses`, and why some have no backends.
+
+    :param proxy: "": that of each port's transport.
+    """
+    balancers: list[LoadBalancer] = []
+    problems: list[Problem] = []
+    for version in (4, 6):
+        bind_to = tuple(str(address) for address in addresses if address.version == version)
+        for port in request.ports if bind_to else ():
+            backends, why = backends_of(endpoints, port, version)
+            if why:
+                problems.append(request.places.problem(why, *request.ports_at))
+            protocol = port.protocol.lower()
+            balancers.append(
+                LoadBalancer(
+                    name=f"{request.name}:{port.number}/{protocol}{'6' if version == 6 else ''}",
+                    protocol=protocol,
+                    proxy=proxy or protocol,
+                    port=port.number,
+                    bind_to=bind_to,
+                    backends=(*backends, *resting_of(endpoints, port, version)),
+                    options=_options(request, proxy or _PROXIES[protocol]),
+                    places=request.places,
+                )
+            )
+    return balancers, problems
+
+
+def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
+    """Return the proxy's options about the clients of a Service; tcp and nft have the same keys."""
+    data: dict[str, object] = {}
+    if request.has_affinity:
+        data["clientAffinity"] = True
+    if request.sources:
+        data["sourceRanges"] = [str(it) for it in request.sources]
+    if request.only_local and proxy == "nft":
+        data["masquerade"] = False  # the Pods are on this node, so their answers pass it
+    return {proxy: Section(provider=proxy, data=data)} if data else {}
+
+
 @frozen(kw_only=True)
-class Wish:
+class AddressRequest:
     """Addresses, and ports on them that lead to the endpoints of `service`.
 
     `rank` orders those that ask for the same address: the smallest gets it. `owner` is how problems name the object,
@@ -61,10 +108,10 @@ class Wish:
         """The place of the object, for problems."""
         return places_of(self.owner, self.path)
 
-    def why_not_share(self, address: IPAddress, first: Wish, taken: Mapping[tuple[int, str], str]) -> str:
+    def why_not_share(self, address: IPAddress, first: AddressRequest, taken: Mapping[tuple[int, str], str]) -> str:
         """Return why this request cannot share `address` with `first`; "" if it can.
 
-        :param taken: the label of the wish that has each port (number, protocol) of the address.
+        :param taken: the label of the request that has each port (number, protocol) of the address.
         """
         if self.service[0] != first.service[0] and address not in self.shown:  # other load balancers permit that
             return f"{first.label}, of another namespace, already uses it"
