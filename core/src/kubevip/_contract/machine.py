@@ -1,17 +1,24 @@
-"""A machine's devices and their addresses, as values."""
+"""A machine's devices and their addresses, as values; the hook `kubevip_machine` reads them."""
 
 from __future__ import annotations
 
-from functools import cached_property
+import socket
+from functools import cache, cached_property
 from ipaddress import IPv4Interface, IPv6Interface
 from typing import TYPE_CHECKING
 
+import pluggy
 from attrs import evolve, frozen
+
+from kubevip import hookspecs
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from kubevip._contract.scalars import IPAddress
+
+#: A group of its own: a node needs its addresses to know its name, whichever plugins it loads.
+ENTRY_POINT_GROUP = "kubevip.machine"
 
 
 @frozen(kw_only=True)
@@ -97,3 +104,20 @@ class Machine:
     def broadcast_on(self, address: IPAddress) -> str:
         """Return the device of whose subnet this is the broadcast address; "" if of none. IPv6 has no such address."""
         return self._broadcasts.get(address, "")
+
+
+def read_machine() -> Machine:
+    """Return the machine as it is now; only the names of its devices where no plugin can read more."""
+    machine: Machine | None = _manager().hook.kubevip_machine()
+    if machine is not None:
+        return machine
+    names = (name for _, name in socket.if_nameindex())
+    return Machine(host_name=socket.gethostname(), interfaces=tuple(Interface(name=name) for name in names))
+
+
+@cache
+def _manager() -> pluggy.PluginManager:
+    manager = pluggy.PluginManager("kubevip")
+    manager.add_hookspecs(hookspecs)
+    manager.load_setuptools_entrypoints(ENTRY_POINT_GROUP)
+    return manager

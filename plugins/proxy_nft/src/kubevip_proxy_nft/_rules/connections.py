@@ -1,12 +1,6 @@
 """Connections that the kernel tracks, as messages of ctnetlink (include/uapi/linux/netfilter/nfnetlink_conntrack.h).
 
 The kernel picks out those of one listener itself (CTA_FILTER, Linux 5.8), so others cost nothing here.
-
-A segment of TCP that makes a client say where it is in a connection whose end it does not know of.
-
-Its number is out of the window, so the client answers with the numbers that it expects (RFC 9293 3.10.7.4). That answer
-meets a machine without such a connection, which resets it, with the right number (3.10.7.1). Samba's CTDB tells clients
-of a moved address in the same way. Pure.
 """
 
 from __future__ import annotations
@@ -25,14 +19,12 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_nft._rules.balanced import Balanced
 
-_ACK = 0x10
-
 _SUBSYSTEM, _GET, _DELETE = 1, 1, 2
 _ORIGINAL, _REPLY, _PROTOINFO, _FILTER = 1, 2, 4, 25  # of enum ctattr_type; _FILTER is checked by a test
 _DESTINATION_IP, _PROTOCOL, _DESTINATION_PORT = 1 << 1, 1 << 3, 1 << 5  # nf_internals.h: CTA_FILTER_F_CTA_...
 _STATUS, _STATUS_MASK, _TRANSLATED = 3, 26, 0x20  # IPS_DST_NAT
 _ANSWER_FOLLOWS = struct.pack("=H", _REPLY | 0x8000)
-_TCP = 6
+_TCP, _ACK = 6, 0x10
 _FAMILIES = {0: 0, 4: 2, 6: 10}
 #: States of a TCP connection that is over: TIME_WAIT and CLOSE (nf_conntrack_tcp.h).
 _OVER = (7, 8)
@@ -42,7 +34,12 @@ End = tuple[IPv4Address | IPv6Address, int]
 
 
 def provocation(source: End, destination: End) -> bytes:
-    """Return the packet, with the header of IP."""
+    """Return a packet of TCP, with the header of IP, that makes a client notice the end of its connection.
+
+    Its number is out of the window, so the client answers with the numbers that it expects (RFC 9293 3.10.7.4). That
+    answer meets a machine without such a connection, which resets it, with the right number (3.10.7.1). Samba's CTDB
+    notifies clients of a moved address in the same way.
+    """
     tcp = struct.pack("!HHIIBBHHH", source[1], destination[1], 0, 0, 5 << 4, _ACK, 0, 0, 0)
     addresses = source[0].packed + destination[0].packed
     checksum = _checksum(addresses + struct.pack("!II", len(tcp), _TCP) + tcp)
