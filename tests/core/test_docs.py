@@ -73,7 +73,7 @@ def test_every_hook_has_a_complete_example(name: str) -> None:
     (hook,) = (node for node in tree.body if isinstance(node, ast.FunctionDef))
     assert hook.name == name
     assert [ast.unparse(marker) for marker in hook.decorator_list] == ["hookimpl"]
-    assert any(isinstance(node, ast.Yield) for node in ast.walk(hook))
+    assert any(isinstance(node, ast.Yield | ast.Return) for node in ast.walk(hook))
 
 
 def providers_of(module: str) -> list[abc.AnyProvider]:

@@ -159,7 +159,7 @@ ADD_MANY = "seq -f 'address add 10.9.1.%g/32 dev e0' 200 | ip -batch -"
 
 
 async def test_news_of_a_link_ends_the_patience_with_addresses(wire: Any, shell: Any, monkeypatch: Any) -> None:
-    monkeypatch.setattr(devices, "_MANY_PATIENCE_SECONDS", 3600)
+    monkeypatch.setattr(devices, "_MANY_DELAY_SECONDS", 3600)
     down = anyio.Event()
     with closing(devices.Devices()) as known, fail_after(10):
         await known.open()
@@ -180,7 +180,7 @@ async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell
     has_read = anyio.Event()
     with closing(devices.Devices()) as known, fail_after(10):
         await known.open()
-        known._told.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+        known._events.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
         known.listen(lambda event: event is None and has_read.set())
         shell(f"ip address delete 10.9.1.200/32 dev e0; {ADD_MANY}")
         async with anyio.create_task_group() as tg:
@@ -195,7 +195,7 @@ async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell
 
 async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any) -> None:
     """The removal at the end of one tenure is told when the next one has put the address back."""
-    monkeypatch.setattr(devices, "_PATIENCE_SECONDS", 3600)
+    monkeypatch.setattr(devices, "_DELAY_SECONDS", 3600)
     async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address:
         async with address.announce(VIPS[0], make_tenure(group="g0"), lambda health: None):
             address._devices._notify_listeners(
