@@ -12,11 +12,11 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from aiohttp import web
-from anyio import create_task_group, fail_after, sleep, to_thread
+from anyio import create_task_group, fail_after, sleep
 
 from kubevip_k8s import Access, NoAccess
 from kubevip_k8s._http.session import Sessions
-from kubevip_k8s._login import kubeconfig, loader
+from kubevip_k8s._login import kubeconfig
 from kubevip_k8s._login.credentials import read_credentials
 from kubevip_k8s.testing.http import write_kubeconfig
 from kubevip_k8s_testing._serving.certificates import Authority
@@ -33,13 +33,6 @@ HOUR = timedelta(hours=1)
 @pytest.fixture
 def anyio_backend() -> str:
     return "asyncio"  # aiohttp's only one
-
-
-@pytest.fixture
-def without_child(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Run the loader in a thread, which saves a second each time."""
-    monkeypatch.setattr(kubeconfig, "run_loader", lambda request: to_thread.run_sync(loader.answer, request))
-    monkeypatch.setattr(loader.resource, "setrlimit", lambda *_: None)
 
 
 def jwt(lasts: timedelta, name: str = "file") -> str:
@@ -130,19 +123,16 @@ async def running(issuer: Issuer, tmp_path: Path) -> AsyncGenerator[Issuer]:
         ("azure", {"access-token": "a", "expires-on": 32472144000}),
     ],
 )
-@pytest.mark.usefixtures("without_child")
 async def test_valid_token_of_a_cloud_is_used(name: str, config: dict[str, Any], tmp_path: Path) -> None:
     assert await token(with_provider(tmp_path, name, config)) == "a"
 
 
-@pytest.mark.usefixtures("without_child")
 async def test_gcp_token_is_used_when_yaml_reads_its_expiry(tmp_path: Path) -> None:
     file = with_provider(tmp_path, "gcp", {"access-token": "a", "expiry": "2999-01-01T00:00:00Z"})
     file.write_text(file.read_text().replace('"2999-01-01T00:00:00Z"', "2999-01-01T00:00:00Z"))
     assert await token(file) == "a"
 
 
-@pytest.mark.usefixtures("without_child")
 async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     printed = json.dumps({"credential": {"access_token": "new", "token_expiry": "2999-01-01T00:00:00Z"}})
     (tmp_path / "gcloud.py").write_text(f"print({printed!r})")
@@ -151,13 +141,13 @@ async def test_command_renews_an_expired_gcp_token(tmp_path: Path) -> None:
     assert await token(file) == "new"
 
 
-@pytest.mark.usefixtures("without_child")
 async def test_valid_id_token_is_used_without_an_issuer(tmp_path: Path) -> None:
     valid = jwt(HOUR)
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid})) == valid
 
 
 @pytest.mark.parametrize("is_basic", [True, False])
+@pytest.mark.usefixtures("children")
 async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: Path) -> None:
     async with running(Issuer(is_basic=is_basic), tmp_path) as issuer:
         file = with_provider(tmp_path, "oidc", issuer.config())
@@ -165,6 +155,7 @@ async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: 
         assert len(issuer.given) == 1
 
 
+@pytest.mark.usefixtures("children")
 async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(), tmp_path) as issuer:
@@ -176,6 +167,7 @@ async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monke
             assert refused.authorization == f"Bearer {issuer.given[0]}"
 
 
+@pytest.mark.usefixtures("children")
 async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("RETRY_SECONDS", "LOOK_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
@@ -189,7 +181,6 @@ async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, mon
         tg.cancel_scope.cancel()
 
 
-@pytest.mark.usefixtures("without_child")
 async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path) -> None:
     valid = jwt(timedelta(seconds=50))
     assert await token(with_provider(tmp_path, "oidc", {"id-token": valid, "idp-issuer-url": "http://x"})) == valid
@@ -230,13 +221,13 @@ async def test_id_token_is_used_to_its_end_when_no_issuer_answers(tmp_path: Path
         ),
     ],
 )
-@pytest.mark.usefixtures("without_child")
 async def test_token_that_cannot_be_renewed_names_the_remedy(
     name: str, config: dict[str, Any], message: str, tmp_path: Path
 ) -> None:
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
+@pytest.mark.usefixtures("children")
 async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     async with running(Issuer(), tmp_path) as issuer:

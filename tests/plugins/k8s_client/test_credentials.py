@@ -133,14 +133,7 @@ def with_command(tmp_path: Path, *arguments: str) -> Path:
     return file
 
 
-@pytest.fixture
-def children(monkeypatch: pytest.MonkeyPatch) -> list[object]:
-    """The requests for which a child process was started."""
-    started, run_loader = [], kubeconfig.run_loader
-    monkeypatch.setattr(kubeconfig, "run_loader", lambda request: started.append(request) or run_loader(request))
-    return started
-
-
+@pytest.mark.usefixtures("children")
 async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests go on with the old token while the child runs."""
     for name in ("RETRY_SECONDS", "LOOK_SECONDS"):
@@ -201,6 +194,7 @@ async def test_no_token_goes_over_plain_http_to_another_machine(tmp_path: Path) 
         assert (await read_credentials(Access(kubeconfig=file, server=server)))[0].authorization == sent
 
 
+@pytest.mark.usefixtures("children")
 async def test_command_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "LOADER_SECONDS", 0.1)
     file = with_command(tmp_path, "-c", "import time; time.sleep(600)")
