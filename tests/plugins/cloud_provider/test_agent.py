@@ -59,7 +59,7 @@ async def test_service_gets_its_address_where_consumers_look():
             {"vip": "192.168.0.200", "port": 53, "type": "UDP", "uid": f"{uid}:53/UDP/4", "serviceName": "web"},
         ]
         read = read_entries(cluster.get(CONFIG_MAPS, "shop", "plndr"), with_udp=True)  # as `mode: configmap` does
-        assert (len(read.wishes), read.problems) == (2, ())
+        assert (len(read.requests), read.problems) == (2, ())
         assert notes(cluster) == {"has the address 192.168.0.200"}
         assert agent.status()["services"] == 1
         version = found["metadata"]["resourceVersion"]

@@ -155,7 +155,6 @@ async def test_issuer_renews_an_expired_id_token_once(is_basic: bool, tmp_path: 
         assert len(issuer.given) == 1
 
 
-@pytest.mark.usefixtures("children")
 async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(), tmp_path) as issuer:
@@ -227,7 +226,6 @@ async def test_token_that_cannot_be_renewed_names_the_remedy(
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
-@pytest.mark.usefixtures("children")
 async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     async with running(Issuer(), tmp_path) as issuer:

@@ -39,8 +39,9 @@ from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 from kubevip_proxy_nft._kernel.firewall import find_dropping_chains
 from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
-from kubevip_proxy_nft._rules.balanced import Balanced, Target, order_at_random
+from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
+from kubevip_proxy_nft._turns import order_at_random
 from kubevip_proxy_nft.plugin import NFT
 
 pytestmark = pytest.mark.netns

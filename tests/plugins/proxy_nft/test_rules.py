@@ -18,10 +18,11 @@ from kubevip_proxy_nft._conditions import Conditions, examine
 from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._kernel.counters import Counted
 from kubevip_proxy_nft._rules import flowtable
-from kubevip_proxy_nft._rules.balanced import MOST_TURNS, Balanced, Target, order_at_random, share_by_client, share_out
+from kubevip_proxy_nft._rules.balanced import MOST_TURNS, Balanced, Target, share_by_client, share_out
 from kubevip_proxy_nft._rules.table import TransactionDraft, elements_of
 from kubevip_proxy_nft._selection import select
 from kubevip_proxy_nft._tally import Tally
+from kubevip_proxy_nft._turns import order_at_random
 
 
 @pytest.mark.parametrize(

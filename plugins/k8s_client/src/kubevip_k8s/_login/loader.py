@@ -8,6 +8,8 @@ The package merges the files, runs the command of `exec`, and renews the token o
 it differs from kubectl is mended here, and has a comment that begins with "The package".
 """
 
+# The package has no type annotations.
+# mypy: allow-untyped-calls
 # pyright: basic
 
 from __future__ import annotations

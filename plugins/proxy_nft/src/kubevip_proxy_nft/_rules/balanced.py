@@ -3,44 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from attrs import frozen
 
-from kubevip_dataplane.pool import Rendezvous, RoundRobin
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
 
 #: The numbers of the transports that are balanced (RFC 790), by the `type` of a load balancer.
 TRANSPORTS = {"tcp": 6, "udp": 17}
 #: So many turns are shared out at most, unless there are more backends: weights are exact up to this sum.
 MOST_TURNS = 256
-
-
-def order_at_random(targets: Sequence[Target]) -> list[int]:
-    """Return whose turn each one is when they are drawn: as many as the weights say."""
-    return share_out([target.weight for target in targets])
-
-
-def order_in_turns(targets: Sequence[Target]) -> list[int]:
-    """Return the backend of each turn; the turns of a heavy backend are spread."""
-    shares = share_out([target.weight for target in targets])
-    turns = RoundRobin([shares.count(index) for index in range(len(targets))])
-    return [chosen for _ in shares if (chosen := turns.choose(range(len(targets)))) is not None]
-
-
-def order_by_client(targets: Sequence[Target]) -> list[int]:
-    """Return the backend for the clients of each turn; see `share_by_client`."""
-    own = Rendezvous([f"{target.address} {target.port}" for target in targets], [target.weight for target in targets])
-    return share_by_client(lambda turn: own.choose(range(len(targets)), turn))
-
-
-#: By what decides whose turn it is.
-ORDERS: Mapping[str, Callable[[Sequence[Target]], list[int]]] = {
-    "random": order_at_random,
-    "turns": order_in_turns,
-    "source": order_by_client,
-}
 
 
 @frozen(kw_only=True)
