@@ -26,7 +26,8 @@ from kubevip import PersistentMap
 from kubevip_announce_arp._arp.frames import announcement
 from kubevip_announce_arp._netlink import local_sockets, route
 from kubevip_netfilter.devices import events
-from kubevip_netfilter.netlink import numbered, open_socket
+from kubevip_netfilter.netlink import numbered
+from kubevip_netfilter.netlink_socket import open_socket
 from kubevip_proxy_nft._rules import connections
 
 COUNT = 1000

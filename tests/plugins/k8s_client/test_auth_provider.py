@@ -226,6 +226,7 @@ async def test_token_that_cannot_be_renewed_names_the_remedy(
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
+@pytest.mark.usefixtures("children")  # there the package's log, which shows secrets, goes nowhere
 async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     async with running(Issuer(), tmp_path) as issuer:

@@ -17,14 +17,13 @@ from kubevip_netfilter.netlink import (
     INTERRUPTED,
     REQUEST,
     Message,
-    answers,
     attribute,
     attributes_of,
     each_attribute,
     message,
     messages,
-    open_socket,
 )
+from kubevip_netfilter.netlink_socket import answers, open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

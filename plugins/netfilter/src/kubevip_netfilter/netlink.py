@@ -1,13 +1,10 @@
-"""Netlink messages, attributes and sockets: the parts that all its protocols share. Standard library only.
+"""Netlink messages and attributes as bytes: the parts that all its protocols share. Pure, standard library only.
 
 RFC 3549 2.2 and 2.3; the layouts are those of include/uapi/linux/netlink.h, in the machine's byte order.
 """
 
 from __future__ import annotations
 
-import errno
-import os
-import socket
 import struct
 from itertools import accumulate
 from typing import TYPE_CHECKING, NamedTuple
@@ -21,8 +18,6 @@ ERROR, DONE = 0x2, 0x3
 
 _HEADER = struct.Struct("=IHHII")
 _FLAGS, _SEQUENCE = struct.Struct("=H"), struct.Struct("=I")
-_AF_NETLINK = 16  # the socket module names it on Linux only
-_ANSWER_BYTES = 1 << 18
 _KIND_BITS = 0x3FFF  # without the flags "nested" and "network byte order"
 
 
@@ -98,29 +93,3 @@ def each_attribute(body: bytes, offset: int) -> Iterator[tuple[int, bytes]]:
             return
         yield kind & _KIND_BITS, body[offset + 4 : offset + length]
         offset += (length + 3) & ~3
-
-
-def open_socket(protocol: int, timeout_seconds: float = 5.0) -> socket.socket:
-    """Open a netlink socket. The kernel answers at once; the timeout is for an answer that it could not keep."""
-    opened = socket.socket(_AF_NETLINK, socket.SOCK_RAW, protocol)
-    opened.settimeout(timeout_seconds)
-    return opened
-
-
-def answers(opened: socket.socket, sequence: int) -> Iterator[Message]:
-    """Yield the kernel's answers to one request, up to the end of the list or the acknowledgement.
-
-    :raises OSError: when the kernel refuses.
-    """
-    while True:
-        received = tuple(messages(opened.recv(_ANSWER_BYTES)))
-        if not received:
-            raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
-        for answer in received:
-            if answer.sequence != sequence:
-                continue
-            if answer.error:
-                raise OSError(answer.error, os.strerror(answer.error))
-            if answer.kind in (DONE, ERROR):
-                return
-            yield answer

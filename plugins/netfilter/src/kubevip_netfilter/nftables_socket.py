@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_netfilter import netlink
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter.netlink_socket import answers, open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -30,7 +31,7 @@ class NftablesSocket:
 
         :raises OSError: where there is no nf_tables, or no right to it.
         """
-        self._socket = netlink.open_socket(nft.NETLINK_NETFILTER, 0)
+        self._socket = open_socket(nft.NETLINK_NETFILTER, 0)
         self._sequence = 0
         self._has_leftovers = False
         self.commits = 0
@@ -141,7 +142,7 @@ class NftablesSocket:
         self._forget()
         self._sequence += 1
         self._socket.send(nft.query(kind, family, self._sequence, attributes, is_list=True))
-        bodies = [answer.body for answer in netlink.answers(self._socket, self._sequence)]
+        bodies = [answer.body for answer in answers(self._socket, self._sequence)]
         self._has_leftovers = False
         return bodies
 
@@ -151,7 +152,7 @@ class NftablesSocket:
         self._sequence += 1
         self._socket.send(nft.query(kind, family, self._sequence, attributes))
         try:
-            answer = next(netlink.answers(self._socket, self._sequence), None)
+            answer = next(answers(self._socket, self._sequence), None)
         except FileNotFoundError:
             return None
         return None if answer is None else netlink.attributes_of(answer.body, 4)

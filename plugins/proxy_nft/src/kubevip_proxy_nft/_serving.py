@@ -15,10 +15,11 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, Traffic, show_place
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._kernel.settings import is_local
-from kubevip_proxy_nft._rules.balanced import ORDERS, TRANSPORTS, Balanced, Target
+from kubevip_proxy_nft._rules.balanced import TRANSPORTS, Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of, end_of, key_of
 from kubevip_proxy_nft._selection import read_address, select, without_other_versions
 from kubevip_proxy_nft._tally import Tally
+from kubevip_proxy_nft._turns import ORDERS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence

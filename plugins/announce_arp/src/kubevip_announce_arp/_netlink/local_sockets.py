@@ -12,16 +12,8 @@ import socket
 import struct
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_netfilter.netlink import (
-    ACK,
-    DUMP,
-    REQUEST,
-    answers,
-    attribute,
-    message,
-    messages,
-    open_socket,
-)
+from kubevip_netfilter.netlink import ACK, DUMP, REQUEST, attribute, message, messages
+from kubevip_netfilter.netlink_socket import answers, open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Protocol
 
 from kubevip_announce_arp._netlink import route as rt
 from kubevip_announce_arp._netlink.subnet_routes import delete_route, set_route
-from kubevip_netfilter.netlink import numbered, open_socket
+from kubevip_netfilter.netlink import numbered
+from kubevip_netfilter.netlink_socket import open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

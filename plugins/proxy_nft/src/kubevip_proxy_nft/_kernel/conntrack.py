@@ -8,6 +8,7 @@ import socket
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import netlink
+from kubevip_netfilter.netlink_socket import answers, open_socket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
 from kubevip_proxy_nft._rules.connections import provocation
@@ -29,7 +30,7 @@ class Conntrack:
 
         :raises OSError: where the kernel tracks no connections, or there is no right to ask it.
         """
-        self._socket = netlink.open_socket(NETLINK_NETFILTER)
+        self._socket = open_socket(NETLINK_NETFILTER)
         self._sequence = 0
 
     def close(self) -> None:
@@ -88,7 +89,7 @@ class Conntrack:
         """Send a request, and return the bodies of its answers."""
         self._sequence += 1
         self._socket.send(netlink.with_numbers(request, (0,), self._sequence))
-        return (answer.body for answer in netlink.answers(self._socket, self._sequence))
+        return (answer.body for answer in answers(self._socket, self._sequence))
 
 
 def _provoke(connection: Connection) -> None:
