@@ -122,7 +122,7 @@ def _readable(files: Sequence[Path]) -> list[str]:
 
 
 async def _read_again(reading: _Reading, files: list[str], context: str | None, *, is_due: bool) -> None:
-    renewed = reading.login.renewed if reading.login is not None else {}
+    renewed = reading.login.renewed if reading.login is not None else dict[str, object]()
     result = await run_loader({"files": files, "context": context, "renewed": renewed, "is_due": is_due})
     now = datetime.now(UTC)
     reading.error = result.pop("error", "")

@@ -182,7 +182,7 @@ def _impersonation(user: Entry) -> Iterator[tuple[str, str]]:
         yield from ((f"Impersonate-Extra-{quote(key, safe='')}", str(value)) for value in extra.get(key, list))
 
 
-def _authorize(user: Values, **options: object) -> str:
+def _authorize(user: Values) -> str:
     """Return the header Authorization that the package makes for a user; it writes renewed tokens into `user`.
 
     The package writes certificates to temporary files, so it gets a cluster without any.
@@ -192,7 +192,7 @@ def _authorize(user: Values, **options: object) -> str:
         "clusters": [{"name": "-", "cluster": {}}],
         "users": [{"name": "-", "user": user}],
     }
-    KubeConfigLoader(config, "-", **options).load_and_set(found := Configuration())
+    KubeConfigLoader(config, "-").load_and_set(found := Configuration())
     return str(found.api_key.get("BearerToken", ""))
 
 
