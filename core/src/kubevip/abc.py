@@ -123,11 +123,11 @@ class Observer(Protocol):
     """Receives the node's events."""
 
     def notify(self, event: Event) -> None:
-        """Take note of `event`. Must not block; the core logs and ignores its exceptions."""
+        """Receive `event`. Must not block; the core logs and ignores its exceptions."""
 
 
 class Check(Protocol):
-    """Tells whether something is well."""
+    """Probes the health of a node or a backend."""
 
     async def probe(self, target: Target) -> CheckResult:
         """Probe once. Interval, timeout, rise and fall are the caller's.
@@ -164,7 +164,7 @@ class SupportsBatches(Protocol):
     """
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Make addresses reachable that are prepared, each in its tenure; return the names of those that are now.
+        """Make prepared addresses reachable, each in its tenure; return the names of the raised addresses.
 
         An address that needs longer, or cannot be raised, is left out. It is asked for once more in the same tenure,
         when the others are up, and may take its time then. `announce` deals with any address that is still left out,
@@ -201,7 +201,7 @@ class SupportsStandby(Protocol):
 
 @runtime_checkable
 class SupportsStatus(Protocol):
-    """A service that has something to show in `kubevip status`.
+    """A service that has a status of its own for `kubevip status`.
 
     The core reads some keys: `problem_details` (see `kubevip.status.ProblemDetail`) and `problems` (texts) of any
     service, `unready` (a text) of a source, `fence` and `unfenced` (why there is none) of an announcer, and
@@ -219,7 +219,7 @@ class SupportsTakeover(Protocol):
 
     @property
     def soonest_takeover_seconds(self) -> float:
-        """How long after the last renewal nobody else may take over; 0 where the kernel keeps the end of a tenure."""
+        """How long after the last renewal no other node may take over; 0 where the kernel ends a tenure itself."""
         ...
 
 
@@ -249,14 +249,14 @@ class SupportsPlacement(Protocol):
 
 @runtime_checkable
 class SupportsRelief(Protocol):
-    """An election that can have everything placed elsewhere while it is still held here.
+    """An election that can place this node's groups elsewhere while they are still held here.
 
     So a graceful stop costs a client next to nothing: the next holder has decided, and asks, before the address goes
     here.
     """
 
     async def relieve(self) -> None:
-        """Have every group that is held here placed elsewhere, and stand for none that others can hold.
+        """Place every group of this node elsewhere, and stand for no group that another node can hold.
 
         Return when nothing is held here any more, or nobody can take it, or cannot be asked; within 1.2 s, or a
         millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining groups are
@@ -274,7 +274,7 @@ class SupportsHandover(Protocol):
     """
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
-        """Keep everything that this service holds going for `seconds` without this process, as long as the body runs.
+        """Keep this service's leases, addresses or sockets for `seconds` without this process, while the body runs.
 
         Yields a function that returns the handover; the core calls it in the last moment before this process becomes
         another. When it does not, the body is left, and the service goes on as before. Raise a KubevipError to refuse.
@@ -331,7 +331,7 @@ class SupportsLoad(Protocol):
     """A source that can be read once, before anything runs: for start-up, `kubevip check` and `kubevip plan`."""
 
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
-        """Return what `run` would publish first, and warnings.
+        """Return the first snapshot that `run` would publish, and warnings.
 
         :raises ConfigError: with all problems, when nothing would be published.
         """

@@ -48,7 +48,7 @@ class Client:
         args: Mapping[str, object] | None = None,
         target: tuple[str, str] | None = None,
     ) -> object:
-        """Have the daemon carry out `verb` and return its answer, JSON-compatible values.
+        """Ask the daemon to carry out `verb`; return its answer, JSON-compatible values.
 
         :param target: kind and name of the instance that it is for, ("election", "raft"); None: the daemon itself.
         :raises NoDaemonError: when nothing answers, or not in time.

@@ -1,4 +1,4 @@
-"""Everything that kubevip raises on purpose.
+"""The errors that kubevip raises on purpose.
 
 A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and translates what
 its libraries raise at its own edge. The core restarts what failed with a growing pause, unless the error is also
@@ -27,14 +27,14 @@ class Permanent:
 
 
 class Awaited:
-    """Mixin: this machine lacks something that may still appear, such as an address, a device, a mount or a key.
+    """Mixin: this machine lacks an address, a device, a mount or a key that may still appear.
 
     The core looks for it once a second, however long it takes, and the message names it in the log and in the status.
     """
 
 
 class ConfigError(Permanent, KubevipError):
-    """The configuration, or one object of it, is refused; `problems` lists everything found wrong, in file order.
+    """The configuration, or one object of it, is refused; `problems` lists all its problems, in file order.
 
     `rest` is what the text wants apart from that, where its source can tell, and has the problems as its own: the core
     looks for further ones there.
@@ -59,7 +59,7 @@ class PluginError(Permanent, KubevipError):
 
 
 class NotPermittedError(Permanent, KubevipError):
-    """The machine does not permit what was asked for: a capability, a namespace, a device. Exit status 77."""
+    """The machine refuses a capability, a namespace or a device. Exit status 77."""
 
 
 class ControlError(KubevipError):

@@ -20,5 +20,5 @@ class Backoff:
         return seconds * (1 - chance / 2)
 
     def reset(self) -> None:
-        """Begin with the first pause again: something went well."""
+        """Begin with the first pause again, after a success."""
         self.next_seconds = self._first_seconds

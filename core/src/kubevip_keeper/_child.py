@@ -1,4 +1,4 @@
-"""One run of the control process, seen from its parent: its pipes, what it said, how it ended."""
+"""One run of the control process, seen from its parent: its pipes, its messages, its end."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ class Child:
                 os.close(fd)
 
     def describe(self) -> dict[str, Any]:
-        """Return it for `described` in another version of the keeper, JSON-compatible."""
+        """Return the child's state for `described` in another version of the keeper, JSON-compatible."""
         return {
             "pid": self.pid,
             "incarnation": self.incarnation,
@@ -116,18 +116,18 @@ class Child:
         return True
 
     def ask_to_stop(self) -> None:
-        """Ask it to withdraw, release and exit; once."""
+        """Ask the child to withdraw, release and exit; once."""
         if self.stop_asked_at is None:
             self.stop_asked_at = time.monotonic()
             self.send_message(protocol.STOP)
 
     def kill(self) -> None:
-        """Kill it; nothing happens when it was reaped already."""
+        """Kill the child, unless it was reaped already."""
         if self.status is None:
             os.kill(self.pid, 9)
 
     def reap(self) -> None:
-        """Reap it if it ended, and every adopted process that ended."""
+        """Reap the child if it ended, and every adopted process that ended."""
         while True:
             try:
                 pid, status = os.waitpid(-1, os.WNOHANG)
@@ -139,7 +139,7 @@ class Child:
                 self.status = os.waitstatus_to_exitcode(status)
 
     def read_messages(self, became_ready: Callable[[], None]) -> bool:
-        """Take in some of what it said; return whether there may be more.
+        """Read some of the child's messages; return whether there may be more.
 
         A child that does not keep to the protocol is asked to stop, and replaced.
         """
@@ -183,7 +183,7 @@ class Child:
                 self.wills.miss()
 
     def _owes(self) -> bool:
-        """Return whether something that it said did not leave it."""
+        """Return whether the child died with unsent messages."""
         try:
             return os.read(self._owed, 1) == protocol.OWES
         except BlockingIOError:  # nothing, and somebody still could: a process that it left behind

@@ -74,7 +74,7 @@ class Keeper:
         self._child: Child | None = None if before is None else Child.described(before["child"], log)
 
     def run(self) -> int:
-        """Keep it running until asked to stop; return the exit status.
+        """Keep the control process running until asked to stop; return the exit status.
 
         Once it ran, a disk that takes no new incarnation, or a machine that starts no process, is waited for.
 

@@ -1,4 +1,4 @@
-"""Processes: start the one child, adopt what it loses, and end all that is left of it."""
+"""Starts the one child, adopts its orphans, and ends its remaining processes."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 def become_subreaper() -> bool:
-    """Have descendants that lose their parent handed to this process; return whether the system can."""
+    """Become the parent of orphaned descendants; return whether the system can do that."""
     return _prctl(_PR_SET_CHILD_SUBREAPER, 1)
 
 
 def end_with_parent() -> None:
-    """Have the kernel kill this process when its parent dies."""
+    """Ask the kernel to kill this process when its parent dies."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 

@@ -55,7 +55,7 @@ def open_memory() -> int:
 
 
 def read_state(environment: MutableMapping[str, str]) -> dict[str, Any] | None:
-    """Return what the keeper before this one knew; None where there was none."""
+    """Return the state of the previous keeper; None where there was none."""
     if (fd := environment.pop(BEFORE_VARIABLE, None)) is None:
         return None
     with os.fdopen(int(fd), "rb") as file:

@@ -1,4 +1,4 @@
-"""Signals as something to wait for beside descriptors, so that none is lost between looking and waiting."""
+"""Turns signals into a descriptor to wait for, so that no signal is lost between looking and waiting."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def blocked() -> Generator[None]:
 
 
 def ignore() -> None:
-    """Ignore what the keeper obeys: in a process that does as the keeper says, and in what it executes."""
+    """Ignore the keeper's signals, in a process that the keeper commands and in the programs that it executes."""
     signal.set_wakeup_fd(-1)
     for number in OBEYED:
         signal.signal(number, signal.SIG_IGN)

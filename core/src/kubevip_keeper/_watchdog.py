@@ -1,4 +1,4 @@
-"""Tells a control process that hangs from one that was paused together with its keeper."""
+"""Detects a control process that hangs, but not one that was paused together with its keeper."""
 
 from __future__ import annotations
 

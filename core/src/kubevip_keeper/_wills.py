@@ -50,7 +50,7 @@ class Wills:
         self._is_complete = True
 
     def describe(self) -> dict[str, object]:
-        """Return all of them, JSON-compatible, for `described`."""
+        """Return all wills, JSON-compatible, for `described`."""
         left = [
             [order, function, binascii.b2a_base64(payload, newline=False).decode()]
             for (order, function), payload in self._payloads.items()
@@ -122,7 +122,7 @@ class _Errand:
     """A will that is being carried out, by a process of its own."""
 
     def __init__(self, order: int, function: str, payload: bytes, *, is_statement: bool = False) -> None:
-        """Start it; a statement waits for `go` before it tells anything."""
+        """Start the will's process; a notice waits for `allow` before it notifies the peers."""
         self._function, self._order, self._began = function, order, time.monotonic()
         self._deed = TELL if is_statement else CLEAN_UP
         self._pid = 0
@@ -140,7 +140,7 @@ class _Errand:
             os.close(fd)
 
     def go(self) -> None:
-        """Let it tell what it has to tell."""
+        """Let the will notify the peers now."""
         try:
             os.write(self._allows, _GO)
         except OSError:  # it has ended, and has said why
@@ -172,12 +172,12 @@ class _Errand:
         return not self._problem
 
     def leave_out(self, log: Log) -> None:
-        """End it before it told anything."""
+        """End the will's process before it has notified the peers."""
         self._end()
         log.error("%s: left out, as cleaning up failed function=%s order=%d", self._deed, self._function, self._order)
 
     def _hears(self, words: tuple[bytes, ...], seconds: float) -> bool:
-        """Read what it reports, until that begins with one of `words`, or ends, or the time is over."""
+        """Read the will's report until it begins with one of `words`, or ends, or the time is over."""
         deadline, poll = time.monotonic() + seconds, select.poll()
         poll.register(self._received, select.POLLIN)
         while not self._report.startswith(words):

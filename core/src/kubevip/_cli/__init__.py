@@ -1,1 +1,1 @@
-"""Talks to people: the command line, what `check` and `plan` say, status as text."""
+"""The command line, and the status as text."""

@@ -1,4 +1,4 @@
-"""`kubevip cleanup`: remove what an instance left behind that no longer runs."""
+"""`kubevip cleanup` removes the leftovers of an instance that no longer runs."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 def cleanup(options: Options, registry: PluginRegistry) -> list[str]:
-    """Let every provider that can leave something behind remove it; return one line per thing removed.
+    """Let each provider remove its leftovers; return one line per removed object.
 
     :raises ControlError: when the instance runs.
     :raises NotPermittedError: when this user may not look after it.

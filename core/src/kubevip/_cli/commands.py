@@ -37,7 +37,7 @@ def run(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def plugins(parsed: argparse.Namespace, options: Options) -> int:
-    """List what the installed plugins provide."""
+    """List the providers and commands of the installed plugins."""
     from kubevip._cli.plugin_table import render_plugins
     from kubevip._plugins.registry import PluginRegistry
 
@@ -47,7 +47,7 @@ def plugins(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def status(parsed: argparse.Namespace, options: Options) -> int:
-    """Print what the daemon is doing."""
+    """Print the daemon's status."""
     from kubevip._cli.status import show, watch
 
     def show_status() -> int:
@@ -57,7 +57,7 @@ def status(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def move(parsed: argparse.Namespace, options: Options) -> int:
-    """Have another node hold a group."""
+    """Move a group to another node."""
     return _ask(options, "move", group=parsed.group, to=parsed.to)
 
 
@@ -72,7 +72,7 @@ def backend(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def reload(parsed: argparse.Namespace, options: Options) -> int:
-    """Have the daemon read its configuration again, and perhaps become the version that is installed now."""
+    """Ask the daemon to read its configuration again, and perhaps to become the installed version."""
     if parsed.upgrade:
         from kubevip._cli.upgrade import upgrade
 
@@ -81,7 +81,7 @@ def reload(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def cleanup(parsed: argparse.Namespace, options: Options) -> int:
-    """Remove what an instance left behind that no longer runs."""
+    """Remove the leftovers of an instance that no longer runs."""
     from kubevip._cli.cleanup import cleanup as clean_up
     from kubevip._plugins.registry import PluginRegistry
 
@@ -102,7 +102,7 @@ def version(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def of_plugin(command: Command) -> CarryOut:
-    """Return what carries out a plugin's command."""
+    """Return the function that carries out a plugin's command."""
 
     def carry_out(parsed: argparse.Namespace, options: Options) -> int:
         from kubevip.control import Client

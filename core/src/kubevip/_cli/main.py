@@ -1,4 +1,4 @@
-"""The command line of `kubevip`: which subcommands there are, and what each of them calls.
+"""The command line of `kubevip`: the subcommands, their options and their exit statuses.
 
 Exit statuses: 0 good; 1 it ran and the result is bad; 2 usage; 69 no daemon answers; 77 the machine does not permit it;
 78 the configuration or a plugin is refused. Each command imports its modules when it is called, so that the
@@ -86,7 +86,7 @@ def whole_parser() -> argparse.ArgumentParser:
 
 
 def _without_habits(arguments: list[str]) -> list[str]:
-    """Write what other tools have taught people as kubevip has it: `--version`, `help COMMAND`."""
+    """Translate the spellings of other tools into kubevip's: `--version`, `help COMMAND`."""
     if arguments in (["--version"], ["-V"]):
         return ["version"]
     if arguments[:1] == ["help"] and not {"--man", "-h", "--help"}.intersection(arguments):

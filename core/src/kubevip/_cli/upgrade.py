@@ -22,7 +22,7 @@ _STOPPED = "the daemon was stopped during the upgrade"
 
 
 def upgrade(options: Options) -> int:
-    """Have the daemon read its configuration again, and become the version that is installed now, if it is another.
+    """Ask the daemon to read its configuration again, and to become the installed version if that is another.
 
     :raises ControlError: when the file is refused, or the upgrade fails; then the message says which version runs.
     """
@@ -52,7 +52,7 @@ def _describe_process(client: Client) -> Mapping[str, Any]:
 
 
 def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
-    """Wait until the new version has all that the old one had; return what to tell."""
+    """Wait until the new version holds the addresses of the old one; return a line for the user."""
     until, why = time.monotonic() + TAKEOVER_SECONDS, ""
     while time.monotonic() < until:
         time.sleep(LOOK_SECONDS)  # noqa: TID251 -- there is no event loop here

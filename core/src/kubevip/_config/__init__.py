@@ -1,1 +1,1 @@
-"""From what users wrote to what is wanted: read, merge, look up names, report problems."""
+"""Turns the users' configuration into the desired state: reads, merges, resolves names, reports problems."""

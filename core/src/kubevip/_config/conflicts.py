@@ -31,7 +31,7 @@ ItemT = TypeVar("ItemT")
 
 
 def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
-    """Return everything that the snapshots want, and a problem for each object that an earlier one has already.
+    """Return the items of all snapshots, and a problem for each item that an earlier snapshot has already.
 
     The result takes its cluster, node name and digest from the first snapshot that has one, and lists the items of all
     parts beside the others.

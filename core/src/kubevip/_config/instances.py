@@ -43,11 +43,11 @@ class Instances:
 
     @property
     def found(self) -> Sequence[ResolvedInstance]:
-        """Those that were looked up and are good."""
+        """The valid instances among those that were looked up."""
         return [looked.found for looked in self._known.values() if looked.found is not None]
 
     def position(self, key: InstanceKey) -> int:
-        """Return where an instance stands among those that were looked up."""
+        """Return the position of an instance in the order of the look-ups."""
         return self._positions[key]
 
     def look_up(self, kind: Kind, name: str, places: Places, *path: str | int) -> Looked:

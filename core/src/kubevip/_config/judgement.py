@@ -30,7 +30,7 @@ FIRST_DYNAMIC_PORT = 49152
 
 @frozen(kw_only=True)
 class Judgement:
-    """The resolved text, beside everything else that is known, and all its problems in file order."""
+    """A text, resolved together with the snapshots before it, and its problems in file order."""
 
     resolved: Resolved
     problems: tuple[Problem, ...]
@@ -100,7 +100,7 @@ def _doubt_ports(desired: Desired) -> Iterator[Problem]:
 
 
 def _foresee(resolved: Resolved, known: Sequence[Desired], registry: PluginRegistry) -> Iterator[Problem]:
-    """Yield what would be wrong with all that a source will publish: of each source, since each has its own place."""
+    """Yield the problems of the items that each source will publish, placed in that source's section."""
     causes = {*resolved.causes}
     for instance in resolved.of_kind(Kind.SOURCE):
         if (foresee := instance.provider.foresee) is None:

@@ -44,7 +44,7 @@ class Loaded:
 
 
 def base_of(config: Path | None) -> Desired:
-    """Return what the command line wants: the file source, where there is a file."""
+    """Return the command line's snapshot: the file source, where there is a file."""
     if config is None:
         return Desired()
     section = Section(provider=FILE_SOURCE, data={"path": str(config)}, places=Places(root=Place(file="--config")))
@@ -122,7 +122,7 @@ async def load(options: Options, registry: PluginRegistry) -> Loaded:
 
 
 def load_now(options: Options, registry: PluginRegistry) -> Loaded:
-    """Do the same without an event loop, whose import takes a tenth of a command's time: a file is opened at once."""
+    """Read the configuration without an event loop, whose import takes a tenth of a command's time."""
     reading = load(options, registry)
     try:
         reading.send(None)

@@ -39,7 +39,7 @@ class Options(NamedTuple):  # not of attrs: importing that would be half of what
 
 
 def options_from(given: Mapping[str, object], environment: Mapping[str, str]) -> Options:
-    """Merge what the command line gave (None or absent = not given) with the environment and the defaults.
+    """Merge the command line's options (None or absent = not given) with the environment and the defaults.
 
     :raises ValueError: when a value is malformed; the message names the option or variable.
     :raises kubevip_keeper._state.place.PlaceError: when the instance is.

@@ -53,7 +53,7 @@ class Resolution:
         """The claims of the frame."""
 
     async def update(self, snapshots: Mapping[str, Desired]) -> Resolved:
-        """Return what `snapshots` want together; they are by the names of their sources, the first wins.
+        """Return the resolved configuration of `snapshots`, which are by source; the first wins.
 
         An unchanged item stays the same object. Other tasks run meanwhile. When this is cancelled or fails, the next
         call begins from nothing.
@@ -94,7 +94,7 @@ class Resolution:
     # Claims that only one part may have
 
     def _claim(self, name: PartName, before: Desired | None, now: Desired | None) -> dict[PartName, None]:
-        """Take note of what a part has now, and had before; return all parts that have any of it, too."""
+        """Replace a part's old claims by its new ones; return the other parts that share one of them."""
         touched: dict[PartName, None] = {}
         for claim in _claims(before) if before is not None else ():
             having = self._claims[claim]
@@ -185,7 +185,7 @@ def _without_parts(snapshots: Mapping[str, Desired]) -> list[tuple[str, Desired]
 
 
 def _stands_alone(part: Desired) -> bool:
-    """Say whether a part lists what can be resolved by itself, with nothing of the frame but groups and instances."""
+    """Say whether a part can be resolved alone, with only the groups and instances of the frame."""
     if part.instances or part.agents or part.members or part.parts:
         return False
     own = {vip.name for vip in part.vips}
@@ -193,7 +193,7 @@ def _stands_alone(part: Desired) -> bool:
 
 
 def _claims(desired: Desired) -> Iterator[Hashable]:
-    """Yield what only one part may have. Sockets are not among it: they come with the addresses."""
+    """Yield the names and addresses that only one part may have. Sockets come with the addresses."""
     for vip in desired.vips:
         yield "virtual IP", vip.name
         yield vip.address
@@ -204,7 +204,7 @@ def _claims(desired: Desired) -> Iterator[Hashable]:
 
 
 def _claims_of_frame(desired: Desired) -> Iterator[Hashable]:
-    """Yield what no part may have, as the frame has it or refers to it."""
+    """Yield the names, addresses and ports that the frame has or refers to, and that no part may have."""
     yield from _claims(desired)
     yield from (("group", vip.group) for vip in desired.vips)
     yield from (("group", agent.group) for agent in desired.agents)

@@ -46,7 +46,7 @@ NO_ELECTION = (
 
 @frozen(kw_only=True)
 class Frame:
-    """Everything that parts of a configuration may refer to.
+    """The instances, groups and members that the parts of a configuration may refer to.
 
     `groups` are those that are configured or named, by name; None: it is left out. `resolved` is what is wanted apart
     from the parts.
@@ -64,7 +64,7 @@ def resolve(snapshots: Sequence[Desired], registry: PluginRegistry) -> Resolved:
 
 
 def resolve_frame(snapshots: Sequence[Desired], registry: PluginRegistry) -> Frame:
-    """Resolve `snapshots`, and return what parts that are not among them may refer to as well."""
+    """Resolve `snapshots`, and return them as a frame for further parts."""
     desired, problems = merge(snapshots)
     instances = Instances(desired.instances, registry)
     resolver = _Resolver(desired, Frame(instances=instances, members=desired.members), problems)
@@ -80,7 +80,7 @@ def resolve_frame(snapshots: Sequence[Desired], registry: PluginRegistry) -> Fra
 
 
 def resolve_part(part: Desired, frame: Frame) -> Resolved:
-    """Resolve what refers to nothing but itself and the frame, and shares no name, address or socket with anything."""
+    """Resolve a part that refers only to itself and the frame, and shares no name, address or socket."""
     return _Resolver(part, frame, []).resolved()
 
 
@@ -161,7 +161,7 @@ class _Resolver:
         return looked.found
 
     def use(self, kind: Kind, name: str) -> None:
-        """Have an instance opened."""
+        """Mark an instance as one to open."""
         if (kind, name) in self.used:
             return
         found = self.frame.instances.look_up(kind, name, Places()).found
@@ -169,7 +169,7 @@ class _Resolver:
         self.used[kind, found.name] = found
 
     def _options(self, provider: AnyProvider, section: object) -> object:
-        """Structure what an item says to the provider `provider` alone.
+        """Structure an item's options for `provider`.
 
         :raises ConfigError: with what is wrong with it.
         """
@@ -194,7 +194,7 @@ class _Resolver:
         return self._is_group(name) and self._group(name).has_many_holders
 
     def _groups(self) -> Iterator[Group]:
-        """Yield the configured groups and those that are only named, each with its election."""
+        """Yield the configured groups and the merely named ones, each with its election."""
         groups = {group.name: group for group in self.desired.groups}
         defined = (*self.frame.groups, *groups)
         items: tuple[VirtualIP | AgentItem, ...] = (*self.desired.vips, *self.desired.agents)
@@ -385,5 +385,5 @@ class _Resolver:
 
 
 def _place_of(address: IPAddress, interface: str = "") -> tuple[IPAddress, str]:
-    """Return what no two virtual IPs may share: a link-local address is another one on another interface (RFC 4007)."""
+    """Return a key that no two virtual IPs may share; a link-local address includes its interface (RFC 4007)."""
     return address, interface if address.version == 6 and address.is_link_local else ""

@@ -35,7 +35,7 @@ class ResolvedInstance:
 
 @frozen(kw_only=True)
 class Resolved:
-    """Everything that can be brought about. It contains all that it names.
+    """The valid items, with all references resolved.
 
     `instances` are those that something in it uses, and all sources and observers. A group's `election`, a virtual
     IP's `group` and `announcers`, a load balancer's `proxy` and `bind_to` name what is listed here; the `options` of
@@ -70,5 +70,5 @@ class Resolved:
 
     @property
     def errors(self) -> tuple[Problem, ...]:
-        """The problems that left something out."""
+        """The problems that left an item out."""
         return tuple(problem for problem in self.problems if problem.severity is Severity.ERROR)

@@ -44,7 +44,7 @@ _NOTHING = Desired()
 
 
 class Sources:
-    """Merges what the sources publish, while `run` runs.
+    """Merges the sources' snapshots, while `run` runs.
 
     `base` is what the command line wants; it comes first, so nothing overrides it. `status` are the snapshots that
     sources may write back. `report(problems, digest)` is called when the problems or the digest of what is wanted
@@ -86,7 +86,7 @@ class Sources:
         self._apply_resolved(self._said, resolved, changed=self._said.keys(), followed=self._said.keys())
 
     async def run(self) -> None:
-        """Merge what is published, until cancelled."""
+        """Merge each new snapshot, until cancelled."""
         while True:
             await self._news.wait()
             self._news = Event()
@@ -97,7 +97,7 @@ class Sources:
             self._apply_resolved(said, resolved, changed=changed, followed=snapshots.keys())
 
     async def follow(self, name: str, source: ConfigSource) -> None:
-        """Run `source` and take over what it publishes, until cancelled or it has nothing more to say."""
+        """Run `source` and accept its snapshots, until it returns or this is cancelled."""
         await checkpoint()
         said = self._said.get(name) if name not in self._refused else None
         feed = Feed(
@@ -144,7 +144,7 @@ class Sources:
         return self._merged.get(FILE_SOURCE, _NOTHING)
 
     def _judge_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
-        """Judge what the source `name` would publish, by what those before it want."""
+        """Judge a snapshot of the source `name` together with the snapshots of the sources before it."""
         said = dict(self._said)
         before = said.pop(name, None)
         earlier = takewhile(lambda each: each != name, _followed(self._base, said | {name: desired}))
@@ -182,7 +182,7 @@ class Sources:
     def _apply_resolved(
         self, said: Mapping[str, Desired], resolved: Resolved, *, changed: Collection[str], followed: Collection[str]
     ) -> None:
-        """Want `resolved` from now on, which is what the snapshots `said` want together, unless nothing is new.
+        """Publish `resolved`, the merger of the snapshots `said`, unless no source has changed.
 
         :param changed: the sources that want something else than before.
         :param followed: the sources that are configured.

@@ -1,4 +1,4 @@
-"""Describes what this machine would do with a configuration, for `kubevip check` and `kubevip plan`; changes nothing.
+"""Describes this machine's actions for a configuration, for `kubevip check` and `plan`; changes nothing.
 
 The `describe` of each provider tells about its elections, announcers or proxies.
 """
@@ -51,7 +51,7 @@ class WhileLeading:
 
 @frozen(kw_only=True)
 class Survey:
-    """Everything that the providers tell about a configuration, in the order in which to show it.
+    """The providers' descriptions of a configuration, in the order in which to show them.
 
     `is_here` tells whether this machine is the node that was looked at; where it is none of the configured ones, the
     first of them stands for it.
@@ -84,7 +84,7 @@ class Survey:
 
 
 def survey(options: Options, registry: PluginRegistry | None = None, *, is_about_file: bool = False) -> Survey:
-    """Read the configuration and ask what would come of it.
+    """Read the configuration, and ask the providers to describe it.
 
     :param registry: the loaded plugins; None: those that `options` ask for.
     :param is_about_file: judge the file and not the machine: a machine that is none of the nodes will do.
@@ -106,7 +106,7 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
 
 @frozen(kw_only=True)
 class ChangeJudge:
-    """Says what `kubevip check` on this machine, the node `node`, would refuse a changed text for. From any thread."""
+    """Finds the errors for which `kubevip check` on the node `node` would refuse a changed text. From any thread."""
 
     options: Options
     registry: PluginRegistry
@@ -131,7 +131,7 @@ class ChangeJudge:
 def _survey(
     loaded: Loaded, judged: Judgement, options: Options, node: str, machine: Machine, *, is_here: bool = True
 ) -> Survey:
-    """Ask the providers what they would do; `is_here`: `machine` is the node `node`."""
+    """Collect the providers' descriptions; `is_here`: `machine` is the node `node`."""
     resolved = judged.resolved
     surveyor = _Surveyor(options, resolved, node, machine)
     described = surveyor.problems
@@ -180,7 +180,7 @@ def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Itera
 
 @define
 class _Asked:
-    """An instance, and all that it was asked about."""
+    """An instance, and the virtual IPs and load balancers that it was asked about."""
 
     instance: ResolvedInstance
     vips: list[VirtualIP] = field(factory=list["VirtualIP"])
@@ -188,7 +188,7 @@ class _Asked:
 
 
 class _Surveyor:
-    """Asks the providers, and keeps what they tell: by part, of problems, and of the firewall."""
+    """Asks the providers, and collects their descriptions, problems and firewall ports."""
 
     def __init__(self, options: Options, resolved: Resolved, node: str, machine: Machine) -> None:
         self.resolved = resolved
@@ -215,14 +215,14 @@ class _Surveyor:
         self.observers = self._told_by(Kind.OBSERVER)
 
     def asked(self) -> Iterator[tuple[ResolvedInstance, Outlook]]:
-        """Yield each instance that was asked, and what it may look at when it is asked about all at once."""
+        """Yield each instance that was asked, with one outlook on all its virtual IPs and load balancers."""
         for it in self._asked.values():
             vips, balancers = {vip.name: vip for vip in it.vips}, {balancer.name: balancer for balancer in it.balancers}
             outlook = evolve(self.outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))
             yield it.instance, outlook
 
     def _told_by(self, kind: Kind) -> tuple[Described, ...]:
-        """Ask all instances of a kind, and leave out those that have nothing to tell."""
+        """Return the descriptions of all instances of a kind, without the empty ones."""
         told = (Described(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
         return tuple(it for it in told if it.lines)
 
@@ -308,7 +308,7 @@ class _Surveyor:
 
 
 def _placed(problems: Iterable[Problem], instance: ResolvedInstance) -> Iterator[Problem]:
-    """Place what a provider says of its own section, to which its paths are relative."""
+    """Place a provider's problems in its section, to which their paths are relative."""
     for problem in problems:
         if problem.place.line or problem.place.file not in ("", "(built in)"):
             yield problem  # of an item, which knows its place

@@ -50,7 +50,7 @@ class Listener:
 
     @property
     def is_bound(self) -> bool:
-        """Whether it belongs to a virtual IP and goes with it."""
+        """Whether the listener belongs to a virtual IP, and moves with the address."""
         return self.tenure is not None
 
 
@@ -200,7 +200,7 @@ class Feed:
 
 @frozen(kw_only=True)
 class Event:
-    """Something that happened, for people and metrics, never for control.
+    """An event for people and metrics, never for control.
 
     `name` is a stable word; `message` one line; `fields` the objects it is about, and what is to be counted:
 
@@ -246,7 +246,7 @@ class CheckResult:
 
 @frozen(kw_only=True, eq=False)
 class Outlook:
-    """The facts from which a provider tells `kubevip check` and `plan` what it would do here, touching nothing.
+    """The facts from which a provider describes its actions for `kubevip check` and `plan`, touching nothing.
 
     `vips` and `load_balancers` are those that the question is about; `devices` maps a virtual IP's name to the device
     it would be on here, if there is one. `state_dir` is that of the daemon, which may run now; it need not be there, or
@@ -266,7 +266,7 @@ class Outlook:
 
 @frozen(kw_only=True)
 class Finding:
-    """Tells a person one thing that `kubevip doctor` found out about this machine, or about a machine that it reaches.
+    """One finding of `kubevip doctor` about this machine, or about a machine that it reaches.
 
     `fact` says what was looked at and how it is: "a sync of /var/lib/kubevip takes 2 ms". Where that is not as it
     should be, `consequence` says what follows from it, and `remedy` what to do; both are empty where all is well.
@@ -284,7 +284,7 @@ class Finding:
 
 @frozen(kw_only=True)
 class Socket:
-    """Where something listens: `transport` is "tcp" or "udp"; `address` None stands for every one of the machine."""
+    """A listening socket: `transport` is "tcp" or "udp"; `address` None stands for every address of the machine."""
 
     port: Port
     address: IPAddress | None = None

@@ -203,7 +203,7 @@ class AgentItem:
 
 @frozen(kw_only=True)
 class Desired:
-    """Everything one source wants, or all sources together. Names are unique within each tuple.
+    """The desired state of one source, or of all sources together. Names are unique within each tuple.
 
     `members` are the machines that the configuration names, from which a node learns its own name; `node_name` is set
     where the file itself says who this machine is. `cluster` is the free name of the whole.

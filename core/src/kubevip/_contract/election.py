@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @frozen(kw_only=True)
 class Leading:
-    """This node leads until `valid_until`, a reading of `anyio.current_time()` before which nobody else may take over.
+    """This node leads until `valid_until`, a reading of `anyio.current_time()`; no other node takes over sooner.
 
     `term` is an integer that never repeats for a group within this process. A report with the same term moves the end
     of the tenure; one with another term ends it and begins the next.

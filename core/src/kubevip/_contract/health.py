@@ -1,4 +1,4 @@
-"""How things do, as those report that run them. Values only."""
+"""The health of announcers, agents, listeners and backends, as their plugins report it. Values only."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Level(enum.IntEnum):
-    """How well a thing does; the number is the fitness that it leaves the node for its group."""
+    """A level of health; the number is the fitness that the level leaves the node for its group."""
 
     FAILED = 0
     DEGRADED = 50
@@ -69,7 +69,7 @@ class BackendHealth:
 
 @frozen(kw_only=True)
 class ListenerHealth:
-    """How a listener does: open connections (a count), its backends, what keeps it from serving (empty: nothing).
+    """The health of a listener: its open connections (a count), its backends, and its problem (empty: none).
 
     Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
     listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes those that the

@@ -1,4 +1,4 @@
-"""Where in a configuration a value was written, and what is wrong there."""
+"""The places of values in a configuration, and their problems."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Place:
 
 @frozen(kw_only=True)
 class Problem:
-    """One thing that is wrong, where, and what to do: "config.yaml:23: loadBalancers[0].port: expected ..."."""
+    """One mistake with its place and remedy: "config.yaml:23: loadBalancers[0].port: expected ..."."""
 
     place: Place
     message: str
@@ -58,7 +58,7 @@ class Problem:
 
 @frozen(kw_only=True, eq=False)
 class Places:
-    """The places of one object and of what is inside it, by path relative to the object.
+    """The places of one object and of its inner values, by path relative to the object.
 
     `inner` may be that of a whole file; then `base` is where in it the object stands.
     """

@@ -105,7 +105,7 @@ def _by_socket(
 
 @frozen(kw_only=True)
 class Snapshot:
-    """Everything at one moment.
+    """The status of all items at one moment.
 
     Snapshots share unchanged rows: there may be thousands of virtual IPs, and a snapshot ten times a second.
     """
@@ -128,7 +128,7 @@ class Snapshot:
 
     @cached_property
     def vips(self) -> tuple[VipStatus, ...]:
-        """All virtual IPs; those that are not held here with the leader of their group as the holder."""
+        """All virtual IPs; the holder of an address that is not held here is the leader of its group."""
         leaders = {group.name: group.leader for group in self.groups}
 
         def holder(vip: VipStatus) -> str | None:

@@ -48,7 +48,7 @@ class Cause:
 
 
 class Lease:
-    """The time until which nobody else may lead. An election makes it and renews it; all others only read it."""
+    """The time until which no other node may lead. An election makes and renews the lease; all others read it."""
 
     def __init__(self, valid_until: float) -> None:
         self._valid_until = valid_until
@@ -91,7 +91,7 @@ class Lease:
         return partial(_remove, self._followers, moved)
 
     async def wait_until_over(self) -> None:
-        """Return when it has run out. One of all who wait has a timer; the others cost nothing until then."""
+        """Return when the lease has run out. One waiting task has a timer; the others cost nothing until then."""
         while self.remaining_seconds > 0:
             if self._slept is not None:
                 await self._slept.wait()
@@ -114,7 +114,7 @@ class Lease:
 
 
 class Tenure:
-    """One leadership of one group, shared by everything that is guarded by it; plugins only read it.
+    """One leadership of one group, shared by the addresses and agents that it guards; plugins only read it.
 
     It ends by itself at `valid_until`. Ask `remaining_seconds > 0` right before anything that touches the wire or the
     kernel for an address: a process that was frozen and thawed runs on for a moment before its cancellation arrives.
@@ -193,7 +193,7 @@ class Tenure:
 
     @property
     def ends_at(self) -> float:
-        """When it ends although its lease goes on, in `anyio.current_time()`; infinite while it follows the lease."""
+        """The tenure's end within its lease, in `anyio.current_time()`; infinite while the tenure follows the lease."""
         return self._ends_at
 
     @property

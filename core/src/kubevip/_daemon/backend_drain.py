@@ -55,7 +55,7 @@ class BackendDrain:
             text = await self.drained.text.wait_for_change(text)
 
     async def change(self, name: str, backends: Collection[Backend], *, is_drained: bool) -> str:
-        """Drain or enable the backends that `name` stands for, by address and port or by address; say what was done.
+        """Drain or enable the backends that `name` stands for, by address and port or by address; return a report.
 
         :param backends: all that are configured.
         :raises ControlError: when it stands for none, or too many are drained.

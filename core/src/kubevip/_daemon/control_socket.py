@@ -126,7 +126,7 @@ def _bound(path: Path) -> socket.socket:
 
 
 def _remove_stale(path: Path, address: str) -> None:
-    """Remove the socket of a daemon that died; leave what is alive or no socket."""
+    """Remove the socket of a dead daemon; leave a live socket, or a file of another type."""
     try:
         mode = path.lstat().st_mode
     except FileNotFoundError:

@@ -62,7 +62,7 @@ _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
 
 
 def installed_software() -> str:
-    """Return what changes whenever kubevip, a plugin or a library is installed anew, for programs with these paths."""
+    """Return a digest of the installed packages, which changes when kubevip, a plugin or a library is installed."""
     found = set[str]()
     for folder in map(Path, sys.path):
         with suppress(OSError):
@@ -77,7 +77,7 @@ def installed_software() -> str:
 
 
 def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, str], Handover]:
-    """Return what the version before has left to each service, by kind and name; nothing where there was none.
+    """Return the previous version's handover to each service, by kind and name; empty without an upgrade.
 
     :raises ValueError: when it is of another format. The version before asked first, so nobody ever sees that.
     """
@@ -98,7 +98,7 @@ def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, s
 
 
 def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tuple[Kind, str, SupportsHandover]]:
-    """Return the open services that hand something over, in the order in which they are asked.
+    """Return the open services that support a handover, in the order in which they are asked.
 
     :raises ControlError: when another one would lose an address or a connection.
     """
@@ -124,11 +124,11 @@ class Successor:
 
     @property
     def seconds(self) -> float:
-        """How long it may take to take over."""
+        """How long the successor may take to take over."""
         return min(max(SECONDS_PER_TRIAL * self._start_seconds, LEAST_SECONDS), MOST_SECONDS)
 
     async def rehearse(self) -> str:
-        """Have it read everything that it would run with, and do nothing; return its version.
+        """Let the successor read its configuration and plugins without acting; return its version.
 
         :raises ControlError: when it does not start, or refuses something, in its own words.
         """
@@ -159,7 +159,7 @@ class Successor:
         link: KeeperLink,
         pause: Callable[[], None],
     ) -> NoReturn:
-        """Become it.
+        """Replace this process by the successor.
 
         :param core: returns what the core leaves to itself.
         :param pause: gives up what urgency this process has: the new version asks for it anew.
@@ -224,5 +224,5 @@ def _rank(kind: Kind) -> int:
 
 
 def rehearsal(version: str) -> Mapping[str, object]:
-    """Return what a version that could run says to the one before it."""
+    """Return the report of a successful rehearsal, for the previous version."""
     return {"version": version, "formats": [FORMAT]}

@@ -45,12 +45,12 @@ class SharedLink:
         self._obey: Callable[[Command], None] = lambda command: None
 
     def obey(self, command: Command) -> None:
-        """Pass on what the keeper asks for."""
+        """Pass a command of the keeper on."""
         self._obey(command)
 
     @asynccontextmanager
     async def serve(self, obey: Callable[[Command], None]) -> AsyncGenerator[None]:
-        """Have `obey` called while the body runs."""
+        """Call `obey` for each command of the keeper while the body runs."""
         before, self._obey = self._obey, obey
         try:
             yield

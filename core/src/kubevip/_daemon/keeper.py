@@ -45,7 +45,7 @@ class Command(enum.Enum):
 
 
 class NoKeeper:
-    """The link of a process that has no keeper, as in tests: it hears nothing and what it says goes nowhere."""
+    """The link of a process without a keeper, as in tests: no command comes, and messages are dropped."""
 
     incarnation = 0
 
@@ -149,7 +149,7 @@ class KeeperLink:
 
     @asynccontextmanager
     async def serve(self, obey: Callable[[Command], None]) -> AsyncGenerator[None]:
-        """Pass on what the keeper says, and send what the pipe could not take at once, while the body runs.
+        """Pass the keeper's commands on, and send the messages that the pipe could not take, while the body runs.
 
         From here on this process ignores the signals that a terminal sends to the whole group. `obey` is called in the
         event-loop thread and must neither block nor raise.
@@ -176,7 +176,7 @@ class KeeperLink:
         self._send_message("ready", {**protocol.READY, "alive": self._hang_seconds})
 
     def renew(self, program: str) -> None:
-        """Have the keeper become that of this version, which the interpreter `program` has."""
+        """Ask the keeper to become the keeper of this version, which the interpreter `program` has."""
         self._send_message("renew", {"renew": program})
 
     def will(self, order: int, function: str, payload: bytes | None) -> None:
@@ -187,7 +187,7 @@ class KeeperLink:
         self._send_message((order, function), protocol.will_message(order, function, payload))
 
     def keep_open(self, fd: int) -> Callable[[], None]:
-        """Have the keeper hold a descriptor, too, until it has carried out the wills; see `Host.keep_open`."""
+        """Let the keeper hold a descriptor, too, until the last wills are carried out; see `Host.keep_open`."""
         return self._kept.keep(fd) if self._kept is not None else lambda: None
 
     async def _keep_saying_alive(self) -> None:
@@ -253,7 +253,7 @@ class KeeperLink:
 
 
 def _command(message: Mapping[str, object]) -> Command | None:
-    """Return what a message asks for; None for what this version does not know."""
+    """Return the command of a message; None for a command that this version does not know."""
     match message:
         case {"stop": True}:
             return Command.STOP

@@ -38,7 +38,7 @@ class Kept:
         return self._sending.fileno(), self._held.fileno()
 
     def keep(self, fd: int) -> Callable[[], None]:
-        """Have the keeper hold a descriptor; return how to end that, which is due before it is closed. Never blocks."""
+        """Let the keeper hold a descriptor; return how to end that, which is due before closing it. Never blocks."""
         key = object()
         self._fds[key] = fd
         self._send()
@@ -55,7 +55,7 @@ class Kept:
         self._held.close()
 
     def _send(self) -> None:
-        """Take out what is on its way, and send all that is to be held, as one message."""
+        """Take the unread message back, and send all kept descriptors as one message."""
         try:
             while fds := socket.recv_fds(self._held, 1, MOST_KEPT)[1]:
                 for fd in fds:

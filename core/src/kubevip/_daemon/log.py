@@ -56,11 +56,11 @@ class LogThread(logging.Handler):
         return self._fd
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Have a record written."""
+        """Queue a record for the log's thread."""
         self.put(record, is_urgent=record.levelno >= logging.WARNING)
 
     def put(self, piece: logging.LogRecord | str, *, is_urgent: bool) -> None:
-        """Have a record or text written, soon or at once, or lose it when there is no room."""
+        """Write a record or text, soon or at once; drop it when the queue is full."""
         with self._changed:
             if len(self._waiting) >= self._most_waiting:
                 self._lost += 1
@@ -71,7 +71,7 @@ class LogThread(logging.Handler):
                 self._changed.notify_all()
 
     def flush(self) -> None:
-        """Wait until everything is written, for `CLOSE_SECONDS` at most; `logging` does so when the process ends."""
+        """Wait until the queue is written, for `CLOSE_SECONDS` at most; `logging` does so when the process ends."""
         with self._changed:
             self._is_urgent = True
             self._changed.notify_all()
@@ -128,11 +128,11 @@ class _Stream(io.TextIOBase):
         return self._log.fd
 
     def isatty(self) -> bool:
-        """Return whether it is a terminal."""
+        """Return whether the stream is a terminal."""
         return os.isatty(self._log.fd)
 
     def write(self, text: str, /) -> int:
-        """Have `text` written; return its length."""
+        """Queue `text` for the log's thread; return its length."""
         self._log.put(text, is_urgent=True)
         return len(text)
 

@@ -1,4 +1,4 @@
-"""Wires everything into one process: start, run, two-phase stop."""
+"""Wires the rooms of the core into one process: start, run, two-phase stop."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def _raise_descriptor_limit() -> None:
 
 
 def rehearse(options: Options) -> int:
-    """Read all that a node would run with, print what its predecessor wants to know, and return the exit status.
+    """Read a node's configuration and plugins, print the report for the previous version, return the exit status.
 
     :raises KubevipError: when the node could not start; the message is for people.
     """
@@ -180,7 +180,7 @@ class _Node:
         self._status_thread = CapacityLimiter(1)
 
     async def run(self) -> int:
-        """Run until asked to stop; leaves with everything withdrawn, released and closed."""
+        """Run until asked to stop; afterwards all addresses are withdrawn, groups released and services closed."""
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
         requests = Requests(
             self._reconciler, self._sources, self._board, self._status_from_thread, self._upgrades, self._backend_drain
@@ -250,7 +250,7 @@ class _Node:
         return True
 
     def _inside(self, kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:
-        """Say what a service runs while it is open."""
+        """Return the function that a service runs while it is open; None for a service that only waits."""
         if kind is Kind.SOURCE:
             return lambda source: self._sources.follow(name, source)
         if kind is Kind.OBSERVER:
@@ -276,7 +276,7 @@ class _Node:
         return await in_background(self._prepare_status(await self._board.take_snapshot()), self._status_thread)
 
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
-        """Note everything as it is now; return what makes the status of it, in any thread."""
+        """Collect the services' statuses now; return a function that makes the JSON status, in any thread."""
         services = {(kind.value, name): task.status() for kind, name, task in self._reconciler.services()}
         return partial(
             status_of,

@@ -114,7 +114,7 @@ def _text(args: Mapping[str, object], name: str) -> str:
 
 
 def _truth(args: Mapping[str, object], name: str) -> bool:
-    """Return what is said there; not to say it is false."""
+    """Return a boolean argument; false if it is absent."""
     value = args.get(name, False)
     if not isinstance(value, bool):
         raise ControlError(f"{name}: expected true or false, got {value!r}")

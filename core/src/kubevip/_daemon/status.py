@@ -182,7 +182,7 @@ def _without_spare(services: Mapping[tuple[str, str], Mapping[str, object]]) -> 
 
 
 def _unheard(services: Mapping[tuple[str, str], Mapping[str, object]]) -> frozenset[str]:
-    """Return the addresses of which an announcer says that nobody holds them, whoever leads their group."""
+    """Return the addresses for which an announcer hears no holder, although their group may have a leader."""
     said = (detail.get("unheard") for (kind, _), detail in services.items() if kind == "announcer")
     # the announcer chooses the contents, and isinstance cannot check them
     known = (cast("tuple[object, ...]", addresses) for addresses in said if isinstance(addresses, tuple))

@@ -60,7 +60,7 @@ class Upgrades:
             reconciler.drain()
 
     def describe_process(self) -> Mapping[str, object]:
-        """Tell `kubevip reload --upgrade` how far it is; an upgrade keeps the incarnation, a crash does not."""
+        """Return the progress for `kubevip reload --upgrade`; an upgrade keeps the incarnation, a crash does not."""
         return {"version": __version__, "incarnation": self._link.incarnation, "is_in_charge": self._is_in_charge}
 
     async def go_on(self) -> None:
@@ -112,7 +112,7 @@ class Upgrades:
         return {it.name for it in self._board.vips.now.values() if it.is_held or it.holder not in nobody_else}
 
     async def _watch_services(self) -> None:
-        """Wait a moment; end the process if a service failed to open with what it was handed."""
+        """Wait a moment; end the process if a service failed to open with its handover."""
         await sleep(LOOK_SECONDS)
         for kind, name, task in self._reconciler.services():
             if task.refused is not None or (task.settled.is_set() and (kind.value, name) in self._left):
@@ -121,7 +121,7 @@ class Upgrades:
                 os._exit(BAD_RESULT)
 
     def _close_unwanted(self) -> None:
-        """Close what the version before has left to services that the configuration has no more."""
+        """Close the handed-over descriptors of services that the configuration has no more."""
         wanted = {(kind.value, name) for kind, name, _ in self._reconciler.services()}
         for service in self._left.keys() - wanted:
             for descriptor in self._left.pop(service).descriptors:

@@ -1,1 +1,1 @@
-"""Finds plugins, checks them, answers who provides what; the two built-in ones."""
+"""Finds and checks plugins, and looks up their providers; has the two built-in providers."""

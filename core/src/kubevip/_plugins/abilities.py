@@ -1,4 +1,4 @@
-"""Tells whether a service has an optional ability, quickly enough to be asked for each of thousands of addresses."""
+"""Checks whether a service has an optional ability, quickly enough for each of thousands of addresses."""
 
 from __future__ import annotations
 

@@ -59,7 +59,7 @@ _terms = count(1)
 
 
 class SingleElection:
-    """Leads every group; nobody else ever does, so releasing is nothing and fitness changes nothing."""
+    """Leads every group. No other node ever leads, so a release does nothing and fitness changes nothing."""
 
     follows_fitness = True
 

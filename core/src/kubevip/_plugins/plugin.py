@@ -1,4 +1,4 @@
-"""One plugin: where it comes from, and loading it with every check that needs no other plugin."""
+"""One plugin: its origin, and its loading with every check that needs no other plugin."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ class Origin:
 
 @frozen(kw_only=True)
 class Plugin:
-    """A plugin that was loaded, and all that it provides."""
+    """A loaded plugin, with its providers and commands."""
 
     origin: Origin
     providers: tuple[tuple[Kind, AnyProvider], ...] = ()
@@ -96,7 +96,7 @@ def built_in() -> Origin:
 
 
 def load_plugin(origin: Origin) -> Plugin:
-    """Import a plugin, call its hooks and check what they return.
+    """Import a plugin, call its hooks and check their results.
 
     :raises PluginError: for whatever goes wrong with it.
     """
@@ -128,7 +128,7 @@ def load_plugin(origin: Origin) -> Plugin:
 
 @cache
 def _manager() -> pluggy.PluginManager:
-    """Return what knows all hooks."""
+    """Return the plugin manager, which knows all hooks."""
     manager = pluggy.PluginManager("kubevip")
     manager.add_hookspecs(hookspecs)
     return manager

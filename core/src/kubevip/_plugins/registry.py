@@ -1,4 +1,4 @@
-"""The plugins of a process: which are loaded, which are broken, and typed answers about what they provide.
+"""The plugins of a process: the loaded ones, the broken ones, and typed look-ups of their providers.
 
 A plugin that cannot be imported or breaks the interface is set aside and listed. It is fatal only for whoever asks for
 it: by `--plugins`, or by naming something of it in a configuration. The same holds for a name that two plugins provide.
@@ -125,7 +125,7 @@ class PluginRegistry:
         }
 
     def why_missing(self, kind: Kind, name: str) -> str:
-        """Say why there is no provider `name` of `kind`, and what would help."""
+        """Explain why there is no provider `name` of `kind`, with a remedy."""
         if why := self.why_not_loaded(kind, name):
             return why
         known = f"there is {', '.join(sorted(self.providers(kind))) or 'none'}"
@@ -136,7 +136,7 @@ class PluginRegistry:
         return f"no plugin provides the {kind.value} {name!r} ({known})"
 
     def why_not_loaded(self, kind: Kind, name: str) -> str:
-        """Say why a provider that is known to exist is not there, and what would help; "" when none is known."""
+        """Explain why a known provider is not loaded, with a remedy; "" when no such provider is known."""
         if (conflict := self._conflicts.get((kind.value, name))) is not None:
             return str(conflict)
         what, extra = f"{kind.value} {name!r}", extra_with(kind.value, name)

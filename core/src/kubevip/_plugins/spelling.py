@@ -1,4 +1,4 @@
-"""Guesses what somebody meant who wrote a name that is not known."""
+"""Suggests the known name that is nearest to a misspelt one."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """Return the one of `known` that looks most like `word`, whatever the case; "" when none does."""
+    """Return the name in `known` that looks most like `word`, whatever the case; "" when none does."""
     by_lower = {candidate.lower(): candidate for candidate in known}
     near = difflib.get_close_matches(word.lower(), by_lower, 1)
     return by_lower[near[0]] if near else ""

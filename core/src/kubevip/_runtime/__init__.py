@@ -1,1 +1,1 @@
-"""Makes what runs equal to what is wanted: one task for each service, group, address and listener."""
+"""Brings the desired state about: one task for each service, group, address and listener."""

@@ -73,20 +73,20 @@ class Board:
         self._touched = Latest(0)
 
     def touch(self) -> None:
-        """Say that something changed."""
+        """Note that a row changed, so that a new snapshot is published."""
         self._touched.set(self._touched.value + 1)
 
     def report_configuration(self, problems: tuple[Problem, ...], digest: str) -> None:
-        """Take the problems and the digest of what is wanted now."""
+        """Store the problems and the digest of the current configuration."""
         self.problems, self.config_digest = problems, digest
         self.touch()
 
     def snapshot(self) -> Snapshot:
-        """Return everything as it is now."""
+        """Return the current status of all items."""
         return self._snapshot_with(tuple(status() for status in self.groups.values()))
 
     async def take_snapshot(self) -> Snapshot:
-        """Do the same; other tasks have their turns while it looks at many groups."""
+        """Return a snapshot; other tasks have their turns while this looks at many groups."""
         looks = in_turns(tuple(self.groups.values()), CHEAP_PER_TURN)
         return self._snapshot_with(tuple([status() async for status in looks]))
 
@@ -122,7 +122,7 @@ class Board:
         return found
 
     async def run(self) -> None:
-        """Publish snapshots as things change, until cancelled."""
+        """Publish a snapshot after changes, until cancelled."""
         seen: int | None = None
         while True:
             await self._touched.wait_for_change(seen)

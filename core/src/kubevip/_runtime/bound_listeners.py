@@ -68,7 +68,7 @@ class BoundListeners:
         return bool(self._running or self._leaving)
 
     async def run(self) -> None:
-        """Keep what runs equal to what is wanted, until cancelled; nothing listens nor drains then."""
+        """Keep a task for each wanted listener, until cancelled; afterwards no listener listens or drains."""
         try:
             async with create_task_group() as tg:
                 wanted: tuple[BoundListener, ...] | None = None
@@ -87,7 +87,7 @@ class BoundListeners:
                 ended.set()
 
     def listen_at_once(self, tenure: Tenure) -> bool:
-        """Have all listen, if none needs longer than that; return whether they do."""
+        """Start all listeners, if all are on standby; return whether they listen."""
         if self._tenure is tenure:
             return True
         if not (self.wanted.value or self.has_any):  # a listener that is added later listens for this tenure
@@ -103,7 +103,7 @@ class BoundListeners:
         return True
 
     async def listen(self, tenure: Tenure) -> None:
-        """Have all listen; return when they do, or have failed to, or have had their time."""
+        """Start all listeners; return when each listens, has failed, or has had its time."""
         if self.wanted.value and not self._is_running.is_set():
             await self._is_running.wait()
         self.unattended_in = None
@@ -126,7 +126,7 @@ class BoundListeners:
             task.relay()
 
     def relay_for(self, tenure: Tenure) -> None:
-        """Do the same if they listen for that tenure, and it goes on."""
+        """Let the listeners relay, if they listen for that tenure and the tenure goes on."""
         if self._tenure is tenure and tenure.remaining_seconds > 0:
             self.relay()
 
@@ -148,7 +148,7 @@ class BoundListeners:
                     tg.start_soon(ended.wait)
 
     async def close_unattended(self, ended: Tenure) -> None:
-        """Close them if they listen for a tenure that ended before the task of their address had its turn."""
+        """Close the listeners if their tenure ended before the task of their address had its turn."""
         if self.unattended_in is ended:
             await self.close()
 

@@ -28,7 +28,7 @@ class Observers:
         self._observers: dict[str, Observer] = {}
 
     async def follow(self, name: str, observer: Observer) -> None:
-        """Tell `observer` everything from now on, until cancelled."""
+        """Send all events to `observer` from now on, until cancelled."""
         self._observers[name] = observer
         try:
             await sleep_forever()
@@ -36,7 +36,7 @@ class Observers:
             self._observers.pop(name, None)
 
     def notify(self, name: str, message: str, **fields: object) -> None:
-        """Tell all observers; log and ignore their exceptions."""
+        """Send an event to all observers; log and ignore their exceptions."""
         if not self._observers:
             return
         event = Event(name=name, message=message, fields=fields)

@@ -76,11 +76,11 @@ class ListenerTask:
 
     @property
     def is_ready(self) -> bool:
-        """Whether it listens as soon as it is told to."""
+        """Whether the listener is on standby, and can listen at once."""
         return self._standby is not None
 
     async def run(self) -> None:
-        """Keep it listening, or ready, until cancelled or told to leave."""
+        """Keep the listener listening, or on standby, until cancelled or asked to leave."""
         serve = partial(self._serve, tenure=None) if self._address is None else self._serve_in_tenures
         try:
             with self._scope:
@@ -132,7 +132,7 @@ class ListenerTask:
             self._serves()  # not before: logging earlier would lengthen the outage
 
     async def close(self) -> None:
-        """End what the tenure began; nothing listens and nothing is relayed any more when this returns."""
+        """Stop listening and relaying for the tenure; both have stopped when this returns."""
         self._is_relaying = False
         self._tenures.put(None)
         if self._standby is not None and self._serving is not None:

@@ -31,7 +31,7 @@ LOOK_SECONDS = 0.05
 
 
 async def confirm_move(group: str, to: str, board: Board, reconciler: Reconciler) -> str:
-    """Wait until all addresses of `group` answer on the node `to`; return what to tell.
+    """Wait until all addresses of `group` answer on the node `to`; return a line for the user.
 
     :raises ControlError: when the group leaves that node again, or an address does not answer in time.
     """

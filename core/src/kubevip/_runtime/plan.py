@@ -82,7 +82,7 @@ Unit = ServiceUnit | GroupUnit | CheckUnit | VipUnit | ListenerUnit | AgentUnit
 
 @frozen(kw_only=True)
 class Plan:
-    """Keys by what happens to them, each in the order in which to do it.
+    """The keys of units by action, each in the order in which to act.
 
     `stop`: no longer wanted. `restart`: stop, then start. `replace`: start the new one, and when it is up stop the
     old one. `update`: hand the new value to the running one. `start`: new.
@@ -101,7 +101,7 @@ _STOP_ORDER = {"vip": 0, "listener": 0, "agent": 0, "group": 1, "check": 1, "ser
 
 
 def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
-    """Yield everything that is to run."""
+    """Yield all units that are to run."""
     for instance in resolved.instances:
         yield service_key(instance.kind, instance.name), ServiceUnit(instance=instance)
     announcers: dict[str | None, set[str]] = {agent.group: set() for agent in resolved.agents}
@@ -127,7 +127,7 @@ def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
 
 
 def plan(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> Plan:
-    """Compare what is wanted with what runs."""
+    """Compare the wanted units with the running ones."""
     changes = {key: _change(unit, running[key]) for key, unit in wanted.items() if key in running}
 
     def in_order(order: Mapping[str, int], *keys: Key) -> tuple[Key, ...]:
@@ -200,7 +200,7 @@ class Units:
         return self._vips.get(group, {}).values()
 
     def apply_resolved(self, resolved: Resolved) -> Iterator[Key]:
-        """Make `wanted` what `resolved` needs; yield the keys that this touches, some perhaps for nothing.
+        """Replace `wanted` by the units of `resolved`; yield the keys that this touches, some perhaps for nothing.
 
         The caller takes all of it, and may let others have their turn in between.
         """
@@ -224,7 +224,7 @@ class Units:
             self._of[name] = new
 
     def _exchange(self, key: Key, old: Unit | None, new: Unit | None) -> None:
-        """Take note that one part needs `new` in the place of `old`."""
+        """Replace one part's unit `old` by `new`."""
         if isinstance(before := self.wanted.get(key), VipUnit):
             del self._vips[before.vip.group][key]
             if not self._vips[before.vip.group]:

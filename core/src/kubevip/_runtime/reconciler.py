@@ -1,4 +1,4 @@
-"""Make what runs equal to what is wanted: one task per unit, started, stopped and updated by `plan.py`.
+"""Makes the running units equal to the wanted ones: one task each, started, stopped and updated by `plan.py`.
 
 Nothing here knows what a unit does. Slots, standings and the list of bound listeners are kept by name and outlive the
 tasks that use them, so a unit can be restarted without its neighbours noticing more than that it was away.
@@ -95,20 +95,20 @@ class Running:
         return self.unit is unit
 
     def cancel(self) -> None:
-        """Have it unwind."""
+        """Cancel the unit's task."""
         if isinstance(self.task, GroupTask):
             self.task.is_stopping = True
         self.scope.cancel()
 
     async def stop(self) -> None:
-        """Cancel it and wait, also under cancellation, until it has unwound."""
+        """Cancel the unit's task and wait, also under cancellation, until it has unwound."""
         self.cancel()
         with CancelScope(shield=True):
             await self.done.wait()
 
 
 class Reconciler:
-    """Runs what is wanted.
+    """Runs the wanted units.
 
     `inside(instance_kind, name)` supplies what a service runs while it is open (sources and agents do, others wait).
     `released` is called when everything is stopping and no address is held nor stood for any more. `applied` is the
@@ -135,7 +135,7 @@ class Reconciler:
         self.is_drained = False
 
     async def run(self, wanted: Latest[Resolved | None]) -> None:
-        """Follow `wanted` until cancelled; leaves with everything stopped, in order."""
+        """Follow `wanted` until cancelled; then stop all units, in order."""
         # At each turn of the loop anyio goes through all scopes right below a cancelled one. So the units run behind
         # one shield: the stop of thousands would else take a time that grows with the square of their number.
         stopped = Event()
@@ -170,7 +170,7 @@ class Reconciler:
                 stopped.set()
 
     async def _find_touched(self, resolved: Resolved) -> dict[Key, None]:
-        """Take over what is wanted; return the keys of what may have changed: all else runs as it should."""
+        """Accept a configuration; return the keys of the units that may have changed."""
         return {key: None async for key in in_turns(self._units.apply_resolved(resolved), CHEAP_PER_TURN)}
 
     async def _apply(self, tg: TaskGroup, touched: Iterable[Key]) -> None:
@@ -197,7 +197,7 @@ class Reconciler:
             await self._replace(tg, key, wanted[key])
 
     async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
-        """Start services, then what uses them, then candidacies. Of many units each stage waits for the one before.
+        """Start services, then their users, then candidacies. Of many units each stage waits for the one before.
 
         Beside the work for thousands of addresses an election would find its disk slow, and lose what it has won.
         """
@@ -223,7 +223,7 @@ class Reconciler:
                 yield Kind(key[1]), key[2], running.task
 
     def drain(self, *, undo: bool = False) -> None:
-        """Make room for others in every group, those of later configurations included; or take part again."""
+        """Make room for other nodes in every group, future groups included; or take part again."""
         self.is_drained = not undo
         self.report_failure("drain", "" if undo else "drained by hand")
 
@@ -249,13 +249,13 @@ class Reconciler:
         return self._slots[service_key(kind, name)].content.value
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return what the nodes that elect a holder for `group` are known by; see `SupportsMarks`."""
+        """Return the marks of the nodes that elect a holder for `group`; see `SupportsMarks`."""
         unit = self._units.wanted.get(("group", group))
         election = self.opened(Kind.ELECTION, unit.group.election) if isinstance(unit, GroupUnit) else None
         return election.marks(group) if supports(election, SupportsMarks) else ()
 
     async def relieve(self) -> None:
-        """Let others take over what is held here before it is withdrawn, where the elections can; bounded."""
+        """Let other nodes take over this node's groups before the withdrawal, where the elections can; bounded."""
         with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * len(self._standings))):
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:

@@ -139,7 +139,7 @@ class ServiceTask:
         self._board.touch()
 
     def status(self) -> dict[str, object]:
-        """Return what the open service says of itself; empty while it is not open."""
+        """Return the open service's own status; empty while the service is not open."""
         service = self._slot.content.value
         if not isinstance(service, SupportsStatus):
             return {}
@@ -158,7 +158,7 @@ class AgentTask:
         self._board, self._rng = context.board, context.rng
 
     async def run(self) -> None:
-        """Run it whenever its turn is, until cancelled."""
+        """Run the agent whenever this node has its turn, until cancelled."""
         body = self._always if self._campaign is None else self._while_leading
         try:
             await supervise(f"agent {self._agent.name}", body, failed=self._failed, rng=self._rng)

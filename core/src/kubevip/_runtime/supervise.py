@@ -1,4 +1,4 @@
-"""Run one thing for ever: log what fails once, wait a growing while, start it again."""
+"""Keeps a task running: logs each failure once, waits for a growing pause, and starts the task again."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def is_permanent(error: BaseException) -> bool:
 
 
 def is_awaited(error: BaseException) -> bool:
-    """Say whether this machine lacks something that may appear at any time."""
+    """Say whether the error is a lack of this machine that may end at any time."""
     return all(isinstance(cause, Awaited) for cause in causes(error))
 
 

@@ -1,4 +1,4 @@
-"""Tells people, in the log, which addresses nobody holds, why, and when that is over.
+"""Logs the addresses without a holder, the reason, and the end of the vacancy.
 
 Clients notice it, so it is a warning. A holder that lost a group says so a moment later, when it is known which peers
 are heard. That no holder is known is told when it lasts: most takeovers are over in a moment. Groups that have the same
@@ -77,7 +77,7 @@ class Vacancies:
     def follow(
         self, group: str, holder: str | None, now: float, explain: Callable[[], str], *, is_lost: bool, cause: str = ""
     ) -> bool:
-        """Take note of who holds `group`; return whether there is something to tell, now or later.
+        """Note the holder of `group`; return whether there is a line to log, now or later.
 
         :param explain: says why no holder is known, "" if there is nothing to say; asked when that is told.
         :param is_lost: whether this node held it until now, and did not mean to give it away.
@@ -103,11 +103,11 @@ class Vacancies:
         return vacancy.is_told
 
     def forget(self, group: str) -> None:
-        """Leave out a group that nobody wants any more."""
+        """Forget a group that is no longer configured."""
         self._open.pop(group, None)
 
     def due(self, now: float) -> Iterator[tuple[Fate, Sequence[str]]]:
-        """Yield what is to be told now, each with the groups that it befell."""
+        """Yield the outcomes that are due for the log, each with its groups."""
         found: defaultdict[Fate, list[str]] = defaultdict(list)
         for group, vacancy in tuple(self._open.items()):
             if not vacancy.is_told and vacancy.due_at <= now:
@@ -121,7 +121,7 @@ class Vacancies:
         yield from found.items()
 
     def next_at(self) -> float | None:
-        """Return when there is something to tell next, None if there is nothing."""
+        """Return when the next line is due; None if no line is."""
         return min((it.due_at for it in self._open.values() if not it.is_told), default=None)
 
 
@@ -160,12 +160,12 @@ class VacancyLog:
     def follow(
         self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
     ) -> None:
-        """Take note of who holds `group`; see `Vacancies.follow`."""
+        """Note the holder of `group`; see `Vacancies.follow`."""
         if self._vacancies.follow(group, holder, current_time(), explain, is_lost=is_lost, cause=cause):
             self._changed.set()
 
     def forget(self, group: str) -> None:
-        """Leave out a group that nobody wants any more."""
+        """Forget a group that is no longer configured."""
         self._vacancies.forget(group)
 
     async def run(self) -> None:

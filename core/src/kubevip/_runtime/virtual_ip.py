@@ -74,7 +74,7 @@ class VirtualIPTask:
         self._show(is_held=False)
 
     async def run(self) -> None:
-        """Hold it whenever this node leads, until cancelled; leaves it withdrawn."""
+        """Hold the address whenever this node leads, until cancelled; the address is withdrawn afterwards."""
         listening = CancelScope(shield=True)  # listeners close before the announcers withdraw, see `_hold`
 
         async def listen() -> None:
@@ -109,7 +109,7 @@ class VirtualIPTask:
         self._is_retired = True
 
     def forget(self) -> None:
-        """Take it off the board: it is no longer wanted."""
+        """Remove the address from the status: it is no longer configured."""
         self._board.vips.remove(self._vip.name)
         self._board.touch()
 
@@ -140,7 +140,7 @@ class VirtualIPTask:
 
     @contextmanager
     def _following(self, outlook: Latest[Health] | None) -> Generator[None]:
-        """Count what an announcer says of the prepared address, while the body runs."""
+        """Count an announcer's reports on the prepared address, while the body runs."""
         if not isinstance(outlook, Latest):
             yield
             return
@@ -247,7 +247,7 @@ class VirtualIPTask:
         return logging.DEBUG if self._board.has_many_addresses else logging.INFO
 
     def _is_late(self, tenure: Tenure) -> bool:
-        """Return whether it is younger than the tenure, or was up in it before: then it is no takeover that ended."""
+        """Return whether the address is younger than the tenure, or was up in it before: then no takeover ended."""
         return self._known_since > tenure.began_at or self._last_raised_in is tenure
 
     def _report(self, health: Health) -> None:
@@ -301,7 +301,7 @@ class VirtualIPTask:
 
 
 def _outage(tenure: Tenure, entered: Sequence[float]) -> Outage | None:
-    """Return how long the address had no holder, if the election knows since when, and what took so long."""
+    """Return how long the address had no holder, by phase; None if the election does not know since when."""
     if tenure.cause is None or tenure.cause.silent_since is None or not entered:
         return None
     stood_at = tenure.cause.silent_since if tenure.cause.stood_at is None else tenure.cause.stood_at

@@ -38,7 +38,7 @@ class ProblemDetail(NamedTuple):  # not of attrs: importing that would be half o
 
 
 def problems_of(status: Row) -> list[ProblemDetail]:
-    """Return every problem for which `kubevip status --check` fails, and those that only keep the node unready."""
+    """Return the problems for which `kubevip status --check` fails, and the reasons for being unready."""
     found = [*_of_configuration(status), *_of_elections(status), *_of_services(status)]
     found += [*_of_vips(status), *_of_listeners(status), *_of_groups(status)]
     return [it._replace(message=printable(it.message)) for it in found]

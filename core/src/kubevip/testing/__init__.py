@@ -1,4 +1,4 @@
-"""For the tests of plugins: hosts, fakes that record what they are told, virtual time, and conformance checks.
+"""For the tests of plugins: hosts, fakes that record their calls, virtual time, and conformance checks.
 
 Nothing here needs pytest. The `check_...` functions raise AssertionError with the numbered duty of `kubevip.abc`
 that is broken.

@@ -1,4 +1,4 @@
-"""How a conformance check says what is wrong: the duty that is broken, then what was seen."""
+"""The form of a failed conformance check: the broken duty, then the observation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ SLACK_SECONDS = 0.5
 
 
 def require(kept: bool, duty: str, seen: str) -> None:
-    """Raise unless `duty` is kept; `seen` is what was observed instead.
+    """Raise unless `duty` is kept; `seen` is the observation.
 
     :raises AssertionError: "duty: seen"; also under `python -O`.
     """

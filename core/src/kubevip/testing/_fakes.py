@@ -1,4 +1,4 @@
-"""Services that do what a test tells them and record what they are told."""
+"""Fake services, which a test controls and which record their calls."""
 
 from __future__ import annotations
 
@@ -33,16 +33,16 @@ class Recorder:
         self.entries: list[tuple[float, str]] = []
 
     def __call__(self, what: str) -> None:
-        """Record `what` now."""
+        """Record the word `what` with the time of now."""
         self.entries.append((current_time(), what))
 
     @property
     def words(self) -> list[str]:
-        """Everything recorded so far, without times."""
+        """The recorded words, without times."""
         return [what for _, what in self.entries]
 
     def clear(self) -> None:
-        """Forget everything."""
+        """Forget all recorded words."""
         self.entries.clear()
 
 
@@ -51,7 +51,7 @@ def _no_will(order: int, function: str, payload: bytes | None) -> None:
 
 
 def make_host(state_dir: Path, *, node_name: str = "n1", seed: int = 1, incarnation: int = 1) -> Host:
-    """Return what a provider is opened with, for tests: `state_dir` must exist."""
+    """Return a `Host` for tests, to open a provider with; `state_dir` must exist."""
     return Host(
         node_name=node_name,
         instance="test",
@@ -81,7 +81,7 @@ class ManualElection:
         return term
 
     def follow(self, group: str, leader: str | None = None, *, seconds: float = -math.inf) -> None:
-        """Report that somebody else leads, or will: this node has `seconds` to withdraw in good order."""
+        """Report that another node leads, or will: this node has `seconds` to withdraw in good order."""
         self.candidacies[group].report(Following(leader=leader, valid_until=current_time() + seconds))
 
     def fail(self, group: str) -> None:

@@ -12,7 +12,7 @@ _PORTS = range(12_000, 32_000)
 
 
 def free_port(*addresses: str) -> int:
-    """Return a TCP port on which nobody listens now at any of `addresses` (none: 127.0.0.1)."""
+    """Return a TCP port that is free now at all `addresses` (none: 127.0.0.1)."""
     while True:
         port = secrets.choice(_PORTS)
         with ExitStack() as stack:

@@ -69,11 +69,11 @@ class RunningApp:
     _sources: Sources = field(alias="sources")
 
     def status(self) -> Snapshot:
-        """Return what everything is doing now."""
+        """Return the current status of all items."""
         return self._board.snapshot()
 
     def set(self, desired: Desired) -> None:
-        """Want something else from now on."""
+        """Replace the desired state."""
         self._desired.set(desired)
 
     def reload(self) -> None:
@@ -105,7 +105,7 @@ async def running_app(
     node_name: str = "n1",
     seed: int = 1,
 ) -> AsyncGenerator[RunningApp]:
-    """Run the core on `desired` until left; then everything is withdrawn, released and closed, in order.
+    """Run the core on `desired` until left; then it withdraws, releases and closes, in order.
 
     Besides the given providers there are those that the core has itself: election "single", source "static".
 

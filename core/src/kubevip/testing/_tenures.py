@@ -26,7 +26,7 @@ class ManualTenure(Tenure):
         self._set_rank(rank, is_draining)
 
     def end(self) -> None:
-        """End it now, for good, without cancelling anybody: a frozen process finds its tenure so when it thaws."""
+        """End the tenure now, for good, and cancel no task: a frozen process finds its tenure so when it thaws."""
         self._move(-math.inf)
 
 

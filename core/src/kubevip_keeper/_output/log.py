@@ -44,11 +44,11 @@ class Log:
         self._write("info", message, args)
 
     def warning(self, message: str, *args: object) -> None:
-        """Say that something is degraded but dealt with."""
+        """Log a fault that the keeper has dealt with."""
         self._write("warning", message, args)
 
     def error(self, message: str, *args: object) -> None:
-        """Say that somebody has to look at something."""
+        """Log a fault that needs a person."""
         self._write("error", message, args)
 
     def _write(self, level: str, message: str, args: tuple[object, ...]) -> None:

@@ -7,7 +7,7 @@ import stat
 
 
 class Outlet:
-    """Writes to what a descriptor leads to: a pipe, the journal's socket, a terminal, a file.
+    """Writes to a descriptor: a pipe, the journal's socket, a terminal or a file.
 
     A pipe or terminal is opened once more, because the mode of a descriptor is shared with all who inherited it. Where
     that is refused it is asked each time whether there is room, and waited for if somebody else takes it first.
@@ -37,7 +37,7 @@ class Outlet:
         return sent > 0
 
     def _send(self, data: bytes) -> int:
-        """Return how much was written; all of it where nobody will ever read it."""
+        """Return the number of bytes written; all of them where the reader is gone for good."""
         try:
             if self._is_socket:
                 import _socket  # the half of the module socket that costs nothing

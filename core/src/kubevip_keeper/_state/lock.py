@@ -11,7 +11,7 @@ if TYPE_CHECKING:
 
 
 class LockHeldError(Exception):
-    """Another process holds the lock; `pids` are those that it wrote down."""
+    """Another process holds the lock; `pids` are the process ids in the lock file."""
 
     def __init__(self, path: str, pids: list[int]) -> None:
         self.pids = pids

@@ -26,7 +26,7 @@ _INSTANCE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789-")
 
 
 class PlaceError(Exception):
-    """The instance or the state directory cannot be used; `exit_status` says for what kind of reason."""
+    """The instance or the state directory cannot be used; `exit_status` gives the kind of reason."""
 
     def __init__(self, exit_status: int, message: str) -> None:
         self.exit_status = exit_status
@@ -86,7 +86,7 @@ def option(arguments: Sequence[str], name: str) -> str | None:
 
 
 def describe_trouble(path: str, error: OSError) -> str:
-    """Say why the state directory `path` cannot be used, and what to do; the error itself may name no file."""
+    """Explain why the state directory `path` cannot be used, with a remedy; the error itself may name no file."""
     why = f"state directory {path}: {error.strerror or error}"
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
         return f"{why}; free space there: numbers that must never repeat, and votes, are written before they count"

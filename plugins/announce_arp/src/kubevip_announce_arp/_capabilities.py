@@ -12,7 +12,7 @@ _STATUS = Path("/proc/thread-self/status")
 
 
 def require(announcer: str, *needed: int, status: Path = _STATUS) -> None:
-    """See to it that this process has the capabilities that an announcer cannot do without.
+    """Check that this process has the capabilities that an announcer needs.
 
     Where that cannot be read, what they are needed for is refused later, by the kernel.
 

@@ -1,4 +1,4 @@
-"""Says in `kubevip check` and `kubevip plan` what the announcers would do here, and warns of what would go wrong."""
+"""Describes the announcers' actions for `kubevip check` and `kubevip plan`, and warns of faults."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, at what addresses and announcements need: rights, links, and settings of the kernel."""
+"""Examines the rights, links and kernel settings that addresses and announcements need, for `kubevip doctor`."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def _links(outlook: Outlook) -> Iterator[Finding]:
 
 
 def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
-    """Yield what is found about `rp_filter`, `arp_ignore` and `arp_announce` for the devices of IPv4 addresses.
+    """Yield the findings about `rp_filter`, `arp_ignore` and `arp_announce` for the devices of IPv4 addresses.
 
     :param sysctls: the folder of these settings.
     """

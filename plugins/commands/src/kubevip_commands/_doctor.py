@@ -30,7 +30,7 @@ _GOOD, _BAD = "ok", "!!"
 
 
 def diagnose(surveyed: Survey) -> tuple[str, int]:
-    """Examine this machine; return the text, and the exit status: 0, 1 when something is wrong, 78 for a bad file."""
+    """Examine this machine; return the text, and the exit status: 0, 1 for a bad finding, 78 for a bad file."""
     status, daemon = _ask_daemon(surveyed.options)
     parts = [
         ("daemon", daemon),
@@ -45,7 +45,7 @@ def diagnose(surveyed: Survey) -> tuple[str, int]:
 
 
 def render(name: str, findings: Iterable[Finding]) -> Iterator[str]:
-    """Yield the lines of some findings: those that are good after the others."""
+    """Yield the lines of some findings, the good ones last."""
     for finding in sorted(findings, key=lambda it: it.is_good):
         mark = _GOOD if finding.is_good else _BAD
         yield from _wrapped(f"{mark}  {name}: ", finding.fact)
@@ -66,7 +66,7 @@ def _wrapped(start: str, said: str) -> list[str]:
 
 
 def _clock(file: str) -> Iterator[Finding]:
-    """Compare the clock with the file, which nobody saved in the future: a board without a battery begins in 1970."""
+    """Compare the clock with the file's time, which is in the past: a board without a battery begins in 1970."""
     try:
         saved = Path(file).stat().st_mtime
     except OSError:  # standard input, or the environment
@@ -81,7 +81,7 @@ def _clock(file: str) -> Iterator[Finding]:
 
 
 def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence[Finding]]:
-    """Return the status of the daemon, None if it gives none; and what is wrong with it."""
+    """Return the status of the daemon, None if it gives none; and its problems as findings."""
     try:
         status = part(
             {"status": Client(options.state_dir, timeout_seconds=_TIMEOUT_SECONDS).request("status")}, "status"

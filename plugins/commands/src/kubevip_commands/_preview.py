@@ -36,7 +36,7 @@ def render_plan(survey: Survey) -> str:
 
 
 def summary(survey: Survey) -> str:
-    """Say what there is and for whom: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
+    """Sum up file and node: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
     found = survey.resolved
     counts = [
         _count(len(found.groups), "group"),

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class KubeVipNames:
-    """Counts what kube-vip counts, and translates the status. The name of a Lease is that of the group here."""
+    """Counts kube-vip's counters, and translates the status. The name of a Lease is that of the group here."""
 
     def __init__(self) -> None:
         self._transitions: Counter[str] = Counter()
@@ -29,7 +29,7 @@ class KubeVipNames:
             self._transitions[str(event.fields.get("group", ""))] += 1
 
     def collect(self, status: Mapping[str, object]) -> Iterator[Metric]:
-        """Yield what kube-vip has and this node knows."""
+        """Yield the metrics of kube-vip that this node has values for."""
         node = text(status, "node")
         names = {text(it, "name"): bool(it.get("is_leading")) for it in rows(status, "groups")}
         build = GaugeMetricFamily("kube_vip_build_info", "Version of this node.", labels=("version", "build", "node"))

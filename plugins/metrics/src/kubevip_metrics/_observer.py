@@ -111,7 +111,7 @@ class Metrics:
         return encode(_Scrape(self, status)), content_type
 
     def collect(self, status: Mapping[str, object]) -> Iterator[Metric]:
-        """Yield all metrics: the state of `status`, and what was counted."""
+        """Yield all metrics: the state of `status`, and the counters."""
         yield from state_metrics(status)
         yield from self._counted.collect()
         if self._kube_vip is not None:

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Pages:
-    """Answers by path; `await status()` returns what `kubevip status --json` prints."""
+    """Answers by path; `await status()` returns the JSON status."""
 
     def __init__(self, metrics: Metrics, status: Callable[[], Awaitable[Mapping[str, object]]]) -> None:
         self._metrics, self._status = metrics, status

@@ -49,7 +49,7 @@ async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[F
 
 
 def sockets_of(config: MetricsConfig) -> Iterable[Socket]:
-    """Say where it listens."""
+    """Return the socket on which the metrics are served."""
     return (socket_of(config.listen),)
 
 

@@ -69,7 +69,7 @@ class Connection:
                 rest = rest[self._socket.send(rest) :]
 
     def send_eof(self) -> None:
-        """Tell the client that nothing more will come."""
+        """Signal the end of the answer to the client."""
         with _tried():
             self._socket.shutdown(socket.SHUT_WR)
 

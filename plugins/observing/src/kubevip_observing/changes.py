@@ -1,4 +1,4 @@
-"""Tells an observer, in order, when this node gains or loses a group, or becomes unfit or fit for it.
+"""Notifies an observer, in order, when this node gains or loses a group, or becomes unfit or fit for it.
 
 Events only prompt a look at the status; the changes are the difference from the last look. So an observer that opens
 late misses no state, and each change comes with all facts of its group.
@@ -143,7 +143,7 @@ class GroupChanges:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Pass on what was delivered, so that an upgrade repeats nothing; see `kubevip.abc.SupportsHandover`."""
+        """Pass on the delivered states, so that an upgrade repeats none; see `kubevip.abc.SupportsHandover`."""
 
         def describe() -> Handover:
             if self._waiting or self._is_delivering:

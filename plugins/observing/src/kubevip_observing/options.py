@@ -27,7 +27,7 @@ def split(listen: str) -> tuple[IPv4Address | IPv6Address, int]:
 
 
 def check_listen(_: object, __: object, listen: str) -> None:
-    """Refuse what `split` refuses: a validator of attrs."""
+    """Refuse a text that `split` refuses: a validator of attrs."""
     split(listen)
 
 

@@ -1,4 +1,4 @@
-"""A small HTTP server: one request for each connection, and bounds on everything that a client can do."""
+"""A small HTTP server: one request for each connection, and bounds on each client's time and bytes."""
 
 from __future__ import annotations
 

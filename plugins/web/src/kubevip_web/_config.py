@@ -20,7 +20,7 @@ class WebConfig:
     """A file whose first line is the token that people sign in with, 16 characters or more."""
 
     def __attrs_post_init__(self) -> None:
-        """Refuse to show everything to everybody."""
+        """Refuse a page that any machine could read without a token."""
         if self.token_file is None and not self.address.is_loopback:
             raise ValueError(
                 f"listen: {self.listen} can be reached from other machines; name a tokenFile, "

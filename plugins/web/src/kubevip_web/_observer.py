@@ -1,4 +1,4 @@
-"""Puts together what remembers, what looks from time to time, and what answers requests."""
+"""Wires the history, the sampling and the server together."""
 
 from __future__ import annotations
 

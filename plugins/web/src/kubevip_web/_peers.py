@@ -1,4 +1,4 @@
-"""Asks the pages of the other members what only they know."""
+"""Asks the pages of the other members for their reports."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ class Peers:
         return {name: f"http://{host}:{self._port}/" for name, host in self._hosts(status).items()}
 
     async def ask(self, status: Mapping[str, object], cookie: str) -> Sequence[Report]:
-        """Return what those say that answer in time."""
+        """Return the reports of the members that answer in time."""
         found: dict[str, Report] = {}
 
         async def ask_one(name: str, host: str) -> None:
@@ -79,7 +79,7 @@ class Peers:
 
 
 async def _get(host: str, port: int, path: str, cookie: str) -> bytes:
-    """Return what a page answers with status 200; at most `MOST_BYTES`.
+    """Return the body of a page's answer with status 200; at most `MOST_BYTES`.
 
     :raises ValueError: when it answers with another one, or with more.
     """

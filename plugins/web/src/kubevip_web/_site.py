@@ -134,7 +134,7 @@ class Site:
             return self._look
 
     async def _look_around(self, token: str | None) -> tuple[Look, Sequence[Report]]:
-        """Return how this node does, and what the others say of themselves."""
+        """Return this node's status and report, and the reports of the other members."""
         async with self._looking_around:
             look = await self.read_node()
             if look is not self._looked_around[0]:
@@ -177,7 +177,7 @@ class Site:
         return _html(401 if problem else OK, body, *((("WWW-Authenticate", "Bearer"),) if problem else ()))
 
     def _send_to_sign_in(self) -> Answer:
-        """Have the browser ask for the form.
+        """Redirect the browser to the form.
 
         A visitor who follows a link from the page of another node is signed in here, perhaps: the browser keeps its
         cookie back from such a request (SameSite=Strict), and sends it with the next one, which this page itself makes.
@@ -190,7 +190,7 @@ class Site:
 
 
 def _fields(text: str) -> dict[str, str]:
-    """Return what a form or a query says; nothing if it says more than this site asks for."""
+    """Return the fields of a form or a query; none if it has more than this site asks for."""
     try:
         return dict(parse_qsl(text, max_num_fields=MOST_FIELDS))
     except ValueError:

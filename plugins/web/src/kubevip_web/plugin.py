@@ -1,4 +1,4 @@
-"""The observer "web": a page that shows this node, and what it knows of the others, to people."""
+"""The observer "web": a page that shows this node and its peers to people."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
-    """Remember what happens, and answer requests, until left."""
+    """Record events, and answer requests, until left."""
     from anyio import to_thread
 
     # The observer's modules take some time to import, in which the event loop would renew no lease.
@@ -48,7 +48,7 @@ async def examine_web(config: WebConfig, outlook: Outlook) -> Sequence[Finding]:
 
 
 def sockets_of(config: WebConfig) -> Iterable[Socket]:
-    """Say where it listens."""
+    """Return the socket on which the page listens."""
     return (socket_of(config.listen),)
 
 

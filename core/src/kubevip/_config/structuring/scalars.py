@@ -1,4 +1,4 @@
-"""From plain values (what YAML and JSON have) to the types of configuration classes, strictly.
+"""Converts the plain values of YAML and JSON to the types of configuration classes, strictly.
 
 Nothing is guessed: "6443" is not a port, 1 is not true, "yes" is a string. Each type has one phrase, so that every
 refusal reads "expected <phrase>, got <value>".

@@ -1,4 +1,4 @@
-"""Structures what a user wrote for a provider into its configuration class, and reports everything that is wrong.
+"""Structures a provider's section into its configuration class, and reports all its problems.
 
 Keys are camelCase, so that a problem shows the path as the user wrote it. A configuration class may use str, int,
 float, bool, Port, Duration, pathlib.Path, IPv4Address, IPv6Address, their networks, enums, Literal, tuple[X, ...],
@@ -92,7 +92,7 @@ def _mistyped(error: BaseValidationError) -> set[str]:
 
 
 def _at_its_key(data: object, path: Path, message: str) -> tuple[Path, str]:
-    """Place what is said of an object as "KEY: ..." at that key, if it is written there."""
+    """Place a message of the form "KEY: ..." at that key, if the section has the key."""
     for step in path:
         if isinstance(data, Mapping):
             data = cast("Mapping[object, object]", data).get(step)

@@ -51,7 +51,7 @@ def _run_with_pauses(work: Callable[[], T]) -> T:
 
 
 def _follow_main_thread() -> bool:
-    """Have this thread scheduled like the main one, as a new thread is not; return whether that is in real time."""
+    """Give this thread the main thread's scheduling, which no thread inherits; return whether that is real time."""
     if sys.platform == "linux":
         with suppress(OSError):
             main = os.getpid()

@@ -1,4 +1,4 @@
-"""A cell that holds the latest value of something.
+"""A cell that holds the latest value.
 
 Readers see the newest value, never a queue of old ones: between two looks any number of values may have been
 replaced. A reader's first value is the value of now, not the next change, so nothing is missed between looking and
@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class Latest(Generic[T]):
-    """The latest value of something, with waiting. Set and read in the event-loop thread only."""
+    """The latest value, for which readers can wait. Set and read in the event-loop thread only."""
 
     def __init__(self, value: T) -> None:
         self._value = value

@@ -56,7 +56,7 @@ class PersistentMap(Mapping[K, V]):
         return iter([key for key, _ in sorted(held, key=lambda pair: pair[1].order)])
 
     def __eq__(self, other: object) -> bool:
-        """Compare with another mapping; with a relative, only what differs is compared."""
+        """Compare with another mapping; of a related mapping only the differing entries are compared."""
         if not isinstance(other, PersistentMap):
             return dict(self) == other
         theirs = cast("PersistentMap[K, V]", other)

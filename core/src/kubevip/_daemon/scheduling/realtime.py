@@ -1,4 +1,4 @@
-"""How urgent this process is to the kernel's scheduler: before everything ordinary, but never for long at a time.
+"""Real-time scheduling of this process: before all ordinary processes, but never for long at a time.
 
 An election whose heartbeat waits behind other people's work loses what it holds although nothing is wrong. So one that
 counts in milliseconds has the control process scheduled in real time, at the lowest priority that is before everything
@@ -133,7 +133,7 @@ class Urgency:
         return _is_real_time()
 
     def _end_slice(self, number: int, frame: FrameType | None) -> None:
-        """Let others run, between two instructions of whatever takes so long."""
+        """Let other processes run, between two instructions of the long computation."""
         if _count_waits() != self._waits:
             self._burst_began = time.thread_time() - SLICE_SECONDS
         if (worked := time.thread_time() - self._burst_began) >= LONGEST_SECONDS:
@@ -147,7 +147,7 @@ class Urgency:
 
 
 def _limit_slices() -> None:
-    """Have the kernel tell of the end of a slice; it adds a second to the limit when it does.
+    """Ask the kernel to signal the end of a time slice; the kernel adds a second to the limit each time.
 
     :raises ValueError: when the limit is refused.
     """
@@ -158,7 +158,7 @@ def _limit_slices() -> None:
 
 
 def _count_waits() -> int:
-    """Return how often this thread has waited for something."""
+    """Return how often this thread has blocked."""
     if sys.platform == "linux":
         return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
     else:
@@ -173,7 +173,7 @@ def _is_real_time() -> bool:
 
 
 def _be_favoured() -> bool:
-    """Have all threads favoured among what is ordinary; return whether that is permitted."""
+    """Raise the priority of all threads among ordinary processes; return whether that is permitted."""
     try:
         for thread in _threads():
             _schedule(thread, niceness=FAVOURED_NICENESS)

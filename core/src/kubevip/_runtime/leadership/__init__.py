@@ -1,1 +1,1 @@
-"""Stands for groups: how fit this node is, and what it does when it wins or loses one."""
+"""Stands for groups: this node's fitness, and its campaign for each group."""

@@ -171,7 +171,7 @@ class Campaign:
         self._set_timer(tenure)
 
     def _set_timer(self, tenure: Tenure | None) -> None:
-        """Have the tenure ended at its time, in the place of any earlier timer."""
+        """Set a timer for the end of the tenure, in the place of any earlier timer."""
         if self._stop_timer is not None:
             self._stop_timer()
             self._stop_timer = None

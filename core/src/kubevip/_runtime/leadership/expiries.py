@@ -1,4 +1,4 @@
-"""Timers for the ends of tenures: one for all that end together, so that a takeover wakes no task for each group."""
+"""Timers for the ends of tenures. Tenures that end together share one, so no group needs a task."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How fit this node is for one group, from what its parts and its health check report, with hysteresis.
+"""This node's fitness for one group, from the reports of its parts and health checks, with hysteresis.
 
 A fall counts at once, because somebody else may do better. A rise counts only after it has lasted, so that a part
 that flaps does not drag the addresses back and forth.
@@ -41,12 +41,12 @@ class _Part:
 
     @property
     def rank(self) -> tuple[int, bool]:
-        """How well it is, to be compared."""
+        """The part's health as a sort key."""
         return self.level, not self.is_down
 
 
 class Fitness:
-    """The fitness of one group, 0 (unfit) to 100, in `value`; `reason` says what keeps it down."""
+    """The fitness of one group, 0 (unfit) to 100, in `value`; `reason` names the worst part."""
 
     def __init__(self) -> None:
         self.value: Latest[int] = Latest(int(Level.GOOD))
@@ -69,7 +69,7 @@ class Fitness:
         self._sum_up()
 
     def report(self, part: str, health: Health) -> None:
-        """Take note of how `part` does."""
+        """Count the health of `part`."""
         is_down = health.level is Level.FAILED and part in self._addresses
         if is_down:
             self._lose_patience(part)
@@ -79,7 +79,7 @@ class Fitness:
         self._update_part(part, _Part(level=level, reason=health.reason, is_down=is_down))
 
     def refuse(self, address: str, reason: str, *, is_foreseen: bool) -> None:
-        """Take note that an address cannot be held here.
+        """Count an address that cannot be held here.
 
         :param is_foreseen: known before it was tried, as it is to every other node of itself. Else nobody can know
             whether another one fares better, and what else is held here stays.
@@ -94,14 +94,14 @@ class Fitness:
         self._update_part(part, _Part(level=PARTLY_FIT, reason=""))
 
     def raised(self, address: str) -> None:
-        """Take note that an address is up: how well it is need not be believed any more."""
+        """Note that an address is up, so that its health is known and no longer presumed."""
         self._up.add(address)
         self._well_since[address] = current_time()
         if address in self._rising:
             self.rises.set(self.rises.value + 1)
 
     def lowered(self, address: str) -> None:
-        """Take note that an address is up no more."""
+        """Note that an address is no longer up."""
         self._up.discard(address)
         self._forgive(address)
         self._well_since.pop(address, None)

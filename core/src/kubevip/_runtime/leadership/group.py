@@ -103,7 +103,7 @@ class GroupTask:
         standing.campaign.flush_reports = self._tell_news
 
     async def run(self) -> None:
-        """Stand until cancelled; leaves with everything withdrawn, then released."""
+        """Stand until cancelled; afterwards the addresses are silent, and the group is released."""
         fitness = self._standing.fitness
 
         def count_rises(rises: int) -> None:
@@ -174,7 +174,7 @@ class GroupTask:
             await sleep(ASIDE_SECONDS)
 
     def _soonest_takeover(self) -> float:
-        """Return what the slowest of the group's announcers needs; see `SupportsTakeover`."""
+        """Return the seconds that the group's slowest announcer needs to fall silent; see `SupportsTakeover`."""
         services: list[object] = [announcer.content.value for announcer in self._announcers]
         return max([getattr(one, "soonest_takeover_seconds", 0.0) for one in services], default=0.0)
 
@@ -234,7 +234,7 @@ class GroupTask:
         self._board.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
-        """Have it told when nobody holds the group, or this node lost it for a moment."""
+        """Pass the holder to the log of vacancies, which reports a group without a holder, or a lost one."""
         holder = self._board.node if isinstance(now, Leading) else now.leader
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned

@@ -64,7 +64,7 @@ class NodeCheckTask:
         self._board, self._observers, self._rng = context.board, context.observers, context.rng
 
     async def run(self) -> None:
-        """Check it until cancelled. A check that raises has failed, and is tried again after a pause."""
+        """Check the node until cancelled. A check that raises has failed, and is tried again after a pause."""
         await supervise(
             f"{self._part} of group {self._group}",
             lambda: self._slot.while_filled(self._watch),

@@ -16,7 +16,7 @@ OVER_SECONDS, MOST_WAITS = 0.15, 20
 
 
 class Summary:
-    """Collects what this node took, or gave away, and writes it while `run` runs."""
+    """Collects the groups and addresses that this node took or gave away, and logs them while `run` runs."""
 
     def __init__(self) -> None:
         self._is_taking = True
@@ -30,13 +30,13 @@ class Summary:
         self._groups.append(name)
 
     def add_addresses(self, count: int, began: float, *, is_taking: bool) -> None:
-        """Take note that so many addresses were raised, or silenced, between `began` and now."""
+        """Note that so many addresses were raised, or silenced, between `began` and now."""
         if count:
             self._go_on(is_taking)
             self._addresses, self._began, self._ended = self._addresses + count, min(self._began, began), current_time()
 
     async def run(self) -> None:
-        """Write each takeover when it is over, until cancelled; leaves with everything written."""
+        """Log each takeover when it is over, until cancelled; the last one is logged at the end."""
         try:
             while True:
                 await self._has_more.wait()

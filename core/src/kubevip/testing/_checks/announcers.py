@@ -193,7 +193,7 @@ async def _cancel_while_entering(rig: _Rig, *, passes: int = 0, seconds: float =
 
 
 async def _outlive_tenure(rig: _Rig, enter_within_seconds: float) -> None:
-    """End the tenure and cancel nobody, as for a process that was frozen meanwhile."""
+    """End the tenure and cancel no task, as for a process that was frozen meanwhile."""
     tenure = make_tenure(group=rig.vip.group, seconds=3600)
     stay = _Stay(rig, tenure)
     async with create_task_group() as tg:

@@ -136,7 +136,7 @@ async def _first(source: ConfigSource, watch: _Watch, seconds: float) -> None:
 
 
 async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
-    """Change, touch, spoil and mend; nobody asks to read again."""
+    """Change, touch, spoil and mend the input, without a reload."""
     if edits.change is not None:
         await _changes(watch, edits.change, seconds)
     if edits.touch is not None:
@@ -174,7 +174,7 @@ async def _changes(watch: _Watch, change: Callable[[], None], seconds: float) ->
 
 
 async def _asked(watch: _Watch, seconds: float) -> None:
-    """Ask to read again what has not changed."""
+    """Ask for a reload of an unchanged input."""
     before, rejected = watch.last, len(watch.rejected.value)
     watch.reload.set(watch.reload.value + 1)
     await sleep(min(seconds, 1.0))

@@ -114,12 +114,12 @@ class _Stand:
         self._changed(self)
 
     def check(self) -> None:
-        """Raise what was found wrong so far."""
+        """Raise the first broken duty that was found so far."""
         for duty, seen in self._problems:
             require(False, duty, seen)
 
     async def leads(self) -> Leading:
-        """Wait until it leads."""
+        """Wait until the candidate leads."""
         with move_on_after(self._limits.lead_within_seconds):
             await self.last.wait_until(_leads)
         self.check()
@@ -142,7 +142,7 @@ class _Stand:
             held = now
 
     async def _after(self, held: Leading) -> Leadership | None:
-        """Return what follows `held` before its end, if anything does."""
+        """Return the report that follows `held` before its end, if there is one."""
 
         def is_news(now: Leadership | None) -> bool:
             return not isinstance(now, Leading) or now.term != held.term or now.valid_until > held.valid_until
@@ -152,7 +152,7 @@ class _Stand:
         return None
 
     async def stop(self) -> None:
-        """Cancel it, as the core does once everything is withdrawn; see that it lets go and falls silent."""
+        """Cancel the candidacy, as the core does after the withdrawal; check that it releases and reports no more."""
         asked = current_time()
         self._scope.cancel()
         await self._returned.wait()

@@ -134,7 +134,7 @@ async def slow_request(server: EchoBackend, host: str, port: int, seconds: float
 
 
 async def ask(host: str, port: int, seconds: float) -> str | None:
-    """Return who answers one request on a connection of its own: "" nobody, None nobody in time."""
+    """Return the backend that answers one request on a new connection: "" for none, None for none in time."""
     try:
         async with connected(host, port) as client:
             await client.send()

@@ -39,7 +39,7 @@ print("\\n".join(sorted(set(sys.modules) - before)))
 
 
 def check_plugin(module: ModuleType) -> Plugin:
-    """Check an entry module: its hooks, what they yield, each provider, and what importing it loads.
+    """Check an entry module: its hooks, their results, each provider, and the modules that its import loads.
 
     Starts a Python process of its own to see what an import loads. Return what the plugin provides.
 
@@ -65,7 +65,7 @@ def check_plugin(module: ModuleType) -> Plugin:
 
 
 def check_provider(provider: AnyProvider) -> None:
-    """Check what a provider says of itself; opens nothing.
+    """Check a provider's fields; opens nothing.
 
     Its configuration classes compare by value (or each reload would restart the instance), refuse what they do not
     know, and say below each field what it means.
@@ -136,7 +136,7 @@ def _takes(provider: AnyProvider, what: str, parameters: str) -> None:
 
 
 def _check_imports(name: str) -> None:
-    """Import the module in a process that has nothing but kubevip, and look at what came with it."""
+    """Import the module in a process that has only kubevip, and check the modules that came with it."""
     paths = os.pathsep.join(path or os.getcwd() for path in sys.path)
     result = subprocess.run(
         [sys.executable, "-c", _PROBE, name],

@@ -77,7 +77,7 @@ class _Rig:
         )
 
     async def answers(self, port: int, who: str, duty: str, host: str = "127.0.0.1") -> None:
-        """Ask until `who` answers some times in a row; "" for nobody: the connection ends at once.
+        """Ask until the backend `who` answers some times in a row; "" for no backend: the connection ends at once.
 
         Every new connection must go there soon; not every worker of a proxy hears of it in the same moment.
         """
@@ -96,7 +96,7 @@ class _Rig:
         return slow_request(server, "127.0.0.1", port, self.obey_within_seconds)
 
     async def closed(self, port: int, *, soon: bool = False) -> None:
-        """See that nobody listens: now, or `soon`, while the listener is being left."""
+        """Check that the port is closed: now, or `soon`, while the listener is being left."""
         with move_on_after(self.obey_within_seconds if soon else 0):
             while await _accepts(port):
                 await sleep(POLL_SECONDS)
@@ -185,7 +185,7 @@ async def _served(rig: _Rig, listener: Listener) -> AsyncGenerator[tuple[Serving
 
 
 async def _relay(rig: _Rig, one: EchoBackend, two: EchoBackend) -> None:
-    """Listen on every address, change backends under load, have none, have one again; then nobody listens."""
+    """Listen on every address, change backends under load, have none and one again; then check the closed port."""
     port = free_port()
     async with _served(rig, rig.listener(port, one.backend, address=None)) as (serving, _):
         await rig.answers(port, "one", ENTERED)

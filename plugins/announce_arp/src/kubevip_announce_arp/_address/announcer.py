@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class _Prepared:
-    """A prepared address: its place, and what a batch found out about it."""
+    """A prepared address: its place, and the findings of its last batch."""
 
     place: Place
     deferred_in: Tenure | None = None
@@ -100,17 +100,17 @@ class AddressAnnouncer:
         self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
 
     def status(self) -> Mapping[str, object]:
-        """Return how the fence does, and which addresses nobody holds, as far as this node hears."""
+        """Return the state of the fence, and the addresses for which this node hears no holder."""
         unheard = self._inquiry.unheard() if self._inquiry is not None else ()
         return {"fence": str(self._upkeep.fence), "unfenced": self._upkeep.fence.problem, "unheard": unheard}
 
     @property
     def soonest_takeover_seconds(self) -> float:
-        """How long after the last renewal nobody else may take over; see `kubevip.abc.SupportsTakeover`."""
+        """How long after the last renewal no other node may take over; see `kubevip.abc.SupportsTakeover`."""
         return UNFENCED_TAKEOVER_SECONDS if self._upkeep.fence.unfenced else 0.0
 
     async def run(self) -> None:
-        """Have done in the kernel what is asked for, and repair it, until cancelled."""
+        """Carry out the requested changes in the kernel, and repair them, until cancelled."""
         stop_listening = [self._devices.listen(it.see) for it in (self._occupants, self._parked, self._standby)]
         try:
             async with create_task_group() as tg:
@@ -123,7 +123,7 @@ class AddressAnnouncer:
                 stop()
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
-        """Tell which addresses of a group another member answers for; see `kubevip.abc.SupportsRequests`."""
+        """Return the addresses of a group that another member answers for; see `kubevip.abc.SupportsRequests`."""
         if verb != "look" or self._inquiry is None:
             raise AnnounceError(f"unknown request {verb!r}")
         return await self._inquiry.look_for_holder(self._standby.working(str(args.get("group"))))
@@ -134,7 +134,7 @@ class AddressAnnouncer:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Keep everything as it is for `seconds` without this process; see `kubevip.abc.SupportsHandover`."""
+        """Keep addresses and fence for `seconds` without this process; see `kubevip.abc.SupportsHandover`."""
         async with self._upkeep.standing_still(seconds) as state:
             yield lambda: Handover(state=state)
 
@@ -146,7 +146,7 @@ class AddressAnnouncer:
                 self._inquiry.record_announcement(place.address)
 
     async def take_off_unused(self, places: Collection[Place]) -> None:
-        """Take off those of the adopted addresses that are not held here after a while."""
+        """Take off the adopted addresses that are not held here after a while."""
         await sleep(_ADOPTION_SECONDS)
         self._upkeep.take_off(places)
 
@@ -261,7 +261,7 @@ class AddressAnnouncer:
         return raised
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
-        """Put up those of the addresses that are still wanted, and that nothing on this machine has."""
+        """Put up the addresses that are still wanted, and that no other program on this machine has."""
         raising = [
             self._upkeep.hold(vip, tenure, device, prepared.place)
             for vip, tenure, device, prepared in free

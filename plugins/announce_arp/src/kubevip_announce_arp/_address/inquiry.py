@@ -88,7 +88,7 @@ class Inquiry:
         self._is_recorded, self._sending = True, Lock(fast_acquire=True)
 
     def record_announcement(self, address: IPAddress) -> None:
-        """Take note that a member of the group has announced an address."""
+        """Note that a member of the group has announced an address."""
         self._announced_by.pop(address, None)
         if address not in self._certain:
             self._record_address(address, is_certain=True)
@@ -120,7 +120,7 @@ class Inquiry:
                 self._announced_by.pop(vip.address, None)
 
     def unheard(self) -> tuple[str, ...]:
-        """Return the addresses that nobody holds, though a member holds others of their group.
+        """Return the addresses without a holder, although a member holds others of their group.
 
         So it is with an address that is new in this node's file and missing in the holder's.
         """
@@ -208,7 +208,7 @@ class Inquiry:
         return {vip.name: address in answered for address, vip in asked.items()}
 
     async def run(self) -> None:
-        """Record what is known, and ask for what this node stands by for, until cancelled; leaves all recorded."""
+        """Record the announced addresses, and ask for the addresses on standby, until cancelled; saves at the end."""
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._wonder)
@@ -221,7 +221,7 @@ class Inquiry:
                 await self._record()
 
     async def _wonder(self) -> None:
-        """Have holders announce the addresses that this node stands by for, one after the other."""
+        """Ask the holders to announce the addresses that this node stands by for, one after the other."""
         while True:
             await self._wonders.wait()
             await sleep(_STANDBY_DELAY_SECONDS)
@@ -274,7 +274,7 @@ class Inquiry:
                 self._wonder_about(group, self._standing_by.get(group, ()))
 
     def _wonder_about(self, group: str, addresses: Iterable[IPAddress]) -> None:
-        """Have the holder of a group asked for those addresses of which it is not certain who announced them last."""
+        """Queue questions to a group's holder, for the addresses whose last announcer is unknown."""
         new = [address for address in addresses if address not in self._certain]
         if new:
             self._wondering |= {address: (group, self._standing_by[group][address]) for address in new}

@@ -225,7 +225,7 @@ def _present(owned: frozenset[records.Ownership]) -> list[Place]:
 
 
 def cleanup(instance: str, state_dir: Path) -> Sequence[str]:
-    """Remove what a process of `instance` that no longer runs left behind: addresses, then the fence.
+    """Remove the leftovers of a dead process of `instance`: addresses, then the fence.
 
     :return: one line for each thing removed.
     :raises AnnounceError: when something cannot be removed, or the instance runs in this network namespace.

@@ -1,4 +1,4 @@
-"""Ends what is left of the connections of addresses that have moved to another machine.
+"""Ends the remaining connections of addresses that have moved to another machine.
 
 A program on this machine that spoke to such an address would wait for an answer until it times out, often for 20 s: its
 connection has both ends here, where the address no longer is. Other machines hear from the new holder that their

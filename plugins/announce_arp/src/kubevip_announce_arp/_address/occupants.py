@@ -1,4 +1,4 @@
-"""Finds out whether something else on this machine has a virtual IP: the machine, a program, another kubevip.
+"""Finds local conflicts: a virtual IP that the machine itself, a program or another kubevip has.
 
 Such an address is neither fenced nor raised here, because the fence would silence it. This also holds when the machine
 gets the address later, while this node stands by for it. kubevip never silences an address that a human or another
@@ -74,7 +74,7 @@ class _Wanted:
 
 
 class Occupants:
-    """Refuses virtual IPs that something else on this machine has or gets. In the event-loop thread only.
+    """Refuses virtual IPs that another owner on this machine has or gets. In the event-loop thread only.
 
     :param look: tells which other instances there are, and which have one of the addresses it is given; may block.
     """
@@ -131,7 +131,7 @@ class Occupants:
 
     @asynccontextmanager
     async def give_way(self, vip: VirtualIP) -> AsyncGenerator[None]:
-        """Run the body unless something else on this machine has the address; cancel it when something gets it.
+        """Run the body unless another owner on this machine has the address; cancel the body when one gets it.
 
         :raises AnnounceError: then; names who has the address, and the remedy.
         """
@@ -150,7 +150,7 @@ class Occupants:
             raise wanted.refusal
 
     def see(self, event: AddressEvent | LinkEvent | None) -> None:
-        """Take note of what the kernel told of addresses, after `Devices` did; None: anything may have changed."""
+        """Check for conflicts after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             for address in self._wanted:
                 self._see_on_devices(address)

@@ -1,4 +1,4 @@
-"""Addresses that another program parks on every node, so that the node accepts packets to them whoever holds them.
+"""Addresses that another program puts on every node, so that each node accepts packets to them.
 
 kube-proxy in IPVS mode has the address of each Service on `kube-ipvs0`; direct routing has it on `lo`. Linux answers
 ARP for them on all its devices, so every node would say that it has the address. The fence keeps this machine from
@@ -34,7 +34,7 @@ def is_parked(devices: Devices, entry: AddressEvent) -> bool:
 
 
 class ParkedAddresses:
-    """Tells the fence which addresses are parked, of those that this node stands by for. In the event-loop thread only.
+    """Reports the shared local addresses among those on standby to the fence. In the event-loop thread only.
 
     :param owns: tells whether this instance put an address where it is.
     """
@@ -57,7 +57,7 @@ class ParkedAddresses:
                 del self._wanted[address]
 
     def see(self, event: AddressEvent | LinkEvent | None) -> None:
-        """Take note of what the kernel told of addresses, after `Devices` did; None: anything may have changed."""
+        """Check an address after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             self.check_addresses({*self._wanted, *self._parked})
         elif isinstance(event, AddressEvent) and (event.address in self._wanted or event.address in self._parked):

@@ -54,7 +54,7 @@ def only_one(instance: str) -> Generator[socket.socket]:
 
 
 async def answer(presence: socket.socket) -> None:
-    """Let those who ask go, until cancelled: otherwise they would fill the queue, and the next one learns no pid."""
+    """Accept and close connections, until cancelled: with a full queue the next caller would learn no pid."""
     while True:
         await wait_readable(presence)
         with suppress(OSError):
@@ -62,7 +62,7 @@ async def answer(presence: socket.socket) -> None:
 
 
 def _holder(name: str) -> tuple[int, int]:
-    """Return pid and user of whoever listens there; 0 and root where it ended meanwhile or does not listen."""
+    """Return pid and user of the process that listens there; 0 and root where none listens any more."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as caller:
         caller.setblocking(False)
         try:

@@ -43,7 +43,7 @@ class Question:
     refused: Callable[[], None] | None = None
 
     def answer(self, claim: Claim) -> None:
-        """Take note that a machine has the address, or wants it at the same time."""
+        """Note that a machine has the address, or wants it at the same time."""
         self._refuse(
             f"{self.vip.address} is in use on the network of {self.device.name} by {show(claim.hardware_address)}; "
             "free it there, or choose another virtual IP",
@@ -51,7 +51,7 @@ class Question:
         )
 
     def fail(self, error: OSError) -> None:
-        """Take note that it cannot be asked."""
+        """Note that the question cannot be sent."""
         remedy = " (CAP_NET_RAW is needed)" if error.errno == errno.EPERM else ""
         self._refuse(f"{self.device.name} cannot be asked whether {self.vip.address} is free: {error.strerror}{remedy}")
 
@@ -67,7 +67,7 @@ class Question:
 
 
 async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
-    """Ask all of them before each of `pauses`, in seconds; return after the last, or when none is open any more.
+    """Send the questions before each of `pauses`, in seconds; return after the last, or when all are answered.
 
     :param turn: held while sending. A dozen that send side by side would make each turn of the event loop long.
     """

@@ -1,4 +1,4 @@
-"""Tells the core whether each prepared address could be raised now: its device may lose its link, or go."""
+"""Reports to the core whether each prepared address could be raised now: its device may lose its link, or go."""
 
 from __future__ import annotations
 

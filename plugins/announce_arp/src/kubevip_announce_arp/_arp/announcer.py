@@ -48,7 +48,7 @@ _announcement = lru_cache(maxsize=10_000)(announcement)
 
 @define(eq=False)
 class _Announced:
-    """An address that is announced: when next, and what is known of rivals."""
+    """An announced address: its schedule, and the machine that claims it too."""
 
     vip: VirtualIP
     tenure: Tenure
@@ -67,7 +67,7 @@ class _Announced:
     health: Health | None = None
 
     def due_at(self) -> float:
-        """Return when there is something to send or to report."""
+        """Return when the next frame or report is due."""
         send_at = math.inf if self.is_gone else self.schedule.due_at
         settled_at = self.conflict.settled_at if self.rival else math.inf
         return min(send_at, settled_at, self.tell_gone_at)
@@ -128,7 +128,7 @@ class ArpAnnouncer:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Do nothing: neighbours remember what they were told; see `kubevip.abc.SupportsHandover`."""
+        """Do nothing: neighbours remember the announcements; see `kubevip.abc.SupportsHandover`."""
         yield Handover
 
     def close(self) -> None:
@@ -138,7 +138,7 @@ class ArpAnnouncer:
             segment.close()
 
     async def run(self) -> None:
-        """Repeat announcements, and report what has become of conflicts, until cancelled."""
+        """Repeat announcements, and report the ends of conflicts, until cancelled."""
         while True:
             with move_on_at(self._timetable.next_at):
                 await self._changed.wait()
@@ -253,7 +253,7 @@ class ArpAnnouncer:
         return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
     def _look_at(self, announced: _Announced) -> None:
-        """Have `run` see at once what there is to do about an address."""
+        """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
         self._changed.set()
 
@@ -310,7 +310,7 @@ class ArpAnnouncer:
         return segment
 
     def _heard(self, claim: Claim) -> None:
-        """Take note of another machine that claims a held address (RFC 5227 2.4), or asks for it."""
+        """Handle a frame of another machine that claims a held address (RFC 5227 2.4), or asks for it."""
         announced = self._announced.get(claim.address)
         if announced is None or announced.tenure.remaining_seconds <= 0:
             return
@@ -338,7 +338,7 @@ class ArpAnnouncer:
         self._look_at(announced)
 
     def _name_rival(self, announced: _Announced, claim: Claim) -> str:
-        """Say who else claims an address, and what to do where that is known."""
+        """Describe the machine that claims an address too, with a remedy where one is known."""
         who = show(claim.hardware_address)
         if own := self._devices.with_hardware_address(claim.hardware_address):
             return (
@@ -350,7 +350,7 @@ class ArpAnnouncer:
         return f"{who} claims it too"
 
     def _see(self, event: AddressEvent | LinkEvent | None) -> None:
-        """Announce again what came back: a link, an address; or what has another hardware address now."""
+        """Announce again after a link or an address came back, or a hardware address changed."""
         if isinstance(event, AddressEvent):
             announced = self._announced.get(event.address)
             if announced is not None and event.ifindex == announced.segment.device.index:

@@ -50,7 +50,7 @@ class Bursts:
         """Tenures that were given away: their frames would draw clients away from the next holder."""
 
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
-        """Announce addresses; return the names of those that failed. Of many, `run` sends the second frames."""
+        """Announce addresses; return the names of the failed ones. Of many, `run` sends the second frames."""
         refused = await _send(burst, 0, self.silenced)
         if len(burst) <= PER_TURN:
             return refused | await _send(burst, 1, self.silenced)

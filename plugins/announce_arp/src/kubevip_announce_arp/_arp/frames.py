@@ -115,7 +115,7 @@ def _marks(data: bytes) -> tuple[bytes, ...]:
 
 
 def _option(packet: bytes, wanted: int) -> bytes:
-    """Return what an option holds; b"" when there is none (RFC 4861 4.6: lengths in units of 8)."""
+    """Return the content of an option; b"" when there is none (RFC 4861 4.6: lengths in units of 8)."""
     offset = 64
     while offset + 8 <= len(packet):
         kind, length = packet[offset], packet[offset + 1] * 8
@@ -171,7 +171,7 @@ def question(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mar
 
 
 def _arp(operation: int, hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:
-    """Write an ARP packet to everybody (RFC 826)."""
+    """Write a broadcast ARP packet (RFC 826)."""
     head = _BROADCAST + hardware + struct.pack("!H", ETHERTYPE_ARP) + _ARP_FIXED + struct.pack("!H", operation)
     return head + hardware + sender + target_hardware + target
 

@@ -1,4 +1,4 @@
-"""How nodes know each other's announcements: a holder marks them, and those who stand by tell whose they are.
+"""Marks in announcements: a holder adds them, and nodes on standby recognize their own cluster by them.
 
 The names of a group and an instance are no proof that it is the same cluster: two that were set up alike have the same.
 So a holder also sends a mark of its own, made of what its election alone knows (`kubevip.abc.SupportsMarks`).
@@ -27,19 +27,19 @@ class Sender(enum.Enum):
 
 
 class Marks:
-    """The marks of one node and of those that elect together with it."""
+    """The marks of one node and of the other nodes of its election."""
 
     def __init__(self, host: Host) -> None:
         self._instance, self._members = host.instance, host.marks
 
     def own(self, group: str) -> tuple[bytes, ...]:
-        """Return what this node marks an announcement with: the group, then, if its election knows it, itself."""
+        """Return the marks for this node's announcements: the group's, then its own if its election knows it."""
         members = self._members(group)
         group_mark = mark_of(self._instance, group)
         return (group_mark, mark_of(self._instance, group, members[0])) if members else (group_mark,)
 
     def sender(self, group: str, marks: Collection[bytes]) -> Sender:
-        """Tell from the marks of an announcement who sent it, as far as `group` is concerned."""
+        """Return the sender of an announcement by its marks, as far as `group` is concerned."""
         if any(mark_of(self._instance, group, member) in marks for member in self._members(group)):
             return Sender.MEMBER
         return Sender.UNKNOWN if tuple(marks) == (mark_of(self._instance, group),) else Sender.STRANGER

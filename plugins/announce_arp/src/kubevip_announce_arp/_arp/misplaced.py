@@ -1,4 +1,4 @@
-"""Tells when an address is on a device that has no subnet for it: it is found there, and answers leave elsewhere."""
+"""Warns of an address on a device without a subnet for it: packets arrive there, and answers leave elsewhere."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ if TYPE_CHECKING:
 
 
 def misplaced(machine: Machine, vip: VirtualIP, device: str) -> str:
-    """Say what goes wrong with an address on a device that has no subnet for it; "" where all is well.
+    """Describe the fault of an address on a device that has no subnet for it; "" where all is well.
 
     An address that was written with its subnet brings a route along, which gives way to those of the machine itself.
     """

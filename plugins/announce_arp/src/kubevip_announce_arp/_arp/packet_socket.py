@@ -71,7 +71,7 @@ def _guard(ethertype: int) -> list[Instruction]:
 def open_packet_socket(
     device: str, ethertype: int, addresses: Collection[IPAddress], *, with_marked: bool = False
 ) -> socket.socket:
-    """Open a non-blocking socket on `device` that sends any frame and receives those that may claim `addresses`.
+    """Open a non-blocking socket on `device` that sends any frame, and receives the claims of `addresses`.
 
     It does not receive the frames of this machine. `with_marked` is that of `claims_filter`.
 

@@ -19,7 +19,7 @@ class AnnouncementSchedule:
         self.due_at = now
 
     def sent(self, now: float) -> None:
-        """Take note that it was announced; sets when it is due again."""
+        """Note that the address was announced, and set when it is due again."""
         self._sent, self._sent_at = self._sent + 1, now
         if self._sent < self._count:
             self.due_at = now + self._interval
@@ -27,7 +27,7 @@ class AnnouncementSchedule:
             self.due_at = now + self._refresh if self._refresh else math.inf
 
     def hasten(self, now: float) -> None:
-        """Make it due now, because a node asks for it; not within ANSWER_INTERVAL of the last time."""
+        """Make the announcement due now, because a node asks; not within ANSWER_INTERVAL of the last one."""
         self.due_at = min(self.due_at, max(now, self._sent_at + self.ANSWER_INTERVAL))
 
     def restart(self, now: float) -> None:
@@ -63,7 +63,7 @@ class ConflictPolicy:
         self._defended_at = self._told_at = self._seen_at = -math.inf
 
     def saw(self, now: float) -> tuple[bool, bool]:
-        """Take note of a foreign claim; return whether to tell people, and whether to announce the address again."""
+        """Note a foreign claim; return whether to log it, and whether to announce the address again."""
         self._seen_at = now
         tell = now - self._told_at >= self.DEFEND_INTERVAL
         if tell:

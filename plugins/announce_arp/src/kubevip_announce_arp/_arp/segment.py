@@ -97,7 +97,7 @@ class Segment:
             self._let_go.append(self._keep_open(opened.fileno()))
 
     def close(self) -> None:
-        """Have `run` end, and close the sockets."""
+        """End `run`, and close the sockets."""
         self._scope.cancel()
 
     def watch(self, *addresses: IPAddress) -> None:
@@ -121,7 +121,7 @@ class Segment:
             _logger.debug("device=%s: the filter cannot be changed: %s", self.device.name, error)
 
     def _count(self, addresses: Iterable[IPAddress], step: int) -> set[int]:
-        """Count one watcher more or less for each address; return the ethertypes of those that came or went."""
+        """Count one watcher more or less for each address; return the ethertypes of the addresses that came or went."""
         changed: set[int] = set()
         for address in addresses:
             watched = self._watched[ethertype := ethertype_of(address)]
@@ -212,7 +212,7 @@ class Segment:
         return _READS
 
     def _filter(self, ethertype: int) -> None:
-        """Have the kernel pass claims of the watched addresses.
+        """Set the kernel's filter to pass the claims of the watched addresses.
 
         It compiles each new filter, which takes time. So nothing is compiled in a takeover, nor for each of many
         addresses that come or go: meanwhile the kernel passes all claims, and this class ignores the others.
@@ -266,7 +266,7 @@ class Segments(Mapping[int, Segment]):
         return len(self._segments)
 
     def opened(self, device: Device) -> Segment:
-        """Return the segment that a device leads to, opened; those that a device of its name led to before are closed.
+        """Return the opened segment of a device; close the segments of earlier devices with its name.
 
         :raises OSError: when the device is gone, or raw sockets are not permitted.
         """

@@ -1,4 +1,4 @@
-"""When each of many things is due: a heap that forgives changes of mind. Pure."""
+"""The due times of many items: a heap whose entries can be replaced. Pure."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ T = TypeVar("T")
 
 
 class Timetable(Generic[T]):
-    """Keeps one time for each thing; a thing is compared by identity, or by what its class says."""
+    """Keeps one due time for each item; items are hashable."""
 
     def __init__(self) -> None:
         self._entries: list[tuple[float, int, T]] = []
@@ -19,7 +19,7 @@ class Timetable(Generic[T]):
         self._numbers = count()
 
     def set(self, thing: T, due_at: float) -> None:
-        """Have `thing` due at `due_at`, instead of any time before; never, if that is infinite."""
+        """Make `item` due at `due_at`, in the place of any earlier time; never, if that is infinite."""
         if due_at == math.inf:
             self._due_at.pop(thing, None)
             return
@@ -27,18 +27,18 @@ class Timetable(Generic[T]):
         heapq.heappush(self._entries, (*entry, thing))
 
     def remove(self, thing: T) -> None:
-        """Forget `thing`."""
+        """Forget `item`."""
         self._due_at.pop(thing, None)
 
     @property
     def next_at(self) -> float:
-        """When the next thing is due; infinite for never."""
+        """When the next item is due; infinite for never."""
         while self._entries and self._due_at.get(self._entries[0][2]) != self._entries[0][:2]:
             heapq.heappop(self._entries)
         return self._entries[0][0] if self._entries else math.inf
 
     def take_due(self, now: float) -> list[T]:
-        """Remove and return what is due, in order."""
+        """Remove and return the due items, in order."""
         due: list[T] = []
         while self.next_at <= now:
             due.append(heapq.heappop(self._entries)[2])

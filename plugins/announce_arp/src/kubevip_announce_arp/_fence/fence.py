@@ -40,7 +40,7 @@ _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
 
 
 class FenceError(Exception):
-    """The kernel does not do what a fence needs."""
+    """The kernel lacks a behaviour that the fence needs."""
 
 
 class Fence:
@@ -76,7 +76,7 @@ class Fence:
             self._group_of = dict.fromkeys(self._parked, self._groups[_LEFT])
 
     def describe(self) -> dict[str, object]:
-        """Return what `adopt` needs to go on with the tables, JSON-compatible."""
+        """Return the state that `adopt` needs to go on with the tables, JSON-compatible."""
         groups = {
             name: {**asdict(group), "addresses": [it.hex() for it in group.addresses], "dirty": [*group.dirty]}
             for name, group in self._groups.items()
@@ -224,7 +224,7 @@ class Fence:
         self._unclosed = ()
 
     def members(self, addresses: Collection[bytes]) -> list[tuple[str, bytes]]:
-        """Return those of these addresses that are fenced, each with its group."""
+        """Return the fenced ones among these addresses, each with its group."""
         wanted = {*addresses}
         return [(name, packed) for name, group in self._groups.items() for packed in group.addresses & wanted]
 
@@ -259,7 +259,7 @@ class Fence:
         return self._keys.renew(until, longest_seconds)
 
     def close(self, names: Iterable[str]) -> None:
-        """Let nothing through for these groups any more, whatever opened them.
+        """Let no packet through for these groups any more, whichever key or gate opened them.
 
         :raises OSError: when the kernel refuses. Then nothing is opened or renewed until these groups are closed.
         """
@@ -271,7 +271,7 @@ class Fence:
         self._unclosed = ()
 
     def check(self) -> None:
-        """Put the tables back, closed, if somebody removed or emptied them. Cheap otherwise.
+        """Put the tables back, closed, if another program removed or emptied them. Cheap otherwise.
 
         :raises OSError: when the kernel refuses.
         """
@@ -337,7 +337,7 @@ class Fence:
         return changes
 
     def _set_gates(self, gates: Mapping[str, int | None]) -> None:
-        """Have gates open these groups, or none (None); also in new tables if the old ones are gone.
+        """Assign these groups to gates, or to none (None); also in new tables if the old ones are gone.
 
         After an error a group counts as tied to the gate that it had or was to get, so that `close` unties it.
         """
@@ -359,7 +359,7 @@ class Fence:
             raise
 
     def _give_chains(self, names: Iterable[str]) -> None:
-        """Give chains of their own, closed, to those of these groups that have none."""
+        """Give closed chains to the groups among these that have none."""
         lacking = {name: group for name in names if (group := self._groups.get(name)) and not group.has_chains}
         self.close(lacking)
         changes: list[Change] = []

@@ -145,7 +145,7 @@ class Keys:
         return True
 
     def _keep_open(self, group: FencedGroup, until: float, longest_seconds: float) -> bool:
-        """Take both steps of a renewal for one open group or gate: all that a heartbeat needs at rest.
+        """Take both steps of a renewal for one open group or gate: the whole work of a heartbeat at rest.
 
         Return False at the first surprise; `renew` then goes on from what is noted in `group`.
         """

@@ -168,7 +168,7 @@ def map_of(key: bytes) -> str:
 
 
 def base_rules(family: int) -> dict[str, int]:
-    """Return how many rules each base chain has: how a table that somebody emptied is told from a whole one."""
+    """Return the number of rules in each base chain, which distinguishes an emptied table from a whole one."""
     return {name: len(rules) for name, _, rules in _BASE_CHAINS[family]}
 
 
@@ -181,7 +181,7 @@ class FenceTables:
         self._steps: dict[tuple[tuple[object, ...], tuple[object, ...]], Transaction] = {}
 
     def install(self) -> list[Change]:
-        """Replace what there is by empty tables, in one transaction: never a moment without a fence."""
+        """Replace the tables by empty ones, in one transaction: never a moment without a fence."""
         changes = self.remove()
         for family in FAMILIES:
             changes.append(Change(family, nft.NEWTABLE, nft.CREATE, self._table))
@@ -242,7 +242,7 @@ class FenceTables:
         return self._members(nft.NEWSETELEM, _ANSWERS, members)
 
     def unsilence(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Take back what `silence` did; refused (ENOENT) when that was not done."""
+        """Undo `silence`; refused (ENOENT) when that was not done."""
         return self._members(nft.DELSETELEM, _ANSWERS, members)
 
     def stop_packets(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
@@ -250,7 +250,7 @@ class FenceTables:
         return self._members(nft.NEWSETELEM, _PACKETS, members)
 
     def let_packets_pass(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Take back what `stop_packets` did; refused (ENOENT) when that was not done."""
+        """Undo `stop_packets`; refused (ENOENT) when that was not done."""
         return self._members(nft.DELSETELEM, _PACKETS, members)
 
     def redirect(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes]) -> list[Change]:
@@ -304,7 +304,7 @@ class FenceTables:
         return transaction
 
     def close(self, groups: Iterable[int]) -> list[Change]:
-        """Make no key of these groups count, whatever did."""
+        """Make no key of these groups count any more."""
         keys = [(group, slot) for group in groups for slot in (0, 1)]
         return self._keys(nft.NEWSETELEM, "active", keys) + self._keys(nft.DELSETELEM, "active", keys)
 
@@ -390,6 +390,6 @@ def _timed(key: Key, lifetime_ms: int) -> bytes:
 
 
 def _chunks(elements: list[bytes]) -> Iterator[list[bytes]]:
-    """Divide what does not fit an attribute, which holds 64 KB."""
+    """Divide the elements that do not fit an attribute, which holds 64 KB."""
     for start in range(0, len(elements), _CHUNK):
         yield elements[start : start + _CHUNK]

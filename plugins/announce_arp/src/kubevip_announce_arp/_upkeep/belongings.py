@@ -49,7 +49,7 @@ class Belongings:
         return not entry.is_permanent and (text, entry.ifindex) in self._places
 
     async def run(self) -> None:
-        """Write what `record` asks for, until cancelled."""
+        """Write the records that `record` asks for, until cancelled."""
         await self._recording.run()
 
     async def record(self, place: Place) -> None:
@@ -75,7 +75,7 @@ class Belongings:
         return None
 
     def add(self, places: Iterable[Place]) -> frozenset[Ownership] | None:
-        """Take note of what is to be put up, in the will; return what has to be recorded before, None for nothing."""
+        """Add places to the will; return the ownerships to record before they are put up, None if all are recorded."""
         devices = {place.key: place.device for place in places}
         self._places.update(devices)
         self._leave_will(dict(devices.keys()))
@@ -87,7 +87,7 @@ class Belongings:
         return self._recorded
 
     def remove(self, lowered: Iterable[IPAddress], held: Collection[IPAddress]) -> None:
-        """Take what the kernel took off out of the will, but for what is held again."""
+        """Take the lowered addresses out of the will, but not the ones that are held again."""
         gone = {str(address): None for address in lowered if address not in held}
         self._leave_will(gone)
 

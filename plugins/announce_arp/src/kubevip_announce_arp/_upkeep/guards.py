@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class Guards:
-    """Collects what to fence and what no more, for the next turn of the work.
+    """Collects the addresses to add to the fence and to remove from it, for the next turn of the work.
 
     :param wake: called when there is something.
     """
@@ -38,7 +38,7 @@ class Guards:
 
     @contextmanager
     def guarding(self, guarded: Guarded) -> Generator[Event]:
-        """Have an address fenced while the body runs; yields what is set when the kernel was told."""
+        """Keep an address fenced while the body runs; yields an event that is set when the kernel has it."""
         told = Event()
         self._wanted[guarded] += 1  # more than one while a virtual IP is replaced
         self._adding.append((guarded, told))
@@ -58,12 +58,12 @@ class Guards:
         self._wake()
 
     def take_parked(self) -> dict[bytes, bool]:
-        """Return what `park` said since the last time."""
+        """Return the changes that `park` got since the last time."""
         parked, self._parked = self._parked, {}
         return parked
 
     def next_changes(self, most: int | None = None) -> tuple[tuple[Guarded, ...], tuple[Guarded, ...]]:
-        """Return what to fence, `most` at most, and what no more; it is in hand until `done`."""
+        """Return the addresses to fence, `most` at most, and the addresses to unfence; call `done` afterwards."""
         adding = self._adding[:most]
         del self._adding[:most]
         if self._adding:
@@ -76,13 +76,13 @@ class Guards:
         )
 
     def done(self) -> None:
-        """Tell those who wait for what was in hand."""
+        """Wake the tasks whose addresses were sent to the fence."""
         for _, told in self._in_hand:
             told.set()
         self._in_hand.clear()
 
     def stop(self) -> None:
-        """Tell everybody: nothing is carried out any more."""
+        """Wake all waiting tasks: no more work is carried out."""
         self._in_hand += self._adding
         self._adding = []
         self.done()
@@ -97,7 +97,7 @@ def name_groups(names: Collection[str]) -> str:
 
 
 class FenceState:
-    """Takes in what became of each turn of the work.
+    """The state of the fence, as the outcome of each turn of the work shows it.
 
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
@@ -117,7 +117,7 @@ class FenceState:
         return f"unfenced: {self.problem}" if self.problem else "nft"
 
     def note_outcome(self, outcome: Outcome, *, was_checked: bool) -> None:
-        """Take note of what became of it. Somebody looked at the tables if it `was_checked`."""
+        """Log and keep the fence's faults in an outcome. The work looked at the tables if it `was_checked`."""
         if outcome.lapsed:
             has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # its name would tell people nothing
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"

@@ -66,7 +66,7 @@ class Held:
         _logger.warning("renamed vip=%s device=%s: %s", vip.name, before, self.advice)
 
     def report_health(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
-        """Report how it does, if that changed; nothing before it is entered.
+        """Report the address's health if it changed, once `announce` is entered.
 
         :param is_shut: whether the fence keeps it silent.
         """
@@ -93,7 +93,7 @@ UP_DELAY_SECONDS = 1.0
 
 
 class CarrierFilter:
-    """Follows the trouble of one link ("" = it works) and says what of it counts.
+    """Follows the trouble of one link ("" = it works), and filters short flaps out.
 
     Trouble counts when it has lasted `down_seconds`, its end when that has lasted `up_seconds`.
     """
@@ -107,7 +107,7 @@ class CarrierFilter:
         """When `step` is to be called again although nothing was seen."""
 
     def step(self, now: float, trouble: str) -> str:
-        """Take note of the trouble of now, and return what counts."""
+        """Note the link's current trouble, and return the trouble that counts."""
         if trouble != self._seen:
             was_bad, self._seen = bool(self._seen), trouble
             if bool(trouble) == bool(self.told):

@@ -52,7 +52,7 @@ class Place:
         object.__setattr__(self, "guarded", (self.group, key_of(self.address)))
 
     def describe(self) -> dict[str, object]:
-        """Return it in the form that `described` reads, JSON-compatible."""
+        """Return the place in the form that `described` reads, JSON-compatible."""
         subnet = None if self.subnet is None else str(self.subnet)
         return {**asdict(self, filter=lambda it, _: it.init), "address": str(self.address), "subnet": subnet}
 
@@ -146,7 +146,7 @@ class Kernel:
         self._next_check = 0.0  # of the fence, by time.monotonic()
 
     def carry_out(self, work: Work) -> Outcome:
-        """Carry out `work`; never raises for what the kernel refuses."""
+        """Carry out `work`; a refusal of the kernel is in the outcome, and never raised."""
         failed: dict[IPAddress, str] = {}
         fence_errors: list[str] = []
         fence, installs, restores = self._fence, 0, 0
@@ -187,7 +187,7 @@ class Kernel:
         )
 
     def prepare(self, address: IPAddress, device: Device) -> None:
-        """Have the messages ready that a takeover of the address needs. May be called from any thread."""
+        """Build the messages that a takeover of the address needs. May be called from any thread."""
         encode_ahead(address, device.index, device.name, self._lifetime)
 
     def renew(self, until: Mapping[str, float]) -> Outcome | None:
@@ -215,7 +215,7 @@ class Kernel:
         return Outcome(opened=renewal.opened, lapsed=renewal.lapsed, was_removed=fence.restores != restores)
 
     def hand_over(self, until: Mapping[str, float], seconds: float) -> Mapping[str, object] | str:
-        """Let what is open pass, and addresses live, for `seconds` without this process.
+        """Keep the open groups open, and the addresses alive, for `seconds` without this process.
 
         Returns what the next process needs to know, or why it cannot be done. `until` says for how long each may.
         """
@@ -239,11 +239,11 @@ class Kernel:
         return {key: [place.describe() for place in places], "fence": described}
 
     def adopt(self, places: Iterable[Place]) -> None:
-        """Take addresses for those of this process that the one before it put up."""
+        """Treat the addresses that the previous process put up as this process's own."""
         self._known |= {place.key: place for place in places}
 
     def clear(self) -> list[str]:
-        """Take everything off that this process put up, and remove the fence; return what went wrong."""
+        """Take this process's addresses off, and remove the fence; return the failures."""
         places = list(self._known.values())
         errors = self._addresses.delete(places)
         problems = [
@@ -297,7 +297,7 @@ class Kernel:
         self._discard(fence, [guarded for guarded in unwanted if guarded not in up])
 
     def _discard(self, fence: Fence, members: Iterable[Guarded]) -> None:
-        """Take addresses out of the fence that nobody needs there: this node does not stand by, and nobody has them."""
+        """Take addresses out of the fence that are neither on standby here nor on a device."""
         fence.discard(member for member in members if member not in self._guarded and member[1] not in self._parked)
 
     def _open(self, fence: Fence, work: Work, installs: int) -> tuple[frozenset[str], frozenset[str]]:
@@ -346,7 +346,7 @@ class Kernel:
         return failed
 
     def _lead(self, places: Iterable[Place], seconds: int) -> None:
-        """Lead the subnets of addresses that are up to their devices, those of IPv6 for so many seconds."""
+        """Add routes for the subnets of raised addresses; those of IPv6 last for so many seconds."""
         led = [place for place in places if place.subnet is not None]
         for place, error in zip(led, self._addresses.lead(led, seconds) if led else (), strict=True):
             if error:
@@ -391,7 +391,7 @@ class Kernel:
         opened: frozenset[str] | None,
         failed: dict[IPAddress, str],
     ) -> Iterator[list[Place]]:
-        """Yield what may be put up or renewed, as many at once as one send takes; note in `failed` what may not.
+        """Yield the places that may be put up or renewed, one send at a time; note the others in `failed`.
 
         The clock is read for each send: the process may have been frozen since the one before.
 

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class KernelThread:
-    """Has the kernel's work carried out, one after the other, while `run` runs. Event-loop thread only.
+    """Carries out the kernel's work in one thread, in order, while `run` runs. Event-loop thread only.
 
     :param failed: told, in the event-loop thread, when renewing was not the whole of it.
     """
@@ -33,11 +33,11 @@ class KernelThread:
         self._is_asked = False  # whether a renewal is in the queue, that will find the newest of everything
 
     def carry_out(self, work: Work, done: Callable[[Outcome], None]) -> None:
-        """Have `work` carried out, after what was handed over before; `done` is called in the event-loop thread."""
+        """Queue `work` behind all earlier work; `done` is called in the event-loop thread."""
         self._queue.put(lambda: from_thread.run_sync(done, self._kernel.carry_out(work)))
 
     def hand_over(self, seconds: float, done: Callable[[Mapping[str, object] | str], None]) -> Callable[[], None]:
-        """Have everything that is open stay so for `seconds`, and renew nothing any more; return how to end that.
+        """Keep the open groups open for `seconds`, and stop renewing; return how to renew again.
 
         :param done: gets what the next process needs to know, or why it cannot be done.
         """
@@ -47,7 +47,7 @@ class KernelThread:
         return lambda: self.set_renewing(renewing)
 
     def set_renewing(self, until: Mapping[str, Callable[[], float]]) -> None:
-        """Say what `renew` renews: groups that are open, each with what tells until when, by time.monotonic().
+        """Set the open groups that `renew` renews, each with a function that returns its end by time.monotonic().
 
         That is called in the other thread, at the last moment.
         """
@@ -63,7 +63,7 @@ class KernelThread:
         return group in self._renewing
 
     def renew(self) -> None:
-        """Have the fence renewed for all groups that are open; however often that is said, until it is done."""
+        """Queue one renewal of the fence for all open groups, unless one is queued already."""
         if not self._is_asked:
             self._is_asked = True
             self._queue.put("renew")

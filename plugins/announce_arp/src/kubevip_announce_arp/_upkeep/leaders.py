@@ -44,13 +44,13 @@ class Opener:
     is_due: bool = False
 
     def valid_until(self, limit: float = math.inf) -> float:
-        """Return until when it may be open, by time.monotonic(). May be called from any thread."""
+        """Return until when the key may be open, by time.monotonic(). May be called from any thread."""
         return min(self.lasts_until(), self.limit, limit)
 
 
 @define(eq=False)
 class Leader:
-    """A tenure that virtual IPs hang on: how many, what opens the fence for it, and how to stop following it."""
+    """A group that is held here: its tenure, its number of addresses, its key in the fence."""
 
     tenure: Tenure
     opener: Opener
@@ -122,7 +122,7 @@ class Leaders:
                 self._rouse((tenure.group,))
 
     def lower(self, tenure: Tenure) -> None:
-        """Have the group closed, unless other addresses need it open: one of them is to be taken off."""
+        """Close the group with the next turn, unless other addresses need it open: one address is to be taken off."""
         leader = self._of(tenure)
         if tenure.group in self.inherited:
             self.inherited.discard(tenure.group)
@@ -133,7 +133,7 @@ class Leaders:
                 leader.opener.open_until = -math.inf
 
     def plan(self, now: float, wanted: Collection[str], named: Iterable[str] = ()) -> Turn:
-        """Return what is to be done.
+        """Return the renewals and closings that are due.
 
         :param wanted: groups to renew in any case, if they are led.
         :param named: groups that the turn names even if they rest.
@@ -197,7 +197,7 @@ class Leaders:
         ]
 
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
-        """Take note of what became of openers that were `asked` for, or that `opened` unasked.
+        """Note which of the keys that were `asked` for are `opened`, and which opened unasked.
 
         From now on the thread alone renews the open ones, `until` when; shut ones come with the next turn.
         """
@@ -226,7 +226,7 @@ class Leaders:
         return leader is not None and leader.opener.is_shut and leader.users > 0 and leader.tenure.remaining_seconds > 0
 
     def reopen(self, still_open: Collection[str]) -> None:
-        """Have everything renewed with the next turn: some groups are closed, or all are."""
+        """Renew all keys with the next turn: some groups are closed, or all are."""
         for name, opener in self._openers().items():
             opener.is_due = True
             if name not in still_open:
@@ -249,7 +249,7 @@ class Leaders:
         return gates | {leader.opener.name: leader.opener for leader in self._awake.values()}
 
     def _rouse(self, groups: Iterable[str]) -> None:
-        """Have plans look at these groups again."""
+        """Include these groups in plans again."""
         for name in groups:
             if name not in self._awake and (leader := self._leaders.get(name)) is not None:
                 self._awake[name] = leader
@@ -309,7 +309,7 @@ class Leaders:
         self._wake()
 
     def _end(self, group: str) -> None:
-        """Have a group closed that is given away; the thread renews nothing for its lease until that is planned.
+        """Queue the closing of a group that is given away; the thread stops renewing its lease until that is planned.
 
         The others stay open for as long as the lease was last renewed for, which is much longer.
         """

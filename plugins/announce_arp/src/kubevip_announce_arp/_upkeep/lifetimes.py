@@ -31,7 +31,7 @@ class Lifetimes:
         self._next_round = self.due_at = 0.0
 
     def take_due(self, now: float, held: Iterable[Held]) -> list[Held]:
-        """Return those of the held addresses that are to be renewed now."""
+        """Return the held addresses that are to be renewed now."""
         if now < self.due_at:
             return []
         if not self._round:
@@ -43,7 +43,7 @@ class Lifetimes:
         return [each for each in part if not each.problem]
 
     def _choose(self, up: list[Held], now: float) -> list[Held]:
-        """Return those that end first, and all that might not live to see another round."""
+        """Return the addresses that end first, and every address that might not live to see another round."""
         if self._ends_at is None:
             return up
         ends, soon = {each: self._ends_at(each) for each in up}, now + 2 * self._renew_seconds

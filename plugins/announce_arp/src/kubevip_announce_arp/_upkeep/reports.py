@@ -1,4 +1,4 @@
-"""Tells the core how held addresses do when that changes for all of them: of thousands, some in each turn."""
+"""Reports the health of the held addresses when it changes for all: of thousands, some in each turn."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ PASSING_SECONDS = 0.5
 
 
 class Troubles(NamedTuple):
-    """What concerns many addresses: the trouble of each link by its index, that of the fence, and the shut groups."""
+    """The faults that concern many addresses: each link's by its index, the fence's, and the shut groups."""
 
     links: dict[int, str]
     fence: str
@@ -49,7 +49,7 @@ class Reports:
             self._is_urgent.set()
 
     async def run(self) -> None:
-        """Report those that wait, until cancelled."""
+        """Report the waiting addresses, until cancelled."""
         while True:
             await self._has_any.wait()
             with move_on_after(PASSING_SECONDS):

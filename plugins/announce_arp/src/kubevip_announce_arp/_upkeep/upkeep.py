@@ -40,7 +40,7 @@ _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
 
 
 class Upkeep:
-    """Has done in the kernel, by one thread, what is asked for: `putting` and `lowering`, then `work`.
+    """Queues address changes for the kernel thread: `putting` and `lowering`, then `work`.
 
     :param kernel: its fence is the one that `fence` speaks of.
     :param table: the name of the fence's tables; "" without a fence.
@@ -86,7 +86,7 @@ class Upkeep:
         return self._kernel.lives_until(held.place) - self.offset
 
     async def run(self) -> None:
-        """Have done in the kernel what is asked for, and repair it, until cancelled."""
+        """Carry out the requested changes in the kernel, and repair them, until cancelled."""
         stop_listening = self._devices.listen(self._see)
         try:
             async with create_task_group() as tg:
@@ -114,7 +114,7 @@ class Upkeep:
 
     @asynccontextmanager
     async def standing_still(self, seconds: float) -> AsyncGenerator[Mapping[str, object]]:
-        """Have everything stay as it is for `seconds` without this process, while the body runs.
+        """Keep addresses and fence as they are for `seconds` without this process, while the body runs.
 
         Yields what the next process needs to know.
 
@@ -143,14 +143,14 @@ class Upkeep:
         self.leaders.inherited.update(place.group for place in places)
 
     def take_off(self, places: Collection[Place]) -> None:
-        """Take off those of the adopted addresses that nobody holds here."""
+        """Take off the adopted addresses that are not held here."""
         unused = tuple(place for place in places if place.address not in self.held)
         if unused and not self.is_over:
             addresses = [place.address for place in unused]
             self._thread.carry_out(Work(lower=unused), lambda outcome: self.belongings.remove(addresses, self.held))
 
     async def _guard(self) -> None:
-        """Have fenced what is to be, some at a time: at the start thousands come one after the other."""
+        """Collect new addresses for the fence: at the start thousands come one after the other."""
         while True:
             await self._guarding.wait()
             self._guarding = Event()
@@ -158,7 +158,7 @@ class Upkeep:
             self._wake.set()
 
     async def _check(self) -> None:
-        """Now and then try again what failed, and do what is due.
+        """Retry failed work, and do the due work, now and then.
 
         If there is nothing of that, the thread alone looks whether the fence is there.
         """
@@ -172,7 +172,7 @@ class Upkeep:
                 self._thread.renew()
 
     async def have_done(self) -> None:
-        """Return when everything that is asked for now was tried."""
+        """Return when all changes that are requested now were tried."""
         if self.is_over:
             return
         done = Event()
@@ -187,7 +187,7 @@ class Upkeep:
         await self.have_done()
 
     def hold(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Place | None = None) -> Held:
-        """Add an address to those that are to be up from now on.
+        """Add an address to the held ones.
 
         :param place: made ahead of the takeover; used if it is still right.
         """
@@ -209,7 +209,7 @@ class Upkeep:
         return vip.subnet
 
     def let_go(self, held: Held) -> None:
-        """Take an address out of those that are to be up, once."""
+        """Remove an address from the held ones, once."""
         if held.is_leaving:
             return
         held.is_leaving = True
@@ -219,7 +219,7 @@ class Upkeep:
             del self.held[held.vip.address]
 
     def lower_unclaimed(self, held: Held) -> None:
-        """Take an address off that was raised with others, and that nobody came to announce."""
+        """Take an address off that a batch raised, and for which `announce` was not entered."""
         self.unclaimed.pop(held, None)
         self.let_go(held)
         self.lowering[held] = None
@@ -244,7 +244,7 @@ class Upkeep:
         )
 
     def work(self) -> None:
-        """Hand over what there is to do, unless the thread is at work: then it comes after that."""
+        """Hand the pending changes to the thread; while the thread is at work, they come afterwards."""
         if self._is_working:
             return
         now = current_time()
@@ -284,7 +284,7 @@ class Upkeep:
         self._thread.carry_out(work, done)
 
     def _next_to_lower(self) -> list[Held]:
-        """Take out of `lowering` what is to be taken off now: all, unless the fence keeps the rest silent."""
+        """Take the next addresses out of `lowering`: all, unless the fence keeps the rest silent."""
         waiting, self.lowering, lowering = self.lowering, {}, list[Held]()
         for held in waiting:
             if len(lowering) >= PER_TURN and not (held.is_lowering or self.fence.problem):
@@ -387,12 +387,12 @@ class Upkeep:
         return self.held.get(held.vip.address) is held
 
     def _due_at(self) -> float:
-        """Return when there is something to do although nothing was asked for."""
+        """Return when the next renewal of lifetimes, or the next report of a link, is due."""
         refresh = self._lifetimes.due_at if self.held else math.inf
         return min(refresh, *(carrier.due_at for carrier in self.carriers.values()), math.inf)
 
     def _see(self, event: AddressEvent | LinkEvent | None) -> None:
-        """Take note of what happened to addresses and devices."""
+        """Check the held addresses after an event of the kernel about an address or a device."""
         if isinstance(event, AddressEvent):
             held = self.held.get(event.address)
             is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
@@ -423,7 +423,7 @@ class Upkeep:
             self._miss(held, "it is gone from its device")
 
     def _miss(self, held: Held, why: str) -> None:
-        """Put it back at once. Only if that fails is it a problem of this node's, which others may do better."""
+        """Put a missing address back at once. Only a failure of that makes this node less fit."""
         if held.put_in_reading == self._devices.readings:  # the news may be of the tenure before
             self.ask(self.putting, held)
             return

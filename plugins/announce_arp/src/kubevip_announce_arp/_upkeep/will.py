@@ -55,7 +55,7 @@ def withdraw(payload: bytes) -> Iterator[None]:
 
 
 def _close(table: str) -> bool:
-    """Close the fence; return False if somebody has removed it, or a part of it."""
+    """Close the fence; return False if another program has removed the fence, or a part of it."""
     netlink, is_whole = _open(nft.NETLINK_NETFILTER), True
     _left_open.append(netlink)
     for number, change in enumerate(FenceTables(table).close_all()):  # one by one: a table may have been removed

@@ -1,4 +1,4 @@
-"""Remembers what happened since this process started: takeovers, and open connections from time to time."""
+"""Remembers the takeovers since this process started, and samples of the open connections."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Takeover:
 
     @property
     def total_ms(self) -> float | None:
-        """How long nobody held the address; None where that is not known."""
+        """How long the address had no holder; None where that is not known."""
         return sum(self.outage_ms) if self.outage_ms else None
 
 
@@ -91,7 +91,7 @@ class Past:
 
 @define(eq=False)
 class History:
-    """Is told of events; its size has bounds whatever happens."""
+    """Receives events, and keeps a bounded history."""
 
     node: str
     began_at: float
@@ -100,7 +100,7 @@ class History:
     _led: dict[str, Led] = field(factory=dict[str, Led], init=False)
 
     def notify(self, event: Event, now: float) -> None:
-        """Take note of an event that happened at `now`."""
+        """Record an event that happened at `now`."""
         group = str(event.fields.get("group", ""))
         match event.name:
             case "leading":
@@ -113,7 +113,7 @@ class History:
                 pass
 
     def past(self) -> Past:
-        """Return what is remembered now."""
+        """Return the current history."""
         return Past(
             began_at=self.began_at,
             takeovers=tuple(self._takeovers),

@@ -1,4 +1,4 @@
-"""Everything that the page shows, as values: its tables, filtered, the troubled rows first, and bounded."""
+"""The content of the page, as values: its tables, filtered, the troubled rows first, and bounded."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ def overview(
     takeovers: Sequence[Takeover],
     wish: Wish,
 ) -> Overview:
-    """Put together what this node knows of the group, and what each node knows of itself.
+    """Combine this node's view of the group with each node's report on itself.
 
     :param led: each group's leader as this node saw it; `takeovers` are those that it saw, also of silent nodes.
     """
@@ -147,7 +147,7 @@ def overview(
 
 
 def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Problem, ...]:
-    """Return the problems of all nodes, each once and with those that tell it, the urgent ones first.
+    """Return the problems of all nodes, each once and with the nodes that report it, the urgent ones first.
 
     An address without a holder comes after the problems that may explain it.
     """
@@ -174,7 +174,7 @@ def _table(
     is_troubled: Callable[[T], bool],
     make: Callable[[T, int], T_co],
 ) -> Table[T_co]:
-    """Return the rows that are wanted, in their order, but those with trouble first.
+    """Return the rows that match the filter, in their order, but the troubled rows first.
 
     :param make: is called for these alone, with how many they are.
     """

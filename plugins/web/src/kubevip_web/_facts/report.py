@@ -1,4 +1,4 @@
-"""The facts that a node alone knows of itself, for its own page and those of the others.
+"""The facts that only a node itself knows, for its own page and the pages of the other nodes.
 
 Every node knows who holds which address. Since when and why, how the load balancers there do, and what went wrong,
 only the holder knows; so the pages ask each other, and each shows the whole group.
@@ -45,7 +45,7 @@ class Problem:
 
 @frozen(kw_only=True, eq=False)
 class Report:
-    """One node's report on itself; `vips` are the rows of those that it holds, `listeners` all of its own.
+    """One node's report on itself; `vips` are the rows of its held addresses, `listeners` all of its own.
 
     `connections` are the open ones of all its listeners from time to time, the newest last, and `samples` has those of
     each. `began_at` is the wall-clock time since when it remembers takeovers, `sampled_since` that of the first sample.
@@ -63,7 +63,7 @@ class Report:
 
 
 def report_of(status: Row, past: Past) -> Report:
-    """Return what this node says, from its JSON status and what it remembers."""
+    """Return this node's report, from its JSON status and its history."""
     node, listeners = text(status, "node"), rows(status, "listeners")
     series = past.connections.by_listener
     return Report(

@@ -72,7 +72,7 @@ class Server:
 
 @frozen(kw_only=True)
 class Balancer:
-    """A load balancer as it listens on a node; `servers` are those that are shown, the ones that are down first."""
+    """A load balancer as it listens on a node; `servers` are the shown backends, the down ones first."""
 
     node: str
     name: str
@@ -145,7 +145,7 @@ def member(election: Row, row: Row, node: str) -> Member:
 
 
 def balancer(node: str, listener: Row, samples: tuple[int, ...], fits: Callable[..., bool], most: int) -> Balancer:
-    """Read a listener of `node`, with at most so many of its backends, first those that are down."""
+    """Read a listener of `node`, with at most so many of its backends, the down ones first."""
     name, on = text(listener, "name"), text(listener, "on")
     servers = [
         Server(

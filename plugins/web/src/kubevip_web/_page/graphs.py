@@ -14,7 +14,7 @@ PHASES = ("detecting", "electing", "adding the address", "announcing it")
 
 
 def bars(heights: Sequence[int], titles: Sequence[str], label: str) -> Markup:
-    """Return one bar for each number; those of 0 are a line on the ground. A pointer shows the titles."""
+    """Return one bar for each number; a bar of 0 is a line on the ground. A pointer shows the titles."""
     highest = max(1, *heights)
     drawn = [
         element(

@@ -1,4 +1,4 @@
-"""Markup as text in which everything is escaped that is not markup itself."""
+"""Markup as text, in which all other text is escaped."""
 
 from __future__ import annotations
 

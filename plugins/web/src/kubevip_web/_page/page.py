@@ -69,7 +69,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
 
 
 def head(title: str, assets: Mapping[str, str], state: str, *more: Markup | None) -> Markup:
-    """Return what stands before the body; `state` chooses the colour of the icon."""
+    """Return the markup before the body; `state` chooses the colour of the icon."""
     return element(
         "head",
         element("meta", charset="utf-8"),
@@ -293,7 +293,7 @@ def sign_in_page(node: str, assets: Mapping[str, str], problem: str = "") -> str
 
 
 def message_page(node: str, assets: Mapping[str, str], title: str, text: str, *, to: str = "") -> str:
-    """Return a page that says one thing, or one that leads to another page at once."""
+    """Return a page with one message, or a page that leads to another at once."""
     link = element("a", title if to else "To the page", href=to or "/")
     said = element("div", element("h1", title), element("p", text), link, class_="sign-in")
     return _small_page(f"{title} · {node} · kubevip", assets, said, to=to)
@@ -308,5 +308,5 @@ def _small_page(title: str, assets: Mapping[str, str], content: Markup, *, to: s
 
 
 def _with_commands(said: str) -> Markup:
-    """Set what stands between backticks as code."""
+    """Set the text between backticks as code."""
     return join(*(element("code", it, class_="code") if at % 2 else it for at, it in enumerate(said.split("`"))))

@@ -179,7 +179,7 @@ def table(columns: Sequence[str], rows: Iterable[Callable[[Sequence[str]], Marku
 
 
 def _row(cells: Sequence[Content], *, is_bad: bool = False) -> Callable[[Sequence[str]], Markup]:
-    """Return what makes a row of a table with these columns."""
+    """Return a function that makes a row of a table with these columns."""
 
     def made(columns: Sequence[str]) -> Markup:
         first, *others = zip(columns, cells, strict=True)
@@ -224,7 +224,7 @@ def ago(at: float | None, now: float, *, is_older: bool = False, suffix: str = "
 
 
 def outage(parts: Sequence[float], total: float | None, longest: float) -> Markup | None:
-    """Return how long nobody held an address, with a bar of the phases of that."""
+    """Return how long an address had no holder, with a bar of the phases."""
     if total is None:
         return None
     return join(millis(total), element("span", phases(parts, longest), class_="phases") if parts else None)
