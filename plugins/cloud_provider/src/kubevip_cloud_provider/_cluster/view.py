@@ -41,7 +41,7 @@ SKIP_SECONDS = 300.0
 
 
 class View:
-    """Copies of the objects that the allocator needs. It is told when they are whole, and then each change.
+    """Copies of the objects that the allocator needs. It gets them when they are whole, and then each change.
 
     `changed` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces
     whose list of addresses may be out of date.
@@ -99,7 +99,7 @@ class View:
         for (_, name), addresses in self._nodes.objects.items():
             self._allocator.set_node(name, addresses)
         for at, key in enumerate(tuple(self._services.objects)):
-            if (claim := self._services.objects.get(key)) is not None:  # else it went in a pause, which was told
+            if (claim := self._services.objects.get(key)) is not None:  # else it went in a pause, which was reported
                 self._set_claim(key, claim)
             if at % SLICE == SLICE - 1:
                 await checkpoint()

@@ -1,7 +1,7 @@
 """Keeps a copy of a collection of objects, and says which request comes next. Sans-IO.
 
 List in pages, watch from the version of the list, follow bookmarks; when the server no longer has the version, list
-again and tell the difference ("Efficient detection of changes", Kubernetes API concepts).
+again and report the difference ("Efficient detection of changes", Kubernetes API concepts).
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Reflection(Generic[KeptT]):
         """Begin with a saved copy, as it was at `version`; return the changes from an empty copy."""
         assert not self.objects
         self.version, self.objects = version, dict(objects)
-        self._versions = dict.fromkeys(self.objects, "")  # a list, should one be needed, tells of all of them
+        self._versions = dict.fromkeys(self.objects, "")  # a list, should one be needed, reports all of them
         return [Change(kind=ChangeKind.ADDED, key=key, object=kept) for key, kept in self.objects.items()]
 
     def begin_list(self) -> None:

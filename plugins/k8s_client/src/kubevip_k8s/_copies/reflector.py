@@ -40,7 +40,7 @@ PAGE_OBJECTS = 500
 PAGE_SHRINKS = 8
 LIST_SECONDS = 30.0
 #: The server sends a bookmark about once a minute, but none of a kind of which nothing has changed since it started. So
-#: more silence than this may be a connection that is dead, or nothing: the watch is opened again, which tells.
+#: more silence than this may be a connection that is dead, or nothing: the watch is opened again, which shows it.
 IDLE_SECONDS = 75.0
 #: A watch is asked to end after this time up to twice as long, so that watches of many nodes do not begin together.
 WATCH_SECONDS = 300.0
@@ -51,7 +51,7 @@ RECOVERY_SECONDS = 1.0
 #: A watch that ended in good order before this time counts as a failure, or it would be opened hundreds of times a
 #: second where something in between closes it at once.
 SHORTEST_WATCH_SECONDS = 1.0
-#: So many changes of a list are told in one go, about 2 ms of work for the receiver; then others have their turn.
+#: So many changes of a list are reported in one go, about 2 ms of work for the receiver; then others have their turn.
 SLICE_CHANGES = 25
 #: Where there is a copy of before, the server has so long to give a newer one.
 RECALL_SECONDS = 3.0
@@ -60,7 +60,7 @@ RECALL_SECONDS = 3.0
 class Reflector(Generic[KeptT]):
     """A copy of the objects of `resource` in one namespace, or in all, that match the selectors.
 
-    `objects` is the copy; `synced` becomes true when it was whole for the first time, and told; `problem` says why it
+    `objects` is the copy; `synced` becomes true when it was first whole and reported; `problem` says why it
     may be old now, "" when it is followed. Objects are never changed, only replaced.
 
     :param keep: returns what is kept of an object; the rest, most of which nobody reads, is forgotten at once. Pure.
@@ -118,7 +118,7 @@ class Reflector(Generic[KeptT]):
         """Follow the collection until cancelled.
 
         `on_changes` is called with the difference that each list makes, a few changes at a time and at least once, and
-        with each change that a watch tells; `objects` has it already.
+        with each change that a watch brings; `objects` has it already.
         """
         while True:
             began, is_outage = current_time(), False
@@ -235,7 +235,7 @@ class Reflector(Generic[KeptT]):
     async def _check_version(self) -> None:
         """See that the server still has the version that is watched from.
 
-        It was away, perhaps to be restored from a backup. Then its versions have gone back, and it would tell nothing
+        It was away, perhaps to be restored from a backup. Then its versions have gone back, and it would send nothing
         until they have risen to ours again, which may take days.
 
         :raises Gone: it has not.

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_lab._rounds.show import Show
 
 _SETTLE_SECONDS = 3.0
-#: With Services: the threads that raised their addresses end; and each is told its address, one after the other.
+#: With Services: the threads that raised their addresses end; and each gets its address, one after the other.
 _SERVICES_SETTLE_SECONDS, _EACH_SERVICE_SECONDS = 15.0, 0.05
 _WIDTHS = (6, 9, 8, 7, 9, 9, 9, 11, 9)
 _HEADINGS = ("NODE", "ROLE", "PROCESS", "CPU", "RESIDENT", "SHARED/N", "PRIVATE", "SWITCHES/S", "WRITTEN")

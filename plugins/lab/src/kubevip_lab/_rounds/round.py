@@ -89,7 +89,7 @@ class Round:
 def wait_until_ready(lab: Lab, watch: Watch, seconds: float, say: Callable[[str], None] = lambda text: None) -> str:
     """Wait until one node holds the address, clients are answered and all nodes take part; return who holds it.
 
-    `say` is told every few seconds what is still missing.
+    `say` gets the current obstacle every few seconds.
 
     :raises KubevipError: when it is not so within `seconds`, with what is missing; at once when a daemon has ended.
     """
@@ -145,8 +145,8 @@ def run_round(
 ) -> Round:
     """Let `fault` happen to the holder, wait for a successor, repair the damage, wait until all nodes are ready.
 
-    The nodes must be ready. The fault lasts until 0.3 s and `hold` seconds after a takeover. `say` is told what
-    goes on.
+    The nodes must be ready. The fault lasts until 0.3 s and `hold` seconds after a takeover. `say` gets the
+    progress.
 
     :raises KubevipError: when the nodes are not ready within `timeout` seconds after the repair.
     """

@@ -131,7 +131,7 @@ class Table:
             netlink.commit(flowtable.install(self.name, self._devices))
             self.has_flowtable = True
         except OSError as error:
-            self._devices, self.has_flowtable = (), False  # asked and told once
+            self._devices, self.has_flowtable = (), False  # tried and logged once
             log.warning(
                 "the kernel has no flowtable (%s): established connections take their usual way; it needs the modules "
                 "nf_flow_table, nf_flow_table_inet and nft_flow_offload",

@@ -302,7 +302,7 @@ class _Reader:
         backends: list[Backend] = []
         for at, entry in enumerate(listed):
             section = Section(provider="file", data=cast("Mapping[str, object]", entry))
-            with suppress(ConfigError):  # it is told with the whole entry
+            with suppress(ConfigError):  # it is reported with the whole entry
                 backends += self._backends_of(structure(section, NativeBackend), "loadBalancers", index, "backends", at)
         return LoadBalancer(
             name=name,
@@ -377,7 +377,7 @@ class _Reader:
             known = ", ".join(self.listing) or "none"
             self._problem(f"no election {entry.members!r} lists members (there is {known})", *path, "members")
         plain = Backend(address="", port=entry.port, weight=entry.weight, is_backup=entry.backup)
-        addresses = dict.fromkeys(str(it.address) for it in members or ())  # two that share one are told with them
+        addresses = dict.fromkeys(str(it.address) for it in members or ())  # two that share one are reported with them
         return [evolve(plain, address=address) for address in addresses]
 
     def _check_name(self, name: str, *path: str | int) -> None:

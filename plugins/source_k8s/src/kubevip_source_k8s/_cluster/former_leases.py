@@ -36,7 +36,7 @@ class FormerLeases:
     """The Lease `base`, and the Leases of single addresses if the nodes elected by such.
 
     :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
-    :param on_taken: told the address whose Lease has changed hands; None: the common one.
+    :param on_taken: called with the address whose Lease has changed hands; None: the common one.
     """
 
     def __init__(
@@ -160,7 +160,7 @@ class FormerLeases:
                 method, path, kind = "PUT", LEASES.path(namespace, name), "application/json"
             made = await self._api.request(method, path, body=body, content_type=kind, timeout_seconds=REQUEST_SECONDS)
         except (AlreadyExists, Conflict, Invalid, NotFound):
-            lease.postpone(current_time() + RETRY_SECONDS)  # somebody was faster, and the watch tells
+            lease.postpone(current_time() + RETRY_SECONDS)  # somebody was faster, and the watch will show it
         except ApiError as error:
             if str(error) != self._trouble:
                 log.warning("cannot take over Lease %s/%s: %s", namespace, name, error)

@@ -9,7 +9,6 @@ form a new one.
 from __future__ import annotations
 
 import logging
-import os
 import secrets
 from typing import TYPE_CHECKING
 
@@ -30,6 +29,7 @@ from kubevip_k8s import (
     as_mapping,
 )
 from kubevip_k8s.fields import text
+from kubevip_source_k8s._cluster.memory import replace_file
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     Founding,
@@ -171,11 +171,5 @@ class GroupAgent:
         file = group_file(founding, nodes, self._node, str(self._key_file), before)
         files = [(self._key_file, founding.key), (self._config.file, file)]
         for path, content in reversed(files) if self._key_file.exists() else files:
-            if path.exists() and path.read_text() == content:
-                continue
-            fresh = path.with_name(f".{path.name}.new")
-            with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as opened:
-                opened.write(content)
-                opened.flush()
-                os.fsync(opened.fileno())
-            fresh.replace(path)
+            if not path.exists() or path.read_text() != content:
+                replace_file(path, (content,))

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 import logging
 import os
-from functools import partial
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from anyio import CapacityLimiter, Event, move_on_after, to_thread
@@ -14,7 +13,7 @@ from kubevip_k8s import Reflector, SupportsCredentials
 from kubevip_source_k8s._objects.copies import Copy, lines_of, read_copies
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from pathlib import Path
     from random import Random
 
@@ -86,8 +85,9 @@ class Memory:
             # A collection that is being listed keeps its copy of before: the API may be away before the list is whole.
             copies = [copy for it in reflectors if (copy := _copy_of(it) or before.get(it.path)) is not None]
             self._cluster, self._copies = cluster, {copy.path: copy for copy in copies}
+            lines = (f"{line}\n" for line in lines_of(cluster, copies))
             try:
-                await to_thread.run_sync(partial(self._write, cluster, copies), limiter=self._limiter)
+                await to_thread.run_sync(replace_file, self._path, lines, limiter=self._limiter)
             except OSError as error:
                 log.warning("%s cannot be written: %s", self._path, error.strerror)
 
@@ -98,14 +98,15 @@ class Memory:
             return ""
         return hashlib.sha256((credentials.authority or credentials.server).encode()).hexdigest()
 
-    def _write(self, cluster: str, copies: Sequence[Copy]) -> None:
-        fresh = self._path.with_name(f".{self._path.name}.new")
-        with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
-            for line in lines_of(cluster, copies):
-                file.write(line + "\n")
-            file.flush()
-            os.fsync(file.fileno())
-        fresh.replace(self._path)
+
+def replace_file(path: Path, parts: Iterable[str]) -> None:
+    """Replace a file in one step, readable for this user alone; return when its text is on the disk."""
+    fresh = path.with_name(f".{path.name}.new")
+    with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
+        file.writelines(parts)
+        file.flush()
+        os.fsync(file.fileno())
+    fresh.replace(path)
 
 
 def _copy_of(reflector: Reflector[Any]) -> Copy | None:

@@ -42,8 +42,8 @@ class Publication:
 
     :param about: returns the object that is named as problems name it ("Service shop/web"), and its kind; events are
         about it.
-    :param owner: returns that name for what a request was set under.
-    :param granted: told which addresses are granted to whom.
+    :param owner: returns that name for the key of a request.
+    :param granted: called with the addresses that each object is granted.
     """
 
     def __init__(

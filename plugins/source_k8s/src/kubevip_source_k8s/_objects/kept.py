@@ -2,7 +2,7 @@
 
 Pure. An object of the API is ten times what is read of it: managed fields, labels, what other programs annotate, what
 each endpoint refers to. With thousands of Services that is most of the memory of the process. The endpoints of a
-Service are told piece by piece, and are kept together here.
+Service arrive piece by piece, and are kept together here.
 """
 
 from __future__ import annotations

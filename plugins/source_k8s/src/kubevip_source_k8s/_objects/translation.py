@@ -343,7 +343,7 @@ class Translator:
             return evolve(grant, vip=evolve(vip, group=group.name, places=first.places), group=group)
         if terms.has_device_groups and vip.interface != terms.interface:
             return evolve(grant, vip=evolve(vip, group=f"{terms.group}-{vip.interface}"), device=vip.interface)
-        vip = evolve(vip, moves_group=vip.interface == terms.interface)  # no tenant's device moves the others
+        vip = evolve(vip, moves_group=vip.interface == terms.interface)  # no Service's device moves the others
         return evolve(grant, vip=vip, is_near=not is_far)
 
     def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
