@@ -22,7 +22,8 @@ from ipaddress import ip_address, ip_network
 from kubevip_announce_arp._fence.tables import FenceTables
 from kubevip_announce_arp._netlink import local_sockets, route, subnet_routes
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._wire.codec import Frame, Ping, encode
+from kubevip_election_raft._wire.codec import Frame, Ping
+from tests.plugins.election_raft.group import encode
 from kubevip_netfilter import nftables
 
 four, six = ip_address("192.0.2.7"), ip_address("2001:db8::7")

@@ -22,6 +22,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
+from kubevip_election_raft._wire.codec import Decoder, Envelope, Frame
 
 
 class NoChance(Random):
@@ -359,3 +360,14 @@ def show(value: object) -> str:
             return f"MoveResponse {value.refusal or 'decided'}"
         case _:
             raise AssertionError(value)
+
+
+def encode(frame: Frame) -> bytes:
+    """Return the bytes of a whole frame in the oldest version of the protocol."""
+    return Envelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
+
+
+def decode(body: bytes) -> Frame:
+    """Return the frame whose JSON text is `body`."""
+    (frame,) = Decoder().feed(len(body).to_bytes(4, "big") + body)
+    return frame

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from tests.plugins.election_raft.group import decode, encode
 
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
@@ -47,7 +48,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteRequest,
     VoteResponse,
 )
-from kubevip_election_raft._election import MOST_GROUPS
+from kubevip_election_raft._consensus.values.sizes import MOST_GROUPS
 from kubevip_election_raft._wire.codec import (
     LARGEST_FRAME_BYTES,
     LARGEST_GREETING_BYTES,
@@ -58,8 +59,6 @@ from kubevip_election_raft._wire.codec import (
     Hello,
     Ping,
     Welcome,
-    decode,
-    encode,
 )
 
 SENDER = Process(name="n1", incarnation=7)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from anyio import Event, create_task_group
 from attrs import evolve
+from tests.plugins.election_raft.group import decode, encode
 
 from kubevip import Leading
 from kubevip.errors import ElectionError, NoDaemonError
@@ -37,7 +38,7 @@ from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._membership.departure import SupersededError
-from kubevip_election_raft._wire.codec import Frame, FrameError, Ping, decode, encode
+from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import RAFT
 
 from .group import Group

@@ -9,6 +9,8 @@ import json
 from pathlib import Path
 from typing import Any
 
+from tests.plugins.election_raft.group import decode, encode
+
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
     Grant,
@@ -41,7 +43,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.storage import ROOM_BYTES, SECTOR_BYTES, Storage
-from kubevip_election_raft._wire.codec import Frame, Hello, Payload, Ping, Welcome, decode, encode
+from kubevip_election_raft._wire.codec import Frame, Hello, Payload, Ping, Welcome
 
 WRITTEN = Path(__file__).with_name("first_version")
 

@@ -25,7 +25,7 @@ from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._wire import goodbye
 from kubevip_election_raft._wire.codec import Ping
-from kubevip_election_raft._wire.commitments import GOODBYE_BYTES, Commitments, commitment_of
+from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, Commitments, commitment_of
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft.plugin import RAFT

@@ -9,10 +9,10 @@ import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus import raft
-from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS, Overload
 from kubevip_election_raft._consensus.values.entries import MemberRecord
+from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART
 from kubevip_election_raft._consensus.choices.placement import Placer, Stand
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
+from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART
 
 NAMES = ("n1", "n2", "n3")
 

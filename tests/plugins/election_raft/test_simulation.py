@@ -86,13 +86,12 @@ def test_simulator_draws_every_kind_of_schedule() -> None:
 def counts_the_lease_from_receipt(node: Node) -> None:
     answer = node.leases.holder.answer
 
-    def from_receipt(voter: str, response: PromiseResponse, now: float) -> float | None:
+    def from_receipt(voter: str, response: PromiseResponse, now: float) -> None:
         asked = dict(node.leases.holder._asked)
         if response.round in asked:
             node.leases.holder._asked[response.round] = now, now + node.leases.holder._span
-        found = answer(voter, response, now)
+        answer(voter, response, now)
         node.leases.holder._asked = asked
-        return found
 
     node.leases.holder.answer = from_receipt
 
@@ -100,8 +99,8 @@ def counts_the_lease_from_receipt(node: Node) -> None:
 def ignores_the_round_of_an_answer(node: Node) -> None:
     answer = node.leases.holder.answer
 
-    def newest(voter: str, response: PromiseResponse, now: float) -> float | None:
-        return answer(voter, evolve(response, round=max(node.leases.holder._asked, default=0)), now)
+    def newest(voter: str, response: PromiseResponse, now: float) -> None:
+        answer(voter, evolve(response, round=max(node.leases.holder._asked, default=0)), now)
 
     node.leases.holder.answer = newest
 

@@ -8,7 +8,6 @@ import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.raft import MOST_COMMITTED_ENTRIES
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
     GroupState,
@@ -38,6 +37,7 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
+from kubevip_election_raft._consensus.values.sizes import MOST_COMMITTED_ENTRIES
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, DEFAULT, FAST, RELAXED, Timing
 
 from .group import Group, fresh

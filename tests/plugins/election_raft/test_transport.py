@@ -14,6 +14,7 @@ from typing import Any
 import anyio.lowlevel
 import pytest
 from anyio import create_task_group, fail_after, sleep, to_thread
+from tests.plugins.election_raft.group import encode
 
 from kubevip.errors import ElectionError
 from kubevip.testing import free_port
@@ -38,7 +39,6 @@ from kubevip_election_raft._wire.codec import (
     Payload,
     Ping,
     Welcome,
-    encode,
 )
 from kubevip_election_raft._wire.connection import Connection
 from kubevip_election_raft._wire.identity import Identity

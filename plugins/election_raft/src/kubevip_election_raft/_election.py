@@ -33,6 +33,13 @@ from kubevip_election_raft._consensus.values.messages import (
     Process,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
+from kubevip_election_raft._consensus.values.sizes import (
+    FEW_STARTING_GROUPS,
+    GATHER_SECONDS,
+    MANY_GROUPS,
+    MOST_GROUPS,
+    OFFER_SECONDS_PER_GROUP,
+)
 from kubevip_election_raft._contact import Contact
 from kubevip_election_raft._handover import Before, Inheritance, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
@@ -43,21 +50,6 @@ logger = logging.getLogger("kubevip.raft")
 
 LONGEST_NAME = 253
 
-#: A member stands for no more: each heartbeat names every group that is held, and writing and reading so many takes a
-#: good part of its 50 ms. All that is said of them fits into a frame.
-MOST_GROUPS = 3000
-
-#: This member's offers are sent again no sooner than after so long for each group: at the start groups come one by one,
-#: and telling all costs a good part of that time, here and at every peer.
-TELL_SECONDS_PER_GROUP = 1e-4
-
-#: While more than a few groups come in so short a time, this member is busy starting them. It offers them afterwards,
-#: when it has the time to keep a lease.
-FEW_NEW_GROUPS, GATHER_SECONDS = 4, 0.02
-
-#: A leader that stops with more groups resigns once the others have taken over. It is busy for seconds then, and would
-#: take punctual members for silent.
-MANY_GROUPS = 100
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
 RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
@@ -378,13 +370,13 @@ class RaftElection:
         known = 0
         while True:
             await self._offers_changed.wait()
-            while len(self._candidates.by_group) > known + FEW_NEW_GROUPS:
+            while len(self._candidates.by_group) > known + FEW_STARTING_GROUPS:
                 known = len(self._candidates.by_group)
                 await sleep(GATHER_SECONDS)
             known = len(self._candidates.by_group)
             self._offers_changed = Event()
             self._offer()
-            await sleep(TELL_SECONDS_PER_GROUP * len(self._candidates.by_group))
+            await sleep(OFFER_SECONDS_PER_GROUP * len(self._candidates.by_group))
 
     def _offer(self) -> None:
         if self._driver is not None:

@@ -2,7 +2,7 @@
 
 An attrs value becomes an object of its fields; a value of a union of several classes a list of its class and its
 fields. Unknown fields are ignored, so that a later version may add some; everything else that is not as it should be
-raises ShapeError and nothing else.
+raises ShapeError and nothing else. cattrs parses, with hooks that convert nothing and bound every length.
 
 The items of a long list are mostly alike but for a name, which their class marks as its key. Neighbours that differ in
 nothing else are a run, and their other fields are written and parsed once. A packed run is one item with many keys.
@@ -14,13 +14,15 @@ import json
 import types
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping
-from functools import cache, partial
+from functools import cache
 from itertools import groupby, repeat
 from json.encoder import encode_basestring_ascii as _quote
 from operator import attrgetter
-from typing import Any, TypeVar, Union, get_args, get_origin, get_type_hints
+from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
+from cattrs import Converter
+from cattrs.gen import make_dict_structure_fn
 
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
@@ -28,7 +30,7 @@ LONGEST_LIST = 8192
 _RECENT_ITEMS = 8
 
 T = TypeVar("T")
-Parser = Callable[[Any], Any]  # takes what JSON gave, which can be anything; hence Any
+Hook = Callable[[Any, Any], Any]  # of cattrs: takes any JSON value, and the type that it should be
 _hints_of: Callable[[Any], dict[str, Any]] = cache(get_type_hints)
 
 
@@ -86,18 +88,24 @@ def _write_runs(items: tuple[Any, ...], key: str, *, packs: bool) -> str:
     return f"[{','.join(texts)}]"
 
 
-def _parse_runs(cls: type[Any], key: str, value: Any) -> tuple[Any, ...]:
-    parse_others, items = _remembering(partial(parse_fields, cls)), list[Any]()
-    for run in _check_list(value):
-        if key not in parse_dict(run, cls.__name__):
-            raise ShapeError(f"{cls.__name__}: {key} is missing")
-        fields = parse_others({**run, key: ""})
-        if type(run[key]) is list:
-            names = [*map(parse_name, _check_list(run[key], LONGEST_LIST - len(items)))]
-            items += _copy_for_each(build(cls, fields), key, names)
-        else:
-            items.append(build(cls, {**fields, key: parse_name(run[key])}))
-    return tuple(_check_list(items))
+def _runs_hook(cls: type[Any], key: str) -> Hook:
+    """Return the parser of a list of `cls`, whose items may be packed runs."""
+    parse_model = _converter.get_structure_hook(cls)
+
+    def parse_runs(value: Any, _: Any) -> tuple[Any, ...]:
+        parse_once, runs, room = _remembering(parse_model), list[tuple[Any, list[str]]](), LONGEST_LIST
+        for run in _check_list(value):
+            if key not in parse_dict(run, cls.__name__):
+                raise ShapeError(f"{cls.__name__}: {key} is missing")
+            model = parse_once({**run, key: ""}, cls)
+            names = _check_list(run[key] if type(run[key]) is list else [run[key]], room)
+            if not runs or runs[-1][0] is not model:
+                runs.append((model, []))
+            runs[-1][1].extend(map(parse_name, names))
+            room -= len(names)
+        return tuple([copy for model, names in runs for copy in _copy_for_each(model, key, names)])
+
+    return parse_runs
 
 
 def _copy_for_each(model: Any, key: str, names: list[str]) -> list[Any]:
@@ -111,15 +119,15 @@ def _copy_for_each(model: Any, key: str, names: list[str]) -> list[Any]:
     return copies
 
 
-def _remembering(parse_item: Parser) -> Parser:
+def _remembering(parse_item: Hook) -> Hook:
     """Return a parser that gives the same object again for data that equals that of a recent item."""
     recent = deque[tuple[object, object]](maxlen=_RECENT_ITEMS)
 
-    def parse_once(data: object) -> object:
+    def parse_once(data: object, cls: object) -> object:
         for known, item in recent:
             if known == data:
                 return item
-        recent.appendleft((data, parse_item(data)))
+        recent.appendleft((data, parse_item(data, cls)))
         return recent[0][1]
 
     return parse_once
@@ -130,14 +138,14 @@ def parse(cls: type[T], data: Any) -> T:
 
     :raises ShapeError: when it is none.
     """
-    return build(cls, parse_fields(cls, data))
+    return _converter.structure(data, cls)
 
 
 def prepare(hint: Any) -> None:
     """Make the writers and parsers of all classes in a type hint now; else the first value of each waits for that."""
     if attrs.has(hint):
         writers(hint)
-        _field_parsers(hint)
+        _converter.get_structure_hook(hint)
     for part in _hints_of(hint).values() if attrs.has(hint) else get_args(hint):
         prepare(part)
 
@@ -163,28 +171,6 @@ def parse_dict(value: Any, what: str) -> dict[str, Any]:
     return fields
 
 
-def _parse_int(value: Any) -> int:
-    if type(value) is int:  # and not bool
-        return value
-    raise ShapeError("expected an integer")
-
-
-def _parse_float(value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not -1e15 < value < 1e15:
-        raise ShapeError("expected a number")
-    return float(value)
-
-
-def _parse_bool(value: Any) -> bool:
-    if not isinstance(value, bool):
-        raise ShapeError("expected true or false")
-    return value
-
-
-def _parse_list(value: Any, parse_item: Parser) -> tuple[Any, ...]:
-    return tuple(map(parse_item, _check_list(value)))
-
-
 def _check_list(value: Any, longest: int = LONGEST_LIST) -> list[Any]:
     if not isinstance(value, list):
         raise ShapeError("expected a list")
@@ -194,67 +180,65 @@ def _check_list(value: Any, longest: int = LONGEST_LIST) -> list[Any]:
     return items
 
 
-def _parse_mapping(value: Any, parse_item: Parser) -> dict[str, Any]:
-    fields = parse_dict(value, "mapping")
-    if len(fields) > LONGEST_LIST:
-        raise ShapeError("expected fewer fields")
-    return {parse_name(key): parse_item(item) for key, item in fields.items()}
-
-
-def parse_fields(cls: type[Any], data: Any) -> dict[str, Any]:
-    """Return the fields of a value of `cls` that `data` is, not yet held against one another.
-
-    :raises ShapeError: when one of them is missing, or not what it should be.
-    """
-    fields = parse_given(cls, data)
-    for name, _, is_required in _field_parsers(cls):  # type: ignore[arg-type]
-        if is_required and name not in fields:
-            raise ShapeError(f"{cls.__name__}: {name} is missing")
-    return fields
-
-
 def parse_given(cls: type[Any], data: Any) -> dict[str, Any]:
-    """Return the same of those fields that are there, whatever others a value needs.
+    """Return the fields of `cls` that `data` has, whatever others a value needs.
 
-    :raises ShapeError: when one is not what it should be.
+    :raises ShapeError: when one is not of its type.
     """
     given = parse_dict(data, cls.__name__)
-    return {
-        name: parse_field(given[name])
-        for name, parse_field, _ in _field_parsers(cls)  # type: ignore[arg-type]
-        if name in given
-    }
+    return {name: parse(hint, given[name]) for name, hint in _hints_of(cls).items() if name in given}
 
 
-def build(cls: type[T], fields: Mapping[str, Any]) -> T:
-    """Return the value of `cls` that has these fields.
+def _class_hook(cls: type[Any]) -> Hook:
+    structure = make_dict_structure_fn(cls, _converter)
 
-    :raises ShapeError: when one is out of range.
-    """
-    try:
-        return cls(**fields)
-    except ShapeError:
-        raise
-    except ValueError as error:  # of a validator
-        raise ShapeError(f"{cls.__name__}: {error.args[0] if error.args else error}") from None
+    def parse_object(data: Any, _: Any) -> Any:
+        try:
+            return structure(parse_dict(data, cls.__name__), cls)
+        except KeyError as error:
+            raise ShapeError(f"{cls.__name__}: {error.args[0]} is missing") from None
+        except ShapeError:
+            raise
+        except ValueError as error:  # of a validator
+            raise ShapeError(f"{cls.__name__}: {error}") from None
 
-
-@cache
-def _field_parsers(cls: type[Any]) -> tuple[tuple[str, Parser, bool], ...]:
-    """Return name and parser of each field, and whether it has to be there."""
-    hints = _hints_of(cls)
-    return tuple(
-        (field.name, _parser(hints[field.name]), field.default is attrs.NOTHING)
-        for field in attrs.fields(cls)
-        if field.init
-    )
+    return parse_object
 
 
-def _parse_kind(value: Any, classes: Mapping[str, type[Any]]) -> Any:
-    items = _check_list(value)
+def _list_hook(hint: Any) -> Hook:
+    cls = get_args(hint)[0]
+    if key := _key_of(cls):
+        return _runs_hook(cls, key)
+    parse_item = _converter.get_structure_hook(cls)
+    return lambda value, _: tuple([parse_item(item, cls) for item in _check_list(value)])
+
+
+def _parse_mapping(value: Any, hint: Any) -> dict[str, Any]:
+    cls, fields = get_args(hint)[1], parse_dict(value, "mapping")
+    if len(fields) > LONGEST_LIST:
+        raise ShapeError("expected fewer fields")
+    parse_item = _remembering(_converter.get_structure_hook(cls))
+    return {parse_name(key): parse_item(item, cls) for key, item in fields.items()}
+
+
+def _parse_choice(value: Any, hint: Any) -> Any:
+    items, classes = _check_list(value), {cls.__name__: cls for cls in get_args(hint)}
     if len(items) != 2 or not isinstance(items[0], str) or items[0] not in classes:
         raise ShapeError(f"expected one of {', '.join(classes)}")
     return parse(classes[items[0]], items[1])
+
+
+def _parse_scalar(value: Any, cls: type[Any]) -> Any:
+    if type(value) is cls is not float:  # so a bool is no int
+        return value
+    if cls is float and type(value) in (int, float) and -1e15 < value < 1e15:
+        return float(value)
+    raise ShapeError({int: "expected an integer", float: "expected a number", bool: "expected true or false"}[cls])
+
+
+def _is_choice(hint: Any) -> bool:
+    """Return whether a type is a union of several classes, and not just an optional one."""
+    return isinstance(hint, types.UnionType) and types.NoneType not in get_args(hint)
 
 
 def _write_kind(value: object, *, packs: bool) -> str:
@@ -272,9 +256,7 @@ def _key_of(cls: type[Any]) -> str:
 def writers(cls: type[Any]) -> tuple[tuple[str, Callable[..., str]], ...]:
     """Return each field with the function that writes it, which is called as `to_json` is."""
     hints = _hints_of(cls)
-    return tuple(
-        (field.name, _write_kind if len(_classes_of(hints[field.name])) > 1 else to_json) for field in attrs.fields(cls)
-    )
+    return tuple((field.name, _write_kind if _is_choice(hints[field.name]) else to_json) for field in attrs.fields(cls))
 
 
 @cache
@@ -283,42 +265,15 @@ def _left_out_when_empty(cls: type[Any]) -> tuple[str, ...]:
     return tuple(field.name for field in attrs.fields(cls) if "left_out_when_empty" in field.metadata)
 
 
-def _parser(wanted: Any) -> Parser:
-    origin = get_origin(wanted)
-    if origin in (types.UnionType, Union):
-        classes = _classes_of(wanted)
-        if len(classes) > 1:
-            by_name = {cls.__name__: cls for cls in classes}
-            return lambda value: _parse_kind(value, by_name)
-        inner = _parser(next(iter(classes)))
-        return lambda value: None if value is None else inner(value)
-    if origin is tuple:
-        items: tuple[Any, ...] = get_args(wanted)
-        if key := _key_of(items[0]):
-            return partial(_parse_runs, items[0], key)
-        parse_item = _parser(items[0])
-        return lambda value: _parse_list(value, parse_item)
-    if origin is not None:  # Mapping[str, T] is the only other one
-        parse_value = _parser(get_args(wanted)[1])
-        return lambda value: _parse_mapping(value, _remembering(parse_value))
-    if attrs.has(wanted):
-        return partial(parse, wanted)
-    return _PLAIN_PARSERS[wanted]
+_converter = Converter(detailed_validation=False)
+_converter.register_structure_hook(str, lambda value, _: parse_name(value))
+for _scalar in (int, float, bool):
+    _converter.register_structure_hook(_scalar, _parse_scalar)
+_converter.register_structure_hook_factory(attrs.has, _class_hook)
+_converter.register_structure_hook_factory(lambda hint: get_origin(hint) is tuple, _list_hook)
+_converter.register_structure_hook_func(lambda hint: get_origin(hint) is Mapping, _parse_mapping)
+_converter.register_structure_hook_func(_is_choice, _parse_choice)
 
-
-def _classes_of(wanted: Any) -> tuple[Any, ...]:
-    """Return what a union is made of, but for None; of anything else, itself."""
-    if get_origin(wanted) not in (types.UnionType, Union):
-        return (wanted,)
-    return tuple(member for member in get_args(wanted) if member is not type(None))
-
-
-_PLAIN_PARSERS: Mapping[type, Parser] = {
-    str: parse_name,
-    int: _parse_int,
-    float: _parse_float,
-    bool: _parse_bool,
-}
 
 _PLAIN_WRITERS: Mapping[type, Callable[[Any], str]] = {
     str: _quote,

@@ -30,7 +30,7 @@ from kubevip_election_raft._consensus.choices.quorum import PATIENCE
 from kubevip_election_raft._consensus.leases import Leases
 from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
 from kubevip_election_raft._consensus.placing import Placing
-from kubevip_election_raft._consensus.raft import OFFERS_PER_VOTE, Raft
+from kubevip_election_raft._consensus.raft import Raft
 from kubevip_election_raft._consensus.state.introductions import Met
 from kubevip_election_raft._consensus.state.leader import Leader
 from kubevip_election_raft._consensus.state.log import Log
@@ -50,6 +50,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Saved,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
+from kubevip_election_raft._consensus.values.sizes import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
 
 #: Nobody can have missed so many terms: at one a millisecond they take a month and a half.

@@ -14,8 +14,7 @@ from typing import Protocol
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.state.ballot import Ballot
-from kubevip_election_raft._consensus.state.election_timer import ElectionTimer
+from kubevip_election_raft._consensus.state.election_timer import Ballot, ElectionTimer
 from kubevip_election_raft._consensus.state.introductions import Met
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.log import Log
@@ -43,14 +42,8 @@ from kubevip_election_raft._consensus.values.messages import (
     VoteResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Role
+from kubevip_election_raft._consensus.values.sizes import MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS, OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
-
-#: A vote carries the voter's offers, unless they are more: a vote is not to wait for them. Then the voter sends them to
-#: all others beforehand, whenever they change.
-OFFERS_PER_VOTE = 64
-
-#: So many committed entries become a snapshot, or fewer that place so many groups: a full file is written anew.
-MOST_COMMITTED_ENTRIES, MOST_COMMITTED_GROUPS = 256, 8192
 
 
 class Listener(Protocol):

@@ -13,6 +13,7 @@ log was compacted, a new file is written, synced, and renamed over the old one.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import hashlib
 import json
@@ -21,16 +22,16 @@ import math
 import os
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager, suppress
+from itertools import count
 from pathlib import Path
 from time import perf_counter
 from typing import Any
 
-from attrs import evolve, frozen
+from attrs import asdict, evolve, frozen
 
 from kubevip.errors import ElectionError, Permanent
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, Saved, SetGuests, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._disk.files import link_aside, write_all, write_synced
 from kubevip_election_raft._plain import ShapeError, parse, to_json
 
 logger = logging.getLogger("kubevip.raft")
@@ -180,16 +181,9 @@ class Storage:
 
         :raises ElectionError: when the disk refuses.
         """
-        whole = _Block(
-            cluster=self._cluster,
-            member=self._member,
-            hard_state=saved.hard_state,
-            snapshot=saved.snapshot,
-            entries=saved.entries,
-        )
         try:
             kept = link_aside(self._path, self._folder / aside)
-            self._create(self._path, _show(whole))
+            self._create(self._path, self._first_block(saved))
         except OSError as error:
             raise ElectionError(f"cannot replace {self._path}: {error.strerror}") from error
         self._end = None  # read it again before the next save
@@ -247,17 +241,12 @@ class Storage:
 
     def _write_whole(self, saved: Saved) -> None:
         """Replace the file by one that begins with everything."""
-        whole = _show(
-            _Block(
-                cluster=self._cluster,
-                member=self._member,
-                hard_state=saved.hard_state,
-                snapshot=saved.snapshot,
-                entries=saved.entries,
-            )
-        )
+        whole = self._first_block(saved)
         self._create(self._path, whole)
         self._end, self._size = len(whole), len(whole) + ROOM_BYTES
+
+    def _first_block(self, saved: Saved) -> bytes:
+        return _show(_Block(cluster=self._cluster, member=self._member, **asdict(saved, recurse=False)))
 
     def _create(self, path: Path, block: bytes) -> None:
         """Make the file with one block and room for more: written, synced, renamed, its folder synced."""
@@ -304,19 +293,16 @@ class Storage:
 
     def _blocks(self, data: bytes) -> Iterator[tuple[_Block, int]]:
         """Return each block with where the next one begins."""
-        if data.startswith(b'{"format": 1,'):
-            raise self._unknown_format(1)
+        self._check_owner(*self.owner(data))
         start = 0
-        while start < len(data) or not data:
+        while start < len(data):
             block = self._block_at(data, start)
             if block is None:
-                if start == 0 or self._has_block_after(data, start):
+                if self._has_block_after(data, start):
                     raise self._damaged()
                 return
-            if start == 0:
-                self._check_owner(block[0])
-                if len(data) != block[1] + ROOM_BYTES:
-                    raise self._damaged()
+            if start == 0 and len(data) != block[1] + ROOM_BYTES:
+                raise self._damaged()
             yield block
             start = block[1]
 
@@ -363,11 +349,8 @@ class Storage:
         except ShapeError as error:
             raise StorageError(f"{self._path} holds what this version does not know ({error})") from None
 
-    def _check_owner(self, block: _Block) -> None:
-        for what, theirs, ours in (
-            ("cluster", block.cluster, self._cluster),
-            ("member", block.member, self._member),
-        ):
+    def _check_owner(self, cluster: str, member: str) -> None:
+        for what, theirs, ours in (("cluster", cluster, self._cluster), ("member", member, self._member)):
             if theirs != ours:
                 raise StorageError(
                     f"{self._path} belongs to {what} {theirs!r}, and this is {what} {ours!r}: correct the "
@@ -447,3 +430,33 @@ def _is_partly_unwritten(data: bytes, length: int) -> bool:
     """Return whether a sector of a block ends with the zeros that were there before it was written."""
     ends = (min(start + SECTOR_BYTES, length) for start in range(0, length, SECTOR_BYTES))
     return any(data[end - 1] == 0 for end in ends)
+
+
+def link_aside(path: Path, aside: Path) -> Path | None:
+    """Give the file `path` a second name, one that nothing has yet; None when there is no file."""
+    for number in count():
+        name = aside if number == 0 else aside.with_name(f"{aside.name}.{number}")
+        try:
+            os.link(path, name)
+        except FileExistsError:
+            continue
+        except FileNotFoundError:
+            return None
+        return name
+    raise AssertionError  # numbers do not end
+
+
+def write_synced(path: Path, data: bytes, offset: int) -> None:
+    """Write into a file that exists; when it returns it is on the disk."""
+    file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
+    try:
+        write_all(file, data, offset)
+        os.fdatasync(file)
+    finally:
+        os.close(file)
+
+
+def write_all(file: int, data: bytes, offset: int) -> None:
+    """Write all of `data`, or raise an OSError."""
+    if os.pwrite(file, data, offset) < len(data):
+        raise OSError(errno.ENOSPC, "only a part could be written")

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Protocol
 
@@ -92,12 +92,12 @@ class Driver:
         """Put something to the node, now."""
         if self._clock.has_slept():
             logger.warning("the machine was suspended: this member gives up leadership and all groups")
-            self._perform(_suspended)
+            self._perform(Node.suspended)
         self._perform(action)
 
     def receive_messages(self, sender: Process, messages: Sequence[Message]) -> None:
         """Put a member's batch of messages to the node; the node's replies leave together."""
-        self.do(partial(_deliver_messages, sender, messages))
+        self.do(lambda node, now: node.receive_messages(sender, messages, now))
 
     async def change_timing(self, timing: Timing) -> None:
         """Go over to other time spans in two steps, so that no lease lapses between them."""
@@ -164,7 +164,7 @@ class Driver:
             self._alarm.set(0)
             return
         self._rings_at = math.inf
-        self.do(_tick)
+        self.do(Node.tick)
 
     async def _save(self, limiter: CapacityLimiter) -> None:
         while True:
@@ -183,7 +183,10 @@ class Driver:
             self._unsaved, self._has_warned = None, False
             if ready.messages:
                 self._send(ready.messages)
-            self.do(partial(_saved, ready))
+            self._report_saved(ready)
+
+    def _report_saved(self, ready: Ready) -> None:
+        self.do(lambda node, now: node.saved(ready, now))
 
 
 def describe_hung_disk(node: Node, now: float) -> str:
@@ -204,19 +207,3 @@ def describe_probation(node: Node) -> str:
         f"{node.process.name} takes addresses only as a last resort, because its disk has hung. It tries the disk "
         f"again every {PROBATION_SECONDS:.0f} s. Check the disk of the state directory (--state-dir)"
     )
-
-
-def _tick(node: Node, now: float) -> Ready:
-    return node.tick(now)
-
-
-def _suspended(node: Node, now: float) -> Ready:
-    return node.suspended(now)
-
-
-def _saved(ready: Ready, node: Node, now: float) -> Ready:
-    return node.saved(ready, now)
-
-
-def _deliver_messages(sender: Process, messages: Iterable[Message], node: Node, now: float) -> Ready:
-    return node.receive_messages(sender, messages, now)

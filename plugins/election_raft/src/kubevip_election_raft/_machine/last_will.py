@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 from kubevip import Will
 from kubevip_election_raft._wire import goodbye
-from kubevip_election_raft._wire.commitments import commitment_of
+from kubevip_election_raft._wire.death_notices import commitment_of
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 

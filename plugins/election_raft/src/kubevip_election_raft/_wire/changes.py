@@ -9,7 +9,6 @@ Changes are an object of the fields that are different, each with its new value.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Any
 
 from kubevip_election_raft._plain import (
@@ -33,7 +32,7 @@ def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two
         old, new = getattr(before, name), getattr(after, name)
         if name == "round" or old is new or old == new:
             continue
-        is_long = _is_list(old) and _is_list(new) and len(old) > FEW_ITEMS
+        is_long = type(old) is type(new) is tuple and len(old) > FEW_ITEMS
         changed[name] = _replaced(old, new, packs=packs) if is_long else write(new, packs=packs)
     return join_fields(changed.items())
 
@@ -52,28 +51,20 @@ def _replaced(old: tuple[Any, ...], new: tuple[Any, ...], *, packs: bool) -> str
     return f'{{"start":{start},"end":{len(old) - same_at_end},"items":{items}}}'
 
 
-def apply_changes(kind: type[Any], fields: Mapping[str, Any], data: Any) -> dict[str, Any]:
-    """Return the fields of a message of `kind`, given those of the one before it and what has changed.
+def read_changes(before: Any, data: Any) -> dict[str, Any]:
+    """Return the new value of each field that has changed since the message `before`.
 
-    :raises ShapeError: when it is no change of that message.
+    :raises ShapeError: when `data` is no change of that message.
     """
     changed = parse_dict(data, "changes")
-    places = {name: value for name, value in changed.items() if isinstance(fields.get(name), tuple) and _is_part(value)}
-    items = {name: place.get("items") for name, place in places.items()}
-    new = parse_given(kind, {**changed, **items})
-    for name, place in places.items():
-        old, start, end = fields[name], place.get("start"), place.get("end")
+    lists = {name for name, _ in writers(before.__class__) if type(getattr(before, name)) is tuple}
+    parts = {name: changed[name] for name in lists if type(changed.get(name)) is dict}
+    new = parse_given(before.__class__, changed | {name: part.get("items") for name, part in parts.items()})
+    for name, part in parts.items():
+        old, start, end = getattr(before, name), part.get("start"), part.get("end")
         if type(start) is not int or type(end) is not int or not 0 <= start <= end <= len(old):
             raise ShapeError(f"{name}: expected a part of a list of {len(old)}")
         new[name] = old[:start] + new[name] + old[end:]
         if len(new[name]) > LONGEST_LIST:
             raise ShapeError("expected a shorter list")
-    return {**fields, **new}
-
-
-def _is_part(value: object) -> bool:
-    return isinstance(value, dict)
-
-
-def _is_list(value: object) -> bool:
-    return type(value) is tuple
+    return new

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
-from functools import lru_cache
 from operator import attrgetter
 from typing import Any, NamedTuple, get_args
 
@@ -26,15 +25,13 @@ from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
 from kubevip_election_raft._plain import (
     ShapeError,
-    build,
     parse,
     parse_dict,
-    parse_fields,
     parse_name,
     to_json,
     write_fields,
 )
-from kubevip_election_raft._wire.changes import apply_changes, changes_between
+from kubevip_election_raft._wire.changes import changes_between, read_changes
 
 #: The versions that this code speaks, oldest first, so that members can be brought up to date one after the other. They
 #: greet each other in the oldest, say which is the newest that they speak, and go on in the newest that both do.
@@ -153,11 +150,6 @@ def _close(text: bytes, message: Payload) -> bytes:
     return (len(text) + len(end)).to_bytes(4, "big") + text + end
 
 
-def encode(frame: Frame) -> bytes:
-    """Return the bytes of a frame."""
-    return Envelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
-
-
 class Decoder:
     """Cuts a stream of bytes into frames. After a FrameError it is of no use any more.
 
@@ -168,8 +160,8 @@ class Decoder:
     def __init__(self, limit: int = LARGEST_FRAME_BYTES, *, versions: tuple[int, ...] = VERSIONS) -> None:
         self.limit, self._versions = limit, versions
         self._rest = b""
-        self._heard: dict[bytes, _Draft] = {}  # by what it was read from
-        self._last: dict[type[Any], _Draft] = {}  # by kind of message
+        self._heard: dict[bytes, Frame] = {}  # by the text that it was read from, for peers of version 1
+        self._last: dict[type[Any], Frame] = {}  # by kind of message
 
     def feed(self, data: bytes) -> list[Frame]:
         """Return the frames that `data` completes.
@@ -193,67 +185,39 @@ class Decoder:
 
     def _decode(self, body: bytes) -> Frame:
         text, round_ = _without_round(body)
-        kind = _KIND_REPEATED.get(text)
-        if kind is not None or text.startswith(_CHANGED):
-            draft = self._change(kind, text)
-        elif (heard := self._heard.get(text)) is not None:
-            draft = heard
-        else:
-            draft = _read(text, self._versions)
-            if len(self._heard) >= MOST_HEARD:
-                self._heard.clear()
-            self._heard[text] = draft
-        self._last[draft.kind] = draft
-        return draft.complete(round_)
-
-    def _change(self, kind: type[Any] | None, text: bytes) -> _Draft:
-        """Return what the last frame of a kind has become; `kind` None: `text` says it, and the changes."""
-        said: dict[str, Any] = {}
-        if kind is None:
-            said = _parse_json(text)
-            kind = _kind_of(said.get("k"))
-        if (last := self._last.get(kind)) is None or self._versions[-1] < FIRST_WITH_CHANGES:
-            raise FrameError(f"changes of a {kind.__name__} that was never sent")
+        kind, changes = _KIND_REPEATED.get(text), dict[str, Any]()
         try:
-            return evolve(last, fields=apply_changes(kind, last.fields, said["d"])) if "d" in said else last
+            if kind is None and not text.startswith(_CHANGED):
+                if len(self._heard) >= MOST_HEARD:
+                    self._heard.clear()
+                frame = self._heard[text] = self._heard.get(text) or _read(text, self._versions)
+            else:
+                said: dict[str, Any] = _parse_json(text) if kind is None else {}
+                kind = kind or _kind_of(said.get("k"))
+                if kind not in self._last or self._versions[-1] < FIRST_WITH_CHANGES:
+                    raise FrameError(f"changes of a {kind.__name__} that was never sent")
+                frame = self._last[kind]
+                changes = read_changes(frame.message, said["d"]) if "d" in said else {}
         except ShapeError as error:
             raise FrameError(*error.args) from None
+        frame = self._last[type(frame.message)] = _complete(frame, changes, round_)
+        return frame
 
 
-def decode(body: bytes) -> Frame:
-    """Return the frame whose JSON text is `body`.
+def _complete(frame: Frame, changes: dict[str, Any], round_: int | None) -> Frame:
+    """Return `frame` with changed fields, and with its round if messages of its kind have one.
 
-    :raises FrameError: when it is none.
+    :raises FrameError: when the round is missing, or a field is out of range.
     """
-    text, round_ = _without_round(body)
-    return _read(text, VERSIONS).complete(round_)
-
-
-@frozen(kw_only=True)
-class _Draft:
-    """A frame but for its round: the envelope, and the kind and fields of the message."""
-
-    cluster: str
-    sender: Process
-    epoch: int
-    kind: type[Any]
-    fields: dict[str, Any]
-
-    def complete(self, round_: int | None) -> Frame:
-        """Return the frame; `round_` is None where none was said.
-
-        :raises FrameError: when it is none with that round.
-        """
-        fields = self.fields
-        if "round" in fields:
-            if round_ is None:
-                raise FrameError(f"{self.kind.__name__}: round is missing")
-            fields = {**fields, "round": round_}
-        try:
-            message = build(self.kind, fields)
-        except ShapeError as error:
-            raise FrameError(*error.args) from None
-        return Frame(self.cluster, self.sender, message, self.epoch)
+    cluster, sender, message, epoch = frame
+    if hasattr(message, "round"):
+        if round_ is None:
+            raise FrameError(f"{type(message).__name__}: round is missing")
+        changes["round"] = round_
+    try:
+        return Frame(cluster, sender, evolve(message, **changes), epoch)
+    except ValueError as error:  # of a validator
+        raise FrameError(f"{type(message).__name__}: {error}") from None
 
 
 def _without_round(body: bytes) -> tuple[bytes, int | None]:
@@ -268,16 +232,24 @@ def _without_round(body: bytes) -> tuple[bytes, int | None]:
     return body, None
 
 
-def _read(text: bytes, versions: tuple[int, ...]) -> _Draft:
-    """Return what a frame says but for its round.
+def _read(text: bytes, versions: tuple[int, ...]) -> Frame:
+    """Return a whole frame, with the round 0 if its message has one.
 
-    :raises FrameError: when it is none.
+    :raises FrameError: when `text` is no JSON, or of an unknown kind.
+    :raises ShapeError: when a field is wrong.
     """
-    envelope = _parse_json(text)
-    try:
-        return _parse_draft(envelope, versions)
-    except ShapeError as error:
-        raise FrameError(*error.args) from None
+    envelope = parse_dict(_parse_json(text), "frame")
+    if envelope.get("v") not in versions or isinstance(envelope.get("v"), bool):
+        understood = " and ".join(map(str, versions))
+        raise ShapeError(f"protocol version {str(envelope.get('v'))[:20]}; this member understands {understood}")
+    kind, epoch = _kind_of(envelope.get("k")), envelope.get("e", 0)
+    if type(epoch) is not int or not 0 <= epoch <= HIGHEST_COUNT:
+        raise ShapeError("expected an epoch")
+    sender = parse(
+        Process, {"name": envelope.get("s"), "incarnation": envelope.get("i"), "birth": envelope.get("b", 0)}
+    )
+    message = parse(kind, parse_dict(envelope.get("m"), kind.__name__) | {"round": 0})
+    return Frame(parse_name(envelope.get("c")), sender, message, epoch)
 
 
 def _parse_json(text: bytes) -> Any:
@@ -296,40 +268,6 @@ def _kind_of(name: object) -> type[Any]:
     if kind is None:
         raise FrameError(f"unknown kind of message {str(name)[:40]!r}")
     return kind
-
-
-def _parse_draft(data: Any, versions: tuple[int, ...]) -> _Draft:
-    envelope = parse_dict(data, "frame")
-    if envelope.get("v") not in versions or isinstance(envelope.get("v"), bool):
-        understood = " and ".join(map(str, versions))
-        raise ShapeError(f"protocol version {str(envelope.get('v'))[:20]}; this member understands {understood}")
-    kind = _kind_of(envelope.get("k"))
-    fields = parse_dict(envelope.get("m"), kind.__name__)
-    return _Draft(
-        cluster=parse_name(envelope.get("c")),
-        sender=_parse_sender(envelope.get("s"), envelope.get("i"), envelope.get("b", 0)),
-        epoch=_parse_epoch(envelope.get("e", 0)),
-        kind=kind,
-        fields=parse_fields(kind, {**fields, "round": 0}),
-    )
-
-
-def _parse_sender(name: Any, incarnation: Any, birth: Any) -> Process:
-    if type(name) is str and type(incarnation) is int and type(birth) is int:
-        return _process(name, incarnation, birth)
-    return parse(Process, {"name": name, "incarnation": incarnation, "birth": birth})  # says what is wrong
-
-
-@lru_cache(maxsize=64)
-def _process(name: str, incarnation: int, birth: int) -> Process:
-    """Return the same process for the same sender, of whom there are few."""
-    return parse(Process, {"name": name, "incarnation": incarnation, "birth": birth})
-
-
-def _parse_epoch(value: Any) -> int:
-    if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= HIGHEST_COUNT:
-        raise ShapeError("expected an epoch")
-    return value
 
 
 def _refuse_constant(text: str) -> object:

@@ -384,8 +384,7 @@ class Transport:
         :raises FrameError: when it is not one of `sender`.
         """
         identity = self._identity
-        is_sender = frame.sender is sender or frame.sender == sender  # nearly always the same object
-        if not is_sender or frame.cluster != identity.cluster or frame.epoch != identity.epoch:
+        if frame.sender != sender or frame.cluster != identity.cluster or frame.epoch != identity.epoch:
             raise FrameError(f"a frame of {frame.sender} on a connection of {sender}")
         message = frame.message
         if isinstance(message, Ping):

@@ -18,9 +18,20 @@ from itertools import groupby, islice
 
 from attrs import define, field, frozen
 
-from kubevip_election_raft._consensus.choices.parts import NEW_GROUPS_PER_PART, Parts, choose_part_size
 from kubevip_election_raft._consensus.values.entries import Placed, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
+from kubevip_election_raft._consensus.values.sizes import (
+    FEW_MEMBERS,
+    FEW_NEW_GROUPS,
+    GROUPS_PER_ENTRY,
+    GROUPS_PER_PART,
+    MOST_AT_ONCE,
+    MOST_SMALL_PARTS,
+    NEW_GROUPS_PER_PART,
+    PART_SECONDS,
+    SETTLE_SECONDS_PER_GROUP,
+    SMALLEST_PART,
+)
 
 #: A group leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
@@ -28,23 +39,37 @@ UNFIT_MOVE_SECONDS = 10.0
 #: A member that is less fit than this cannot hold all of a group; a fitness between this and 100 moves no group.
 WHOLE_FITNESS = 50
 
-#: Groups in one entry of the log; more go into several.
-GROUPS_PER_ENTRY = 256
-
-#: So many are placed at once among a few members, in a few milliseconds; the others follow when messages were taken
-#: that came meanwhile. Among many members they are fewer, as each of these is looked at for each group.
-MOST_AT_ONCE, FEW_MEMBERS = 1024, 3
-
-#: Members need different times to start many groups, and the fastest would get all. So more than a few new groups wait
-#: for the other members, so much longer for each.
-FEW_NEW_GROUPS, SETTLE_SECONDS_PER_GROUP = 100, 0.001
-
 
 #: Why a process is not there, for people; empty when it is, or may be.
 Gone = Callable[[Process], str]
 
 #: By member, the weight of the groups that it is to hold.
 Load = Mapping[str, int]
+
+
+def choose_part_size(groups: int) -> int:
+    """Return how many groups move at a time where there are so many in all."""
+    return min(max(math.ceil(groups / MOST_SMALL_PARTS), SMALLEST_PART), GROUPS_PER_PART)
+
+
+class Parts:
+    """Lets a number of decisions pass in each part. A part begins with its first decision, so a few never wait."""
+
+    def __init__(self) -> None:
+        self._size, self._count, self._ends_at = 0, 0, -math.inf
+
+    @property
+    def next_at(self) -> float:
+        """When the next part begins, if this one is full; infinity while it has room."""
+        return self._ends_at if 0 < self._count == self._size else math.inf
+
+    def admit(self, decisions: Iterator[Placed], size: int, now: float) -> tuple[Placed, ...]:
+        """Return the first decisions, as many as a part of `size` has room for; the others are not read."""
+        if now >= self._ends_at or not self._count:
+            self._size, self._count, self._ends_at = size, 0, now + PART_SECONDS
+        admitted = tuple(islice(decisions, self._size - self._count))
+        self._count += len(admitted)
+        return admitted
 
 
 @frozen(kw_only=True)

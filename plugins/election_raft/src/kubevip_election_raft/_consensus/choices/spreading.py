@@ -13,15 +13,12 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.parts import GROUPS_PER_PART, PART_SECONDS
 from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, Placer, Stand
 from kubevip_election_raft._consensus.values.entries import Placed, Process
+from kubevip_election_raft._consensus.values.sizes import GROUPS_PER_PART, MOST_LOOKS, PART_SECONDS, PAUSE_SECONDS
 
 #: A member that has been there for so long is likely to stay.
 SETTLED_SECONDS = 10.0
-
-#: So many offers are looked at in one go, in a few milliseconds, and so long is the pause after that.
-MOST_LOOKS, PAUSE_SECONDS = 3000, 0.5
 
 
 @define(eq=False)

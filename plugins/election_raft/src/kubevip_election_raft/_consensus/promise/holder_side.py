@@ -28,10 +28,8 @@ from kubevip_election_raft._consensus.promise.claimed import Answer, Lot, Lots, 
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
 from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
+from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
-
-#: An answer that refuses more groups is used only if it is needed.
-FEW_REFUSALS = 64
 
 
 class Holder:
@@ -227,20 +225,20 @@ class Holder:
         self._asked[self.round] = now, now + self._span
         return PromiseRequest(round=self.round, seconds=self.promise_seconds, claims=claims)
 
-    def answer(self, voter: str, response: PromiseResponse, now: float) -> float | None:
-        """Take an answer into account; return when its round was asked, or None if it is not an answer to this process.
+    def answer(self, voter: str, response: PromiseResponse, now: float) -> None:
+        """Count a voter's answer, if it is for a recent round of this process.
 
         A refusal takes nothing back: earlier promises still run. An answer of a voter that knows newer members than are
         agreed on here waits until these are: the answer often comes first.
         """
         if response.incarnation != self._process.incarnation or response.round not in self._asked:
-            return None
+            return
         if response.members_index > self._members_index:
             self._ahead[voter] = response
-            return None
-        (asked_at, until), newest = self._asked[response.round], self._answers.get(voter)
+            return
+        (_, until), newest = self._asked[response.round], self._answers.get(voter)
         if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
-            return asked_at  # as if it were lost: the refused groups would get a lease of their own at each heartbeat
+            return  # as if it were lost: the refused groups would get a lease of their own at each heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
         if newest is not None and response.round < newest.round:  # late: it says more of what was refused since only
             self._count_late(voter, response.round, until, newest.refused - refused)
@@ -250,7 +248,6 @@ class Holder:
                 self._keep_promises(voter, newest.refused if newest is not None else ())
             self._answers[voter] = Answer(response.round, until, refused)
         self._update_holdings(now)
-        return asked_at
 
     def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
         """Set refused groups apart, with what `voter` has promised of them so far."""

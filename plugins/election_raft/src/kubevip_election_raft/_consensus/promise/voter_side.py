@@ -27,14 +27,8 @@ from attrs import define, evolve, field, frozen
 from kubevip_election_raft._consensus.values.continuation import Promised
 from kubevip_election_raft._consensus.values.entries import Grant, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
+from kubevip_election_raft._consensus.values.sizes import ANSWER_SECONDS_PER_CLAIM, FEW_RECORDS
 from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECONDS
-
-#: Promises that are over are forgotten each time that there are so many more records.
-FEW_RECORDS = 64
-
-#: A request that waits for many groups is answered again no sooner than after so long for each of them: they may be
-#: released one by one, and each answer is about all.
-ANSWER_SECONDS_PER_CLAIM = 2e-6
 
 
 @define(eq=False)

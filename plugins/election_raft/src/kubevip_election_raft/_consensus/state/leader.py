@@ -17,6 +17,7 @@ from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Process
 from kubevip_election_raft._consensus.values.messages import AppendEntries, AppendResponse, InstallSnapshot
+from kubevip_election_raft._consensus.values.sizes import ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE, GUESTS_ASKED_AT_ONCE
 from kubevip_election_raft._consensus.values.timing import Timing
 
 #: A guest for which there is nothing new is told so often that the leader lives, and answers that it does.
@@ -30,12 +31,6 @@ ANSWER_HEARTBEATS = 2
 
 #: A guest that does not answer is asked again with the next heartbeats, so many times.
 GUEST_RETRIES = 5
-
-#: A new leader asks so many guests at once for their offers: each may have thousands to read.
-GUESTS_ASKED_AT_ONCE = 8
-
-#: Entries in one message, and groups that they place; more follow when they are answered.
-ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE = 32, 1024
 
 
 @define(kw_only=True)

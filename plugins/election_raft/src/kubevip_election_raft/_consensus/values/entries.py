@@ -57,21 +57,12 @@ class Process:
         return f"{self.name}/{self.incarnation}"
 
 
-@frozen(kw_only=True)
+@frozen(kw_only=True, order=True)
 class Grant:
     """Entitles a process to hold a group: the position in the log of the entry that placed it there."""
 
     term: int = field(validator=COUNT)
     index: int = field(validator=COUNT)
-
-    # By hand: those of attrs take ten calls, and every heartbeat compares some.
-    def __lt__(self, other: Grant) -> bool:
-        """Return whether it is older."""
-        return (self.term, self.index) < (other.term, other.index)
-
-    def __le__(self, other: Grant) -> bool:
-        """Return whether it is not newer."""
-        return (self.term, self.index) <= (other.term, other.index)
 
     def __str__(self) -> str:
         """Show as "3.17"."""
