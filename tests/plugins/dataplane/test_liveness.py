@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from kubevip_dataplane._control.workers.liveness import (
+from kubevip_dataplane._control.workers.spawn import (
     ASK_SECONDS,
     MOST_AT_FIRST,
     MOST_UNANSWERED,

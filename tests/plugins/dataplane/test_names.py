@@ -22,7 +22,7 @@ pytestmark = pytest.mark.anyio
 PROCESS = """
 import socket, sys, threading
 import anyio
-from kubevip_dataplane._control.question import Question
+from kubevip_dataplane._control.names import Question
 asked = threading.Event()
 def getaddrinfo(*args, **options):
     asked.set()

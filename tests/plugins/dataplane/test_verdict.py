@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_dataplane._backends.verdict import Verdict
+from kubevip_dataplane._worker.checks import Verdict
 
 
 @pytest.mark.parametrize(

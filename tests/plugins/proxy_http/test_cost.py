@@ -14,13 +14,13 @@ import pytest
 
 from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
 from kubevip_proxy_http._message.bodies import Chunks
-from kubevip_proxy_http._message.edits import FieldEdits
+from kubevip_proxy_http._message.fields import FieldEdits
 from kubevip_proxy_http._message.forwarding import Forwarding
 from kubevip_proxy_http._message.grammar import Refused
 from kubevip_proxy_http._message.heads import RequestReader, ResponseReader
 from kubevip_proxy_http._message.log_line import Entry, combined_line
 from kubevip_proxy_http._message.routing import Route, Routes
-from kubevip_proxy_http._relay.cookie import AffinityCookie
+from kubevip_proxy_http._relay.settings import AffinityCookie
 
 SIZE = 128 << 10
 #: The dearest linear input takes about 20 loops; at this size a quadratic one takes thousands.

@@ -279,7 +279,7 @@ def test_listener_loses_no_client_when_descriptors_run_out(make_bench: Make, mon
         raise OSError(errno.EMFILE, "Too many open files")
 
     monkeypatch.setattr("kubevip_dataplane._worker.listener.new_socket", scarce)
-    monkeypatch.setattr("kubevip_dataplane._worker.workshop.os.open", no_more)
+    monkeypatch.setattr("kubevip_dataplane._worker.resources.os.open", no_more)
     first = bench.client()
     second = bench.client()
     at_first = bench.taken(server)  # the reserve went into it

@@ -10,8 +10,7 @@ import pytest
 
 from kubevip import Backend, Duration, LoadBalancer, Machine, Outlook, VirtualIP
 from kubevip_dataplane.description import show_backends
-from kubevip_proxy_tcp._config import TcpConfig, TcpOptions
-from kubevip_proxy_tcp._proxy import wire_options
+from kubevip_proxy_tcp._config import TcpConfig, TcpOptions, wire_options
 from kubevip_proxy_tcp.plugin import TCP, kubevip_proxies
 
 

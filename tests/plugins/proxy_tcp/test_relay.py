@@ -13,7 +13,7 @@ from typing import Literal
 
 import pytest
 
-from kubevip_dataplane._worker.workshop import BUFFER_BYTES
+from kubevip_dataplane._worker.resources import BUFFER_BYTES
 from kubevip_dataplane.worker import End, encode_header
 
 from .bench import Server, TcpBench, is_readable, reset

@@ -8,8 +8,7 @@ from random import Random
 
 import pytest
 
-from kubevip_dataplane._tcp.client_hello import MOST_BYTES, HelloReader
-from kubevip_dataplane._tcp.routed import HELLO_SECONDS
+from kubevip_dataplane._tcp.routed import HELLO_SECONDS, MOST_BYTES, HelloReader
 from kubevip_dataplane.worker import encode_header
 from kubevip_proxy_tcp._config import Route, TcpOptions
 

@@ -27,6 +27,23 @@ def check_host_pattern(pattern: str) -> None:
         raise ValueError(f"expected a name like shop.example.org or *.example.org, got {pattern[:80]!r}")
 
 
+def check_workers(workers: int | Literal["auto"]) -> None:
+    """Raise ValueError unless `workers` is a number of processes that a proxy may have."""
+    if workers != "auto" and not 1 <= workers <= 256:
+        raise ValueError(f"workers: expected auto or an integer 1-256, got {workers}")
+
+
+def find_bad_timeouts(**seconds: float) -> list[str]:
+    """Return a problem for each of these keys whose time is not above 0."""
+    return [f"{key}: expected more than 0 s" for key, span in seconds.items() if span <= 0]
+
+
+def find_bad_numbers(**numbers: tuple[int, int, int]) -> list[str]:
+    """Return a problem for each of these keys whose value is out of range; each has its value, least and most."""
+    bad = [(key, *it) for key, it in numbers.items() if not it[1] <= it[0] <= it[2]]
+    return [f"{key}: expected an integer {least}-{most}, got {value}" for key, value, least, most in bad]
+
+
 @frozen(kw_only=True)
 class BackendLimit:
     """How many clients one backend serves at a time, and how many more may wait: `backendLimit: {connections: 100}`."""
@@ -39,14 +56,8 @@ class BackendLimit:
     """How long one of them waits before it is turned away."""
 
     def __attrs_post_init__(self) -> None:
-        problems: list[str] = []
-        if not 1 <= self.connections <= 1_000_000:
-            problems.append(f"connections: expected an integer 1-1000000, got {self.connections}")
-        if not 0 <= self.waiting <= 1_000_000:
-            problems.append(f"waiting: expected an integer 0-1000000, got {self.waiting}")
-        if self.timeout <= 0:
-            problems.append("timeout: expected more than 0 s")
-        if problems:
+        problems = find_bad_numbers(connections=(self.connections, 1, 1_000_000), waiting=(self.waiting, 0, 1_000_000))
+        if problems := problems + find_bad_timeouts(timeout=self.timeout):
             raise ValueError("; ".join(problems))
 
     def wire(self, workers: int) -> Message:

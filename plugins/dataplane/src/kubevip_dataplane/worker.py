@@ -25,12 +25,11 @@ from kubevip_dataplane._worker.admission.source_ranges import SourceRanges
 from kubevip_dataplane._worker.end import WATCH, WATCH_ALL, End, Pair
 from kubevip_dataplane._worker.listener import BalancedListener
 from kubevip_dataplane._worker.loop import Loop, Source
-from kubevip_dataplane._worker.pipes import PIPE_BYTES, Pipe
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 from kubevip_dataplane._worker.relayed import Settings
+from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, Pipe, Workshop
 from kubevip_dataplane._worker.session import Notices, Relay, RelayListener, Session
 from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream, own_place
-from kubevip_dataplane._worker.workshop import BUFFER_BYTES, Workshop
 
 if TYPE_CHECKING:
     from collections.abc import Callable

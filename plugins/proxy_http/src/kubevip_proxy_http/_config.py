@@ -11,7 +11,15 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import Duration
-from kubevip_dataplane.options import BackendLimit, BackendTls, Certificate, FrontTls
+from kubevip_dataplane.options import (
+    BackendLimit,
+    BackendTls,
+    Certificate,
+    FrontTls,
+    check_workers,
+    find_bad_numbers,
+    find_bad_timeouts,
+)
 from kubevip_proxy_http._message.grammar import TOKEN
 
 __all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "HttpConfig", "HttpOptions", "Route"]
@@ -28,8 +36,7 @@ class HttpConfig:
     """Processes that relay; `auto` is one per CPU. Each takes about 15 MB of memory."""
 
     def __attrs_post_init__(self) -> None:
-        if self.workers != "auto" and not 1 <= self.workers <= 256:
-            raise ValueError(f"workers: expected auto or an integer 1-256, got {self.workers}")
+        check_workers(self.workers)
 
 
 @frozen(kw_only=True)
@@ -169,28 +176,22 @@ class HttpOptions:
     """How backends of `https://` are met."""
 
     def __attrs_post_init__(self) -> None:
-        problems = [
-            f"{name}: expected more than 0 s"
-            for name, span in (
-                ("connectTimeout", self.connect_timeout),
-                ("headerTimeout", self.header_timeout),
-                ("requestTimeout", self.request_timeout),
-                ("responseTimeout", self.response_timeout),
-                ("idleTimeout", self.idle_timeout),
-                ("keepalive", self.keepalive),
-            )
-            if span <= 0
-        ]
+        problems = find_bad_timeouts(
+            connectTimeout=self.connect_timeout,
+            headerTimeout=self.header_timeout,
+            requestTimeout=self.request_timeout,
+            responseTimeout=self.response_timeout,
+            idleTimeout=self.idle_timeout,
+            keepalive=self.keepalive,
+        )
         if self.slow_start < 0:
             problems.append("slowStart: expected 0 s or more")
-        for name, value, least, most in (
-            ("tries", self.tries, 1, 16),
-            ("maxConnections", self.max_connections, 1, 1_000_000),
-            ("httpsPort", self.https_port, 1, 65535),
-            ("maxHeaderBytes", self.max_header_bytes, 1024, 1 << 20),
-        ):
-            if not least <= value <= most:
-                problems.append(f"{name}: expected an integer {least}-{most}, got {value}")
+        problems += find_bad_numbers(
+            tries=(self.tries, 1, 16),
+            maxConnections=(self.max_connections, 1, 1_000_000),
+            httpsPort=(self.https_port, 1, 65535),
+            maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20),
+        )
         if self.cookie_affinity is not None and not re.fullmatch(r"[0-9A-Za-z_-]{1,64}", self.cookie_affinity):
             problems.append(f"cookieAffinity: expected 1-64 letters, digits, _ or -, got {self.cookie_affinity[:80]!r}")
         if problems:

@@ -4,12 +4,21 @@ from __future__ import annotations
 
 from collections import Counter
 from ipaddress import IPv4Network, IPv6Network
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from attrs import field, frozen
 
 from kubevip import Duration
-from kubevip_dataplane.options import BackendLimit, check_host_pattern
+from kubevip_dataplane.options import (
+    BackendLimit,
+    check_host_pattern,
+    check_workers,
+    find_bad_numbers,
+    find_bad_timeouts,
+)
+
+if TYPE_CHECKING:
+    from kubevip_dataplane.pool import Message
 
 
 @frozen(kw_only=True)
@@ -21,8 +30,7 @@ class TcpConfig:
     12 MB of memory."""
 
     def __attrs_post_init__(self) -> None:
-        if self.workers != "auto" and not 1 <= self.workers <= 256:
-            raise ValueError(f"workers: expected auto or an integer 1-256, got {self.workers}")
+        check_workers(self.workers)
 
 
 @frozen(kw_only=True)
@@ -82,22 +90,32 @@ class TcpOptions:
     One from there without it is ended."""
 
     def __attrs_post_init__(self) -> None:
-        problems = [
-            f"{name}: expected more than 0 s"
-            for name, span in (
-                ("connectTimeout", self.connect_timeout),
-                ("idleTimeout", self.idle_timeout),
-                ("keepalive", self.keepalive),
-            )
-            if span <= 0
-        ]
+        problems = find_bad_timeouts(
+            connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout, keepalive=self.keepalive
+        )
         if self.slow_start < 0:
             problems.append("slowStart: expected 0 s or more")
-        if not 1 <= self.tries <= 16:
-            problems.append(f"tries: expected an integer 1-16, got {self.tries}")
-        if not 1 <= self.max_connections <= 1_000_000:
-            problems.append(f"maxConnections: expected an integer 1-1000000, got {self.max_connections}")
+        problems += find_bad_numbers(tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000))
         names = Counter(route.server_name.lower() for route in self.routes)
         problems += [f"routes: {name} has {count} routes; keep one" for name, count in names.items() if count > 1]
         if problems:
             raise ValueError("; ".join(problems))
+
+
+def wire_options(options: TcpOptions, workers: int) -> Message:
+    """Return what each of `workers` processes is told; they share the connections evenly."""
+    return {
+        "connectSeconds": options.connect_timeout,
+        "tries": options.tries,
+        "idleSeconds": options.idle_timeout,
+        "keepaliveSeconds": options.keepalive,
+        "mostConnections": -(-options.max_connections // workers),
+        "balance": options.balance,
+        "backendLimit": None if options.backend_limit is None else options.backend_limit.wire(workers),
+        "slowStartSeconds": options.slow_start,
+        "proxyProtocol": options.proxy_protocol,
+        "proxyProtocolFrom": [str(network) for network in options.proxy_protocol_from],
+        "clientAffinity": options.client_affinity,
+        "routes": [{"serverName": route.server_name, "backends": route.backends} for route in options.routes],
+        "sourceRanges": [str(it) for it in options.source_ranges],
+    }

@@ -1,11 +1,13 @@
-"""A connection whose backend is chosen by the server name of TLS."""
+"""A connection whose backend is chosen by the server name of TLS.
+
+RFC 8446 5.1 (records), 4.1.2 (ClientHello); RFC 6066 3 (the extension server_name).
+"""
 
 from __future__ import annotations
 
 import select
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._tcp.client_hello import HelloReader
 from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
 
 if TYPE_CHECKING:
@@ -15,6 +17,63 @@ if TYPE_CHECKING:
 
 #: How long a client may take for its ClientHello; then it goes to the backends that no route names.
 HELLO_SECONDS = 5.0
+
+
+#: As much is read at most. A ClientHello with post-quantum keys has about 2 KiB.
+MOST_BYTES = 32 << 10
+
+_RECORD_HEADER_BYTES, _MESSAGE_HEADER_BYTES = 5, 4
+_HANDSHAKE, _CLIENT_HELLO = 22, 1
+_VERSION_AND_RANDOM_BYTES = 34
+
+
+class HelloReader:
+    """Collects a ClientHello, which may come in several records and in any pieces."""
+
+    __slots__ = ("_message", "_next_record", "received")
+
+    def __init__(self) -> None:
+        self.received = bytearray()
+        """All bytes so far; the backend gets them unchanged."""
+        self._message = bytearray()
+        self._next_record = 0
+
+    def feed(self, data: bytes) -> str | None:
+        """Return the server name in lower case; "" when there is none, or this is not TLS; None: more is to come."""
+        received, message = self.received, self._message
+        received += data
+        while (start := self._next_record) < len(received):
+            if received[start] != _HANDSHAKE:
+                return ""
+            body = start + _RECORD_HEADER_BYTES
+            end = body + int.from_bytes(received[body - 2 : body])
+            if end > len(received):
+                break
+            message += received[body:end]
+            self._next_record = end
+            if len(message) >= _MESSAGE_HEADER_BYTES + int.from_bytes(message[1:_MESSAGE_HEADER_BYTES]):
+                return _server_name(bytes(message[_MESSAGE_HEADER_BYTES:])) if message[0] == _CLIENT_HELLO else ""
+        return "" if len(received) >= MOST_BYTES else None
+
+
+def _server_name(hello: bytes) -> str:
+    at = _VERSION_AND_RANDOM_BYTES
+    for width in (1, 2, 1):  # session id, cipher suites, compression methods
+        _, at = _vector(hello, at, width)
+    extensions, _ = _vector(hello, at, 2)
+    at = 0
+    while at < len(extensions):
+        kind = extensions[at : at + 2]
+        extension, at = _vector(extensions, at + 2, 2)
+        if kind == b"\0\0" and extension[2:3] == b"\0":  # server_name, whose first entry is a host_name
+            return _vector(extension, 3, 2)[0].decode("ascii", "replace").lower().removesuffix(".")
+    return ""
+
+
+def _vector(data: bytes, at: int, width: int) -> tuple[bytes, int]:
+    """Return the vector at `at`, whose length takes `width` bytes, and where it ends (RFC 8446 3.4)."""
+    end = at + width + int.from_bytes(data[at : at + width])
+    return data[at + width : end], end
 
 
 class ServerNames:

@@ -23,14 +23,12 @@ import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.backends import NOBODY
-from kubevip_dataplane._worker.pipes import PIPE_BYTES
+from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES
 from kubevip_dataplane._worker.sockets import LINGER_ZERO
-from kubevip_dataplane._worker.workshop import BUFFER_BYTES
 
 if TYPE_CHECKING:
-    from kubevip_dataplane._worker.pipes import Pipe
+    from kubevip_dataplane._worker.resources import Pipe, Workshop
     from kubevip_dataplane._worker.sockets import Socket, Stream
-    from kubevip_dataplane._worker.workshop import Workshop
 
 #: Full buffers in a row after which a direction is spliced; and bytes in a turn below which it is copied again.
 SPLICE_AFTER, SMALL_BYTES = 3, 16 << 10
@@ -335,13 +333,9 @@ class End:
 
     def _drop_pipe(self) -> None:
         """Give the pipe back if it is empty, else close it."""
-        if (pipe := self._pipe) is not None:
-            self._pipe = None
-            if self._in_pipe:
-                pipe.close()
-                self._in_pipe = 0
-            else:
-                self._shop.pipes.give_back(pipe)
+        if self._pipe is not None:
+            self._shop.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
+            self._pipe, self._in_pipe = None, 0
 
     def close(self) -> None:
         """Close the socket and let go of what waits; no events come any more. Harmless when it is closed."""

@@ -25,9 +25,9 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.admission.proxy_protocol import Origin
     from kubevip_dataplane._worker.admission.queue import Seeker
     from kubevip_dataplane._worker.relayed import Attempt, Relayed
+    from kubevip_dataplane._worker.resources import Workshop
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket
-    from kubevip_dataplane._worker.workshop import Workshop
 
 #: Clients accepted per turn; then the connections that are open have theirs. Measured: with 8 a short connection takes
 #: a tenth less time than with 64. Of a long queue an eighth is accepted, so that a crowd gets in beside busy clients.

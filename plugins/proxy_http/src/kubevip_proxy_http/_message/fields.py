@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from kubevip_proxy_http._message.grammar import FIELDS, TOKEN, Refused
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator
+    from collections.abc import Collection, Iterable, Iterator, Mapping
 
 #: Field lines of one request; more are refused. A response is limited by its size alone.
 MOST_FIELDS = 128
@@ -191,3 +191,21 @@ def _fault(lines: bytes) -> str:
                 return "white space before the colon of a header field"
             return "a header field with characters that are not allowed"
     return "header fields that are not well formed"
+
+
+class FieldEdits:
+    """Replaces the fields of `values`, and leaves out those of `removed`.
+
+    Case does not count in a name, and "_" counts as "-": CGI and WSGI read both spellings as one field.
+    """
+
+    __slots__ = ("_added", "_old")
+
+    def __init__(self, values: Mapping[str, str], removed: Iterable[str]) -> None:
+        names = ("[-_]".join(map(re.escape, re.split("[-_]", name))) for name in (*values, *removed))
+        self._old = re.compile(rf"(?i)\r\n(?:{'|'.join(names)}):[^\r]*".encode())
+        self._added = "".join(f"\r\n{name}: {value}" for name, value in values.items()).encode()
+
+    def apply(self, lines: bytes) -> bytes:
+        """Return the edited field lines; each line has the CRLF before it."""
+        return self._old.sub(b"", lines) + self._added

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
-from urllib.parse import quote
+from urllib.parse import quote, unquote_to_bytes
 
 from kubevip_proxy_http._message.grammar import Refused
-from kubevip_proxy_http._message.paths import has_other_spellings, normalize_escapes, read_loosely, remove_dot_segments
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -15,6 +15,15 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._message.heads import Request
 
 _HTTPS_PORT = 443
+
+
+#: Matches a path that has another spelling, or that some servers read as another path.
+has_other_spellings = re.compile(rb"[%;\\]|/[./]").search
+
+_escapes = re.compile(rb"%[0-9A-Fa-f]{2}").sub
+_is_unreserved = re.compile(rb"[0-9A-Za-z._~-]").fullmatch  # RFC 3986 2.3
+_parameters = re.compile(rb";[^/]*").sub
+_separators = re.compile(rb"[/\\]+").sub
 
 
 class Route:
@@ -135,3 +144,36 @@ def _name_of(host: bytes) -> bytes:
 def _rank(route: Route) -> tuple[int, int, int]:
     kind = 2 if not route.host else 1 if route.host[:1] == b"*" else 0
     return kind, -len(route.host), -len(route.path)
+
+
+def normalize_escapes(text: bytes) -> bytes:
+    """Decode the escapes of unreserved characters, and write all others in upper case (RFC 3986 6.2.2.1, 6.2.2.2)."""
+
+    def spell(escape: re.Match[bytes]) -> bytes:
+        character = bytes((int(escape[0][1:], 16),))
+        return character if _is_unreserved(character) else escape[0].upper()
+
+    return _escapes(spell, text)
+
+
+def remove_dot_segments(path: bytes) -> bytes:
+    """Resolve "." and ".." (RFC 3986 5.2.4), escaped ones too; all other segments keep their spelling."""
+    kept: list[bytes] = []
+    dots = b""
+    for segment in path.split(b"/")[1:]:
+        dots = segment.lower().replace(b"%2e", b".")
+        if dots == b"..":
+            del kept[-1:]
+        elif dots != b".":
+            kept.append(segment)
+    if dots in (b".", b".."):
+        kept.append(b"")
+    return b"/" + b"/".join(kept)
+
+
+def read_loosely(path: bytes) -> bytes:
+    """Return `path` as lenient servers read it before they resolve dots.
+
+    nginx decodes "%2F" and merges slashes, Tomcat drops ";parameters", IIS takes a backslash for a slash.
+    """
+    return _separators(b"/", _parameters(b"", unquote_to_bytes(path)))

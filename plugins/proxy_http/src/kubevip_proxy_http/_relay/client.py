@@ -8,12 +8,10 @@ import socket
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane.worker import BUSY, WATCH, own_place
-from kubevip_proxy_http._message.answers import answer
-from kubevip_proxy_http._message.forwarding import Forwarding, head_of, upgrade_of
+from kubevip_proxy_http._message.forwarding import Forwarding, answer, head_of, upgrade_of
 from kubevip_proxy_http._message.grammar import IDEMPOTENT, Refused
 from kubevip_proxy_http._message.heads import RequestReader
 from kubevip_proxy_http._message.log_line import Entry, unread_request
-from kubevip_proxy_http._relay.patience import end_if_overdue
 from kubevip_proxy_http._relay.tunnel import Tunnel
 from kubevip_proxy_http._relay.wire import HEAD_BYTES, Wire
 
@@ -23,12 +21,21 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._message.heads import Request, Response
     from kubevip_proxy_http._relay.listener import HttpListener
     from kubevip_proxy_http._relay.server import Server
+    from kubevip_proxy_http._relay.settings import HttpSettings
 
 #: The status in the access log for a request whose client left, or was reset, before it was answered (as nginx does).
 ABORTED = 499
 
 _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
+
+
+#: How long a client that is told to go may take to read that, while what it still sends is thrown away. A socket that
+#: is closed with something unread is reset, and the answer may be lost with it (RFC 9112 9.6).
+LINGER_SECONDS = 2.0
+
+#: How long a response may stand still once its client sends no more: it may have gone.
+HALF_CLOSED_SECONDS = 5.0
 
 
 class Client(Wire):
@@ -446,3 +453,27 @@ class Client(Wire):
             self._tunnel.reset()
         else:
             super().reset()
+
+
+def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
+    """End what `client` is at, if that has taken too long."""
+    server = client.server
+    silent_for = now - (client.active_at if server is None else max(client.active_at, server.active_at))
+    if client.request is None and client.unsent:
+        if silent_for >= (options.idle_seconds if client.is_leaving else options.request_seconds):
+            client.reset()  # a part must not pass for the whole
+    elif client.is_leaving:
+        if now - client.since >= LINGER_SECONDS:
+            client.close()
+    elif client.request is None:
+        if client.rest and now - client.since >= options.header_seconds:
+            client.on_refused(Refused(408, "the rest of the header did not come"))
+        elif silent_for >= options.request_seconds:
+            client.close()
+    elif server is None or server.response is not None:
+        if silent_for >= (HALF_CLOSED_SECONDS if client.has_hung_up else options.idle_seconds):
+            client.reset()
+    elif client.is_in_body and silent_for >= options.request_seconds:
+        client.on_refused(Refused(408, "the rest of the request did not come"))
+    elif silent_for >= options.response_seconds:
+        client.on_refused(Refused(504, "the backend did not answer in time"))

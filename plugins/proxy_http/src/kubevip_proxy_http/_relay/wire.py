@@ -17,12 +17,12 @@ import select
 import socket
 from fcntl import ioctl
 from termios import FIONREAD
+from types import FunctionType
 from typing import TYPE_CHECKING, cast
 
 from kubevip_dataplane.worker import BUFFER_BYTES, LINGER_ZERO, NOBODY, PIPE_BYTES
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
-from kubevip_proxy_http._relay.own_code import give_own_code
 
 if TYPE_CHECKING:
     from ssl import SSLContext
@@ -49,6 +49,19 @@ _LOST = select.EPOLLERR | select.EPOLLHUP
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | _LOST
 
 _SPLICE_FLAGS = 1 | 2  # SPLICE_F_MOVE | SPLICE_F_NONBLOCK (linux/splice.h); `os` names them from Python 3.12 on
+
+
+def give_own_code(cls: type, base: type) -> None:
+    """Give `cls` a copy of each method that it has from `base`, which uses no `super()`.
+
+    The interpreter remembers beside the code where the attributes of an object are, for one class at a time (PEP 659).
+    Where two take turns it looks them up again and again, which costs a fifth of each request.
+    """
+    for name, method in vars(base).items():
+        if isinstance(method, FunctionType) and name not in vars(cls):
+            own = FunctionType(method.__code__.replace(), method.__globals__, name, method.__defaults__)
+            own.__kwdefaults__, own.__doc__ = method.__kwdefaults__, method.__doc__
+            setattr(cls, name, own)
 
 
 class Wire:
@@ -330,13 +343,9 @@ class Wire:
 
     def _drop_pipe(self) -> None:
         """Give the pipe back if it is empty, else close it."""
-        if (pipe := self._pipe) is not None:
-            self._pipe = None
-            if self._in_pipe:
-                pipe.close()
-                self._in_pipe = 0
-            else:
-                self._shop.pipes.give_back(pipe)
+        if self._pipe is not None:
+            self._shop.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
+            self._pipe, self._in_pipe = None, 0
 
     # Sending
 

@@ -14,9 +14,8 @@ from kubevip.errors import ProxyError
 from kubevip_dataplane._control.names import Names
 from kubevip_dataplane._control.troubles import TroubleLog
 from kubevip_dataplane._control.workers.link import Link, LinkError
-from kubevip_dataplane._control.workers.liveness import ASK_SECONDS, REST_SECONDS, Liveness
 from kubevip_dataplane._control.workers.predecessors import Predecessors
-from kubevip_dataplane._control.workers.spawn import WorkerProcess, show_status
+from kubevip_dataplane._control.workers.spawn import ASK_SECONDS, REST_SECONDS, Liveness, WorkerProcess, show_status
 
 if TYPE_CHECKING:
     import socket

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import define, field
 
-from kubevip_dataplane._control.listening import stop_listening
+from kubevip_dataplane._control.listening import close_sockets
 from kubevip_dataplane._control.workers.link import Link, LinkError
 
 if TYPE_CHECKING:
@@ -108,9 +108,7 @@ class Predecessors:
             if len(sockets) == count:
                 return sockets
             if sockets:
-                stop_listening(sockets)
-                for opened in sockets:
-                    opened.close()
+                close_sockets(sockets)
                 self._close(old, old.drain_seconds)
         return ()
 
