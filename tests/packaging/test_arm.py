@@ -32,7 +32,7 @@ for address, subnet in ((four, ip_network("192.0.2.0/24")), (six, ip_network("20
     print(route.delete_address(address, 3).hex())
     print(subnet_routes.set_route(subnet, address, 3, lifetime_seconds=10).hex())
     print(local_sockets.program_for([address]).hex())
-print(encode(Frame(cluster="x", sender=Process(name="n1", incarnation=1 << 40, birth=1 << 47), message=Ping())).hex())
+print(encode(Frame(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk id=1 << 47), message=Ping())).hex())
 print(nftables.batch(FenceTables("x").install(), 1)[0].hex())
 print(nftables.batch(FenceTables("x").begin({(1, 0): 150}), 1)[0].hex())
 """

@@ -14,7 +14,7 @@ import pytest
 from anyio import create_task_group, fail_after, sleep
 
 from kubevip import Backend
-from kubevip_dataplane._control.names import MOST_QUESTIONS, Names
+from kubevip_dataplane._control.names import MOST_LOOKUPS, Names
 
 pytestmark = pytest.mark.anyio
 
@@ -118,9 +118,9 @@ async def test_each_address_is_a_backend_and_is_followed(resolver: Resolver, mon
 
 async def test_thousand_names_take_few_threads_and_changes(resolver: Resolver) -> None:
     async with following(*(Backend(address=f"n{port}.example", port=port) for port in range(1, 1001))) as seen:
-        await until(lambda: resolver.asked >= MOST_QUESTIONS)
+        await until(lambda: resolver.asked >= MOST_LOOKUPS)
         await sleep(0.05)
-        assert resolver.asked == MOST_QUESTIONS
+        assert resolver.asked == MOST_LOOKUPS
         resolver.may_answer.set()
         await until(lambda: seen and not seen[-1].unknown)
     assert len(seen[-1].backends) == 1000

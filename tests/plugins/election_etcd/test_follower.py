@@ -19,7 +19,7 @@ from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.lease import LeaseKeeper
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import Keys
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.table import GroupTable
 from kubevip_election_etcd._election.timing import Timing
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
@@ -43,14 +43,14 @@ class Late:
 async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_path: Path) -> None:
     """Scenario 131."""
     keys = Keys(prefix=f"/{tmp_path.name}")
-    roll, writer, keeper = Roll("n1", keys), Writer(), LeaseKeeper(Timing(ttl_seconds=3), list, list)
+    table, writer, keeper = GroupTable("n1", keys), Writer(), LeaseKeeper(Timing(ttl_seconds=3), list, list)
     seen = Event()
 
     def listed() -> None:
-        if len(roll["api"].line):
+        if len(table["api"].line):
             seen.set()
 
-    follower = Follower(roll, Groups("n1", roll, writer, keeper), writer, 3, listed)
+    follower = Follower(table, Groups("n1", table, writer, keeper), writer, 3, listed)
     async with connect(parse_endpoint(etcd_server.url), Credentials(), 2.0) as connection:
         grant = await connection.grant(60)
         for value in (b"n2 0", b"n2 50", b"n2"):
@@ -62,4 +62,4 @@ async def test_follower_lists_again_after_a_compaction(etcd_server: Member, tmp_
             with fail_after(10):
                 await seen.wait()
             tg.cancel_scope.cancel()
-    assert [candidate.node for candidate in roll["api"].line] == ["n2"]
+    assert [candidate.node for candidate in table["api"].line] == ["n2"]

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_election_etcd._election.keys import Keys, Place, read_value, write_value
+from kubevip_election_etcd._election.keys import Keys, Subject, read_value, write_value
 
 KEYS = Keys(prefix="/kubevip")
 
@@ -14,7 +14,7 @@ KEYS = Keys(prefix="/kubevip")
 def test_keys_are_those_of_etcds_own_elections() -> None:
     assert KEYS.candidate("api", 0x694D77AA9E38260F) == b"/kubevip/api/694d77aa9e38260f"
     assert KEYS.candidate("default/web", 1) == b"/kubevip/default%2Fweb/1"
-    assert KEYS.wish("api") == b"/kubevip/api:move"
+    assert KEYS.move("api") == b"/kubevip/api:move"
 
 
 @given(st.text(min_size=1), st.integers(1, 1 << 62))
@@ -23,8 +23,8 @@ def test_key_says_which_group_it_is_about(group: str, lease: int) -> None:
         group.encode()
     except UnicodeEncodeError:
         return
-    assert KEYS.place(KEYS.candidate(group, lease)) == Place(group=group, is_wish=False)
-    assert KEYS.place(KEYS.wish(group)) == Place(group=group, is_wish=True)
+    assert KEYS.place(KEYS.candidate(group, lease)) == Subject(group=group, is_move=False)
+    assert KEYS.place(KEYS.move(group)) == Subject(group=group, is_move=True)
 
 
 @pytest.mark.parametrize("key", [b"/kubevip/", b"/kubevip/api", b"/kubevip/api/", b"\xff\xfe"])

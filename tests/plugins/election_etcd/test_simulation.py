@@ -9,9 +9,9 @@ import pytest
 
 from kubevip import Placement
 from kubevip_election_etcd._client.values import Change, Delete, Deleted, KeyValue, Put, Write, Written
-from kubevip_election_etcd._election.contender import HandOver, Join, Leave
 from kubevip_election_etcd._election.keys import Keys, write_value
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.participant import HandOver, Join, Leave
+from kubevip_election_etcd._election.table import GroupTable
 
 KEYS = Keys(prefix="/kubevip")
 NODES = ("n1", "n2", "n3", "n4")
@@ -42,28 +42,28 @@ class Node:
     """One node: what it has not heard yet, and what it wrote that has not arrived."""
 
     def __init__(self, name: str, lease: int, placement: Placement) -> None:
-        self.name, self.lease, self.roll = name, lease, Roll(name, KEYS)
+        self.name, self.lease, self.table = name, lease, GroupTable(name, KEYS)
         self.news: deque[Change] = deque()
         self.writes: list[Write] = []
         self.fitness = 100
-        self.roll.set_lease(lease)
-        self.roll["api"].stand(placement, self.fitness, 0.0)
+        self.table.set_lease(lease)
+        self.table["api"].stand(placement, self.fitness, 0.0)
 
     @property
     def holds(self) -> bool:
-        return bool(self.roll["api"].created)
+        return bool(self.table["api"].created)
 
     def step(self, now: float) -> None:
-        contender = self.roll["api"]
-        contender.fitness = self.fitness
-        match contender.decide(now):
+        participant = self.table["api"]
+        participant.fitness = self.fitness
+        match participant.decide(now):
             case Join():
                 value = write_value(self.name, self.fitness)
-                self.writes.append(Put(key=contender.key, value=value, lease=self.lease))
+                self.writes.append(Put(key=participant.key, value=value, lease=self.lease))
             case Leave(created=created):
-                self.writes.append(Delete(key=contender.key, created=created))
+                self.writes.append(Delete(key=participant.key, created=created))
             case HandOver():
-                contender.let_go()
+                participant.let_go()
 
 
 def run(seed: int, placement: Placement) -> tuple[list[Node], Store, float]:
@@ -74,7 +74,7 @@ def run(seed: int, placement: Placement) -> tuple[list[Node], Store, float]:
     def happen(node: Node) -> None:
         what = rng.randrange(4)
         if what == 0 and node.news:
-            node.roll.change(node.news.popleft())
+            node.table.change(node.news.popleft())
         elif what == 1 and node.writes:  # in any order, and some of them twice
             write = node.writes[rng.randrange(len(node.writes))]
             if rng.random() < 0.8:
@@ -105,7 +105,7 @@ def run(seed: int, placement: Placement) -> tuple[list[Node], Store, float]:
             node.writes.clear()
             for each in nodes:
                 while each.news:
-                    each.roll.change(each.news.popleft())
+                    each.table.change(each.news.popleft())
             assert sum(each.holds for each in nodes) < 2
     return nodes, store, now
 

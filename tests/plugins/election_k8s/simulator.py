@@ -152,7 +152,7 @@ class Stream:
     """A machine's watch: what it tells comes late and in order, and after a loss it begins anew with a list."""
 
     def __init__(self, machine: Machine) -> None:
-        self._machine, self._is_up, self._news = machine, False, list[tuple[str, Any, str]]()
+        self._machine, self._is_up, self._changes = machine, False, list[tuple[str, Any, str]]()
         self.absent_since = math.inf
 
     def open(self) -> None:
@@ -175,12 +175,12 @@ class Stream:
             self._send("CHANGED", lease, version)
 
     def _send(self, kind: str, lease: Any, version: str) -> None:
-        self._news.append((kind, lease, version))
+        self._changes.append((kind, lease, version))
         world = self._machine.world
         world.at(world.now + world.travel(), lambda: self._machine.do(self._arrive))
 
     def _arrive(self) -> None:
-        kind, lease, version = self._news.pop(0)  # whichever arrives, the oldest is told first
+        kind, lease, version = self._changes.pop(0)  # whichever arrives, the oldest is told first
         if kind == "BROKEN":
             self.absent_since = math.inf
             return

@@ -243,10 +243,10 @@ async def test_group_leaves_a_drained_node_at_once(server: Leases, tmp_path: Pat
         await sleep(60)
         it.machines["n1"].drain()
         await sleep(1)
-        _, heir = holders(server)
-        assert it.ups("a") == ["n1", heir]
+        _, successor = holders(server)
+        assert it.ups("a") == ["n1", successor]
         assert it.silent_seconds("a") < 0.1
-        (vip, *_) = it.machines[heir].board.snapshot().vips
+        (vip, *_) = it.machines[successor].board.snapshot().vips
         assert vip.why == "n1 is unfit"
         assert (
             "annotations" not in server.objects[LEASE]["metadata"]

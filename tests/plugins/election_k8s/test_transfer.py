@@ -89,7 +89,7 @@ async def test_holder_releases_after_it_has_withdrawn_everything(server: Leases,
 
 
 @pytest.mark.parametrize("why", ["it does not run", "it is unfit"])
-async def test_holder_keeps_the_lease_when_the_heir_stays_away(server: Leases, tmp_path: Path, why: str) -> None:
+async def test_holder_keeps_the_lease_when_the_successor_stays_away(server: Leases, tmp_path: Path, why: str) -> None:
     async with AsyncExitStack() as stack:
         nodes, stands = await three(stack, server, tmp_path)
         stands[2].fitness.set(0)
@@ -119,7 +119,7 @@ async def test_holder_forgets_an_old_wish(server: Leases, tmp_path: Path) -> Non
         assert first.holds
 
 
-async def test_lost_holder_stops_before_its_heir_holds(server: Leases, tmp_path: Path) -> None:
+async def test_lost_holder_stops_before_its_successor_holds(server: Leases, tmp_path: Path) -> None:
     """What it counts from is what the others count from, whatever it wrote for."""
     async with AsyncExitStack() as stack:
         first, second = await held_and_followed(stack, server, tmp_path)
@@ -148,7 +148,7 @@ async def test_lost_holder_stops_before_its_heir_holds(server: Leases, tmp_path:
         assert current_time() >= ended + 1.9  # the time to withdraw
 
 
-async def test_others_take_over_when_the_heir_is_lost(server: Leases, tmp_path: Path) -> None:
+async def test_others_take_over_when_the_successor_is_lost(server: Leases, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         nodes, stands = await three(stack, server, tmp_path)
         lease = server.objects[LEASE]
@@ -168,7 +168,7 @@ async def test_others_take_over_when_the_heir_is_lost(server: Leases, tmp_path: 
 async def test_move_names_a_foreign_elector_that_was_faster(server: Leases, tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         nodes, stands = await three(stack, server, tmp_path)
-        nodes[2].way.latency = 0.2  # from here on the heir is slow
+        nodes[2].way.latency = 0.2  # from here on the successor is slow
         async with create_task_group() as tg:
 
             @tg.start_soon

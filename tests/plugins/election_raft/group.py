@@ -182,7 +182,7 @@ class Group:
             self._told(name, f"is {state.role.value} term={state.term} leader={state.leader}")
         for group, holding in state.holdings.items():
             if group not in before.holdings or before.holdings[group].tenure != holding.tenure:
-                self._told(name, f"holds {group} until {holding.until * 1000:.0f} ms ({holding.rise.why})")
+                self._told(name, f"holds {group} until {holding.until * 1000:.0f} ms ({holding.takeover.why})")
         for group in before.holdings:
             if group not in state.holdings:
                 self._told(name, f"holds {group} no more")
@@ -335,13 +335,13 @@ def show(value: object) -> str:
             verdict = "granted" if value.is_granted else "refused"
             return f"{type(value).__name__} term={value.term} {verdict}{wait}"
         case m.TimeoutNow():
-            return f"TimeoutNow term={value.term} heir={value.heir} why={value.why!r}"
+            return f"TimeoutNow term={value.term} heir={value.successor} why={value.why!r}"
         case m.AppendEntries():
             entries = "".join(f" {show_entry(entry)}" for entry in value.entries)
             after = f"after {value.previous_term}.{value.previous_index}"
-            heirs = f"heirs {' '.join(value.heirs) or '-'}"
+            successors = f"heirs {' '.join(value.successors) or '-'}"
             unknown = f", asks {' '.join(value.unknown)}" if value.unknown else ""
-            return f"AppendEntries term={value.term} {after}{entries} commit {value.commit}, {heirs}{unknown}"
+            return f"AppendEntries term={value.term} {after}{entries} commit {value.commit}, {successors}{unknown}"
         case m.InstallSnapshot():
             return f"InstallSnapshot term={value.term} {value.snapshot.term}.{value.snapshot.index}"
         case m.AppendResponse():

@@ -17,7 +17,7 @@ from typing import Any
 
 from attrs import asdict, frozen
 
-from kubevip_election_raft._consensus.choices.quorum import Patience
+from kubevip_election_raft._consensus.choices.quorum import Delays
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Saved
 from kubevip_election_raft._consensus.values.ready import Ready, Role
@@ -25,7 +25,7 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role
 from .simulator import HARMS, LIVENESS_SECONDS, Machine, Weather, World, draw_weather, main
 
 #: The voters change as soon as there is any reason.
-IMPATIENT = Patience(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)
+IMPATIENT = Delays(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)
 
 #: Several changes of who votes may follow one another when the network is good.
 MORE_SECONDS = 4.0
@@ -76,7 +76,7 @@ class WithGuests(World):
         """Draw a schedule; `prepare` as in `World`."""
 
         def make_impatient(node: Node) -> None:
-            node.patience = IMPATIENT
+            node.delays = IMPATIENT
             if prepare is not None:
                 prepare(node)
 

@@ -68,7 +68,7 @@ class Recovery(World):
         super().__init__(seed, weather=weather or draw_recovery(Random(seed)), trace=trace)
         self._epochs: dict[tuple[str, int], int] = {}  # by name and incarnation
         self._books: dict[int, Book] = {}
-        self._voted: defaultdict[tuple[str, int], set[int]] = defaultdict(set)  # by name and epoch: with which births
+        self._voted: defaultdict[tuple[str, int], set[int]] = defaultdict(set)  # by name and epoch: with which disk ids
 
     def run(self) -> None:
         """Play the schedule to its end.
@@ -176,9 +176,9 @@ class Recovery(World):
     def _check_sent(self, machine: Machine, message: Message) -> None:
         super()._check_sent(machine, message)
         if isinstance(message, VoteResponse) and message.is_granted:
-            births = self._voted[machine.name, self._epoch_of(machine)]
-            births.add(machine.birth)
-            if len(births) > 1 and not machine.is_born:
+            disk_ids = self._voted[machine.name, self._epoch_of(machine)]
+            disk_ids.add(machine.disk_id)
+            if len(disk_ids) > 1 and not machine.is_born:
                 self._fail(f"{machine.name} votes, although it lost its disk and is not replaced")
 
     def _open(self, machine: Machine) -> None:

@@ -173,14 +173,14 @@ class Machine:
     shared_until: float = -math.inf
 
     @property
-    def birth(self) -> int:
+    def disk_id(self) -> int:
         """What its state file was made with; 0 without one."""
-        return self.disk.hard_state.birth
+        return self.disk.hard_state.disk_id
 
     @property
     def is_born(self) -> bool:
         """Whether what it has on its disk names it as a member with this very disk."""
-        return any(record.name == self.name and record.birth == self.birth != 0 for record in members_of(self.disk))
+        return any(record.name == self.name and record.disk_id == self.disk_id != 0 for record in members_of(self.disk))
 
     def local(self, real: float) -> float:
         """Return what the clock of this machine shows."""
@@ -284,11 +284,11 @@ class World:
         machine.incarnation += 1
         machine.is_syncing = False
         machine.queue.clear()
-        if not machine.birth:  # saved before anything else
-            born = evolve(machine.disk.hard_state, birth=self.rng.getrandbits(40) + 1)
+        if not machine.disk_id:  # saved before anything else
+            born = evolve(machine.disk.hard_state, disk_id=self.rng.getrandbits(40) + 1)
             machine.disk = evolve(machine.disk, hard_state=born)
         machine.node = (RecklessNode if self.weather.is_reckless else Node)(
-            process=Process(name=machine.name, incarnation=machine.incarnation, birth=machine.birth),
+            process=Process(name=machine.name, incarnation=machine.incarnation, disk_id=machine.disk_id),
             timing=machine.timing,
             saved=machine.disk,
             rng=Random(self.rng.random()),
@@ -571,10 +571,10 @@ class World:
         """Have whoever leads take the next step towards a machine with its new disk."""
 
         def change(node: Node, now: float) -> Ready:
-            births = {record.name: record.birth for record in node.records}
-            if births.get(machine.name, -1) in (0, machine.birth):
+            disk_ids = {record.name: record.disk_id for record in node.records}
+            if disk_ids.get(machine.name, -1) in (0, machine.disk_id):
                 return node.tick(now)
-            is_removal = machine.name in births
+            is_removal = machine.name in disk_ids
             answer = node.change_members(MemberRecord(name=machine.name), is_removal=is_removal, now=now)
             self._note(machine, "is to be replaced (removal: %s): %s", is_removal, answer.refusal or "yes")
             return node.tick(now)

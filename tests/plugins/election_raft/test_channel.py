@@ -42,7 +42,7 @@ def meet(asking: Channel, serving: Channel) -> tuple[str, str]:
         except ChannelError as error:
             complaints[channel] = str(error)
 
-    standing, data = set[Channel](), dict[Channel, bytes]({asking: b"", serving: b""})
+    registered, data = set[Channel](), dict[Channel, bytes]({asking: b"", serving: b""})
     for _ in range(8):
         for channel, other in ((asking, serving), (serving, asking)):
             if channel in complaints:
@@ -50,10 +50,10 @@ def meet(asking: Channel, serving: Channel) -> tuple[str, str]:
             arrived, data[channel] = data[channel], b""
 
             def take(channel: Channel = channel, arrived: bytes = arrived) -> None:
-                if channel in standing:
+                if channel in registered:
                     channel.open(arrived)
                 elif channel.shake(arrived):
-                    standing.add(channel)
+                    registered.add(channel)
 
             run(channel, take)
             data[other] += channel.outgoing()

@@ -68,12 +68,12 @@ names = st.text(max_size=40)
 seconds = st.floats(0.0, 60.0)
 fitness = st.integers(-1, 100)
 grants = st.builds(Grant, term=counts, index=counts)
-processes = st.builds(Process, name=names, incarnation=counts, birth=counts)
+processes = st.builds(Process, name=names, incarnation=counts, disk_id=counts)
 claims = st.lists(st.builds(Claim, group=names, grant=grants), max_size=3).map(tuple)
 refusals = st.lists(st.builds(Refusal, group=names, wait_seconds=seconds), max_size=3).map(tuple)
 placed = st.builds(Placed, group=names, process=st.none() | processes, why=names)
 records = st.builds(
-    MemberRecord, name=names, address=names, port=st.integers(0, 65535), is_witness=st.booleans(), birth=counts
+    MemberRecord, name=names, address=names, port=st.integers(0, 65535), is_witness=st.booleans(), disk_id=counts
 )
 introductions = st.builds(
     Introduction,
@@ -110,13 +110,13 @@ offers = st.builds(
 )
 last = {"last_index": counts, "last_term": counts}
 answers = {"term": counts, "asked": counts, "is_granted": st.booleans(), "wait_seconds": seconds}
-heartbeat = {"term": counts, "round": counts, "seconds": seconds, "heirs": name_lists}
+heartbeat = {"term": counts, "round": counts, "seconds": seconds, "successors": name_lists}
 payloads = st.one_of(
     st.builds(PreVoteRequest, term=counts, fitness=fitness, rank=counts, **last),
     st.builds(PreVoteResponse, **answers),
     st.builds(VoteRequest, term=counts, is_succession=st.booleans(), **last),
     st.builds(VoteResponse, **answers, offers=st.none() | offers),
-    st.builds(TimeoutNow, term=counts, heir=st.none() | names, why=names),
+    st.builds(TimeoutNow, term=counts, successor=st.none() | names, why=names),
     st.builds(
         AppendEntries,
         previous_index=counts,
@@ -296,7 +296,7 @@ def test_decoder_refuses_a_frame_by_its_length_alone() -> None:
 def test_frame_has_room_for_the_most_groups() -> None:
     """With names as long as those of Services: a namespace and a name of 63 characters each."""
     groups = [f"{number:063}/{number:063}" for number in range(MOST_GROUPS)]
-    process, grant = Process(name="n" * 63, incarnation=2**40, birth=2**48), Grant(term=2**20, index=2**30)
+    process, grant = Process(name="n" * 63, incarnation=2**40, disk_id=2**48), Grant(term=2**20, index=2**30)
     placement = Placement(process=process, grant=grant, why=f"{process.name} cannot hold all of it")
     state = GroupState(placements=dict.fromkeys(groups, placement))
     offers = tuple(Offer(group=group, prefer=(process.name,), spent=grant) for group in groups)

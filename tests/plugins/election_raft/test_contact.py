@@ -10,7 +10,7 @@ from anyio import create_task_group, sleep
 from kubevip import Latest
 from kubevip_election_raft._consensus.values.entries import GroupState
 from kubevip_election_raft._consensus.values.ready import Role, SoftState
-from kubevip_election_raft._contact import PATIENCE_SECONDS, Contact
+from kubevip_election_raft._contact import LEADERLESS_SECONDS, Contact
 
 pytestmark = pytest.mark.anyio
 
@@ -35,12 +35,12 @@ async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
         state.set(led_by("n1"))
         await sleep(1)
         state.set(led_by(None))
-        await sleep(PATIENCE_SECONDS / 2)
+        await sleep(LEADERLESS_SECONDS / 2)
         state.set(led_by("n2"))
         await sleep(10)
         assert seen == [True]
         state.set(led_by(None))
-        await sleep(PATIENCE_SECONDS + 0.1)
+        await sleep(LEADERLESS_SECONDS + 0.1)
         assert seen == [True, False]
         state.set(led_by("n2"))
         await sleep(1)

@@ -351,6 +351,6 @@ async def test_driver_warns_once_of_a_hung_disk(caplog: pytest.LogCaptureFixture
         with fail_after(10):
             while rig.driver.is_busy:
                 await sleep(0.001)
-    warning, relief = caplog.messages
+    warning, move_away = caplog.messages
     assert warning.startswith("n1 has waited more than 2 s for its disk.")
-    assert relief.startswith("the disk works again")
+    assert move_away.startswith("the disk works again")

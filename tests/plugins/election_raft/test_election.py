@@ -160,7 +160,7 @@ def knows_all(election: RaftElection) -> bool:
     if election._driver is None:
         return False
     node = election._driver.node
-    return node.raft.log.saved >= node.state.agreed.members_index > 0 and all(record.birth for record in node.records)
+    return node.raft.log.saved >= node.state.agreed.members_index > 0 and all(record.disk_id for record in node.records)
 
 
 def membership_of(election: RaftElection) -> Membership | None:
@@ -402,7 +402,7 @@ async def test_group_leaves_an_unfit_holder_after_it_has_withdrawn(tmp_path: Pat
         assert held.cause.why == f"{first} is unfit"
 
 
-async def test_relief_moves_all_groups_while_they_are_still_held(tmp_path: Path) -> None:
+async def test_move_away_moves_all_groups_while_they_are_still_held(tmp_path: Path) -> None:
     """Of a member that leads, and of one that does not; the candidacies go on until they are cancelled."""
     rig = Rig(tmp_path)
     async with rig.running():
@@ -597,9 +597,9 @@ async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Pat
         await rig.holder()
         node = rig.elections["n1"]._driver
         assert node is not None
-        await until(lambda: all(record.birth for record in node.node.records))
-        births = {record.birth for record in node.node.records}
-        assert len(births) == 3
+        await until(lambda: all(record.disk_id for record in node.node.records))
+        disk_ids = {record.disk_id for record in node.node.records}
+        assert len(disk_ids) == 3
 
 
 async def test_member_that_lost_its_disk_waits_until_it_is_replaced(tmp_path: Path) -> None:
@@ -772,7 +772,7 @@ async def test_leader_awaits_no_successor_when_all_stop(tmp_path: Path, monkeypa
     assert current_time() - stopped_at < Stand.grace_seconds
 
 
-async def test_relief_without_a_leader_returns_soon(tmp_path: Path) -> None:
+async def test_move_away_without_a_leader_returns_soon(tmp_path: Path) -> None:
     async with RAFT.open(config(3), host(tmp_path, "n1")) as election:
         assert isinstance(election, RaftElection)
         with fail_after(1.2):

@@ -37,7 +37,7 @@ from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, DEFAULT
 from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._membership.departure import SupersededError
+from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import RAFT
 
@@ -45,10 +45,10 @@ from .group import Group
 from .test_election import Stand, config, host, moved, until
 from .test_newcomers import ask_for_vote, newcomer
 
-N1 = Process(name="n1", incarnation=1, birth=11)
-THREE = tuple(MemberRecord(name=name, birth=birth) for name, birth in (("n1", 11), ("n2", 12), ("n3", 13)))
+N1 = Process(name="n1", incarnation=1, disk_id=11)
+THREE = tuple(MemberRecord(name=name, disk_id=disk_id) for name, disk_id in (("n1", 11), ("n2", 12), ("n3", 13)))
 OLD = Saved(
-    hard_state=HardState(term=4, vote="n2", promise_seconds=0.18, birth=11),
+    hard_state=HardState(term=4, vote="n2", promise_seconds=0.18, disk_id=11),
     entries=(
         Entry(term=3, index=1, command=SetMembers(members=THREE)),
         Entry(term=4, index=2, command=Place(placed=(Placed(group="g", process=N1),))),
@@ -56,7 +56,7 @@ OLD = Saved(
 )
 
 
-NAMES = tuple(evolve(record, birth=0) for record in THREE)
+NAMES = tuple(evolve(record, disk_id=0) for record in THREE)
 DISK_UNKNOWN = evolve(OLD, entries=(evolve(OLD.entries[0], command=SetMembers(members=NAMES)), OLD.entries[1]))
 
 
@@ -69,10 +69,10 @@ def begin(*keep: str, saved: Saved = OLD, own: str = "n1", seed: int = 1) -> Sav
 
 def test_recovery_keeps_the_placements_and_the_named_members() -> None:
     new = begin("n1", "n3")
-    assert members_of(new) == (THREE[0], evolve(THREE[2], birth=0))  # n3 comes without its disk
+    assert members_of(new) == (THREE[0], evolve(THREE[2], disk_id=0))  # n3 comes without its disk
     assert new.snapshot.state.placements == {"g": Placement(process=N1, grant=Grant(term=4, index=2))}
     assert (new.snapshot.index, new.snapshot.term, new.hard_state.term) == (3, 5, 5)
-    assert (new.hard_state.promise_seconds, new.hard_state.birth) == (0.18, 11)
+    assert (new.hard_state.promise_seconds, new.hard_state.disk_id) == (0.18, 11)
 
 
 def test_recovery_begins_a_later_epoch_each_time() -> None:
@@ -99,25 +99,25 @@ def test_recovery_refuses_members_it_cannot_keep(saved: Saved, keep: tuple[str, 
 
 def test_joining_member_keeps_silent_for_its_longest_promise() -> None:
     state = joining(OLD, own="n1", epoch=7, known=THREE)
-    assert members_of(state) == (evolve(THREE[1], birth=0), evolve(THREE[2], birth=0))
+    assert members_of(state) == (evolve(THREE[1], disk_id=0), evolve(THREE[2], disk_id=0))
     assert state.hard_state == HardState(promise_seconds=0.18, epoch=7)
     assert state.entries == ()
 
 
 def test_joining_member_without_state_does_not_vote() -> None:
     """It may have lost its disk, and with it a vote of this very epoch."""
-    fresh = Saved(hard_state=HardState(birth=77, promise_seconds=0.18))
+    fresh = Saved(hard_state=HardState(disk_id=77, promise_seconds=0.18))
     state = joining(fresh, own="n2", epoch=7, known=NAMES)
     assert state == Saved(hard_state=HardState(promise_seconds=0.18, epoch=7))
-    node = newcomer("n2", NAMES, evolve(state, hard_state=evolve(state.hard_state, birth=12)))
-    node.meet(Process(name="n3", incarnation=1, birth=13), Introduction(has_state=False, members=NAMES), 0.1)
+    node = newcomer("n2", NAMES, evolve(state, hard_state=evolve(state.hard_state, disk_id=12)))
+    node.meet(Process(name="n3", incarnation=1, disk_id=13), Introduction(has_state=False, members=NAMES), 0.1)
     assert (node.tick(10.0).needs_disk, node.roster.membership) == (False, Membership.ASKS)
-    known = (THREE[0], evolve(THREE[1], birth=99), THREE[2])
-    node.meet(Process(name="n1", incarnation=1, birth=11), Introduction(members=known, members_index=4), 10.0)
+    known = (THREE[0], evolve(THREE[1], disk_id=99), THREE[2])
+    node.meet(Process(name="n1", incarnation=1, disk_id=11), Introduction(members=known, members_index=4), 10.0)
     assert (node.roster.membership, ask_for_vote(node, "n1", 5, 20.0).is_granted) == (Membership.REPLACED, False)
 
 
-# What a group does with it; its members have no births
+# What a group does with it; its members have no disk ids
 
 
 def test_joining_member_does_not_stand_until_it_is_added() -> None:
@@ -138,7 +138,7 @@ def test_recovered_member_takes_groups_of_members_given_up() -> None:
     group = Group(disks={"n3": alone, **joins})
     group.advance(5.0)
     assert group.holders == ["n3"]
-    assert group["n3"].state.holdings["g"].rise.why == "n1 was removed"
+    assert group["n3"].state.holdings["g"].takeover.why == "n1 was removed"
 
 
 def test_member_added_after_recovery_can_succeed_the_others() -> None:
@@ -402,4 +402,4 @@ async def test_kept_members_find_each_other_at_new_addresses(tmp_path: Path) -> 
 
 def _disk_ids(member: _Member) -> int:
     driver = member.election._driver if member.election is not None else None
-    return sum(record.birth > 0 for record in driver.node.records) if driver is not None else 0
+    return sum(record.disk_id > 0 for record in driver.node.records) if driver is not None else 0

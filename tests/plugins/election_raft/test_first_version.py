@@ -47,11 +47,11 @@ from kubevip_election_raft._wire.codec import Frame, Hello, Payload, Ping, Welco
 
 WRITTEN = Path(__file__).with_name("first_version")
 
-N1, N2 = Process(name="n1", incarnation=1766187000, birth=77), Process(name="n2", incarnation=1766187001, birth=78)
+N1, N2 = Process(name="n1", incarnation=1766187000, disk_id=77), Process(name="n2", incarnation=1766187001, disk_id=78)
 GRANT = Grant(term=3, index=17)
 MEMBERS = (
-    MemberRecord(name="n1", address="192.168.0.71", port=10000, birth=77),
-    MemberRecord(name="n2", address="192.168.0.72", port=10000, birth=78),
+    MemberRecord(name="n1", address="192.168.0.71", port=10000, disk_id=77),
+    MemberRecord(name="n2", address="192.168.0.72", port=10000, disk_id=78),
     MemberRecord(name="n3", address="192.168.0.73", port=10000, is_witness=True),
 )
 PLACED = (
@@ -76,7 +76,7 @@ CLAIMS = (Claim(group="api", grant=GRANT),)
 MESSAGES: tuple[Payload, ...] = (
     Hello(to="n2", software="0.1.0", introduction=Introduction(members=MEMBERS, members_index=1)),
     Welcome(software="0.1.0"),
-    Ping(config="abc", seal="def"),
+    Ping(config="abc", secret_hash="def"),
     PromiseRequest(round=12, seconds=0.18, claims=CLAIMS),
     PromiseResponse(
         round=12, incarnation=1766187000, refused=(Refusal(group="api", wait_seconds=0.1),), members_index=1
@@ -93,11 +93,11 @@ MESSAGES: tuple[Payload, ...] = (
         commit=15,
         seconds=0.18,
         entries=ENTRIES,
-        heirs=("n2",),
+        successors=("n2",),
         unknown=("n3",),
     ),
     AppendResponse(term=3, round=9, matched=18, offers_version=4),
-    InstallSnapshot(term=3, round=9, seconds=0.18, snapshot=SNAPSHOT, heirs=("n2",)),
+    InstallSnapshot(term=3, round=9, seconds=0.18, snapshot=SNAPSHOT, successors=("n2",)),
 )
 
 
@@ -127,7 +127,7 @@ def test_member_opens_the_state_of_the_first_version(tmp_path: Path) -> None:
     old, new = (Storage(tmp_path / name, cluster="rack-7", member="n1") for name in ("old", "new"))
     old.path.parent.mkdir()
     old.path.write_bytes(whole)
-    hard_state = HardState(term=3, vote="n1", promise_seconds=0.18, birth=77)
+    hard_state = HardState(term=3, vote="n1", promise_seconds=0.18, disk_id=77)
     assert old.load() == Saved(hard_state=hard_state, snapshot=SNAPSHOT, entries=ENTRIES)
     with new.locked():
         new.save(Ready(hard_state=hard_state, snapshot=SNAPSHOT))

@@ -25,7 +25,7 @@ from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._wire import goodbye
 from kubevip_election_raft._wire.codec import Ping
-from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, Commitments, commitment_of
+from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft.plugin import RAFT
@@ -62,11 +62,11 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(params=[True, False], ids=["keys", "plain"])
 def peer(request: pytest.FixtureRequest, port: int, keys: Path) -> Callable[[str], Peer]:
-    """A peer that knows the seal of n1, as every one does that n1 has spoken to."""
+    """A peer that knows the secret hash of n1, as every one does that n1 has spoken to."""
 
     def made(name: str) -> Peer:
         peer = member(name, port, keys) if request.param else Peer(name, port)
-        peer.transport._death_notices.note_commitment(ONE, Ping(seal=commitment_of(SECRET)))
+        peer.transport._death_notices.note_secret_hash(ONE, Ping(secret_hash=hash_secret(SECRET)))
         return peer
 
     return made
@@ -91,9 +91,9 @@ async def test_goodbye_reaches_every_peer(port: int, peer: Callable[[str], Peer]
 async def test_member_tells_its_commitment_before_anything_else(port: int, keys: Path) -> None:
     """Of a frozen member: its own connections stand, and say nothing."""
     one, two = member("n1", port, keys), member("n2", port, keys)
-    one.transport._death_notices._seal = commitment_of(SECRET)
+    one.transport._death_notices._secret_hash = hash_secret(SECRET)
     async with two.running(), one.running():
-        await until(lambda: not one.problem("n2") and two.transport._death_notices._commitments.dead(MAGIC + SECRET))
+        await until(lambda: not one.problem("n2") and two.transport._death_notices._hashes.dead(MAGIC + SECRET))
         await say(will(port))
         assert two.received == SAID
 
@@ -203,31 +203,31 @@ async def test_answer_that_is_none_is_a_refusal(port: int, answer: bytes) -> Non
 
 
 def test_commitment_is_that_of_the_newest_process_of_a_peer() -> None:
-    seals, other = Commitments(), b"o" * SECRET_BYTES
-    seals.learn(ONE, commitment_of(SECRET))
+    seals, other = SecretHashes(), b"o" * SECRET_BYTES
+    seals.learn(ONE, hash_secret(SECRET))
     assert seals.dead(MAGIC + SECRET) == ONE
-    seals.learn(evolve(ONE, incarnation=2), commitment_of(other))
-    seals.learn(ONE, commitment_of(SECRET))  # late
+    seals.learn(evolve(ONE, incarnation=2), hash_secret(other))
+    seals.learn(ONE, hash_secret(SECRET))  # late
     assert seals.dead(MAGIC + SECRET) is None
     assert seals.dead(MAGIC + other) == evolve(ONE, incarnation=2)
 
 
 def test_peer_without_a_commitment_is_never_declared_dead() -> None:
-    seals = Commitments()
+    seals = SecretHashes()
     seals.learn(ONE, "")
     assert seals.dead(MAGIC + SECRET) is None
 
 
 @given(said=st.binary(max_size=2 * GOODBYE_BYTES) | st.binary(min_size=SECRET_BYTES).map(lambda end: MAGIC + end))
 def test_commitment_accepts_nothing_but_its_secret(said: bytes) -> None:
-    seals = Commitments()
-    seals.learn(ONE, commitment_of(SECRET))
+    seals = SecretHashes()
+    seals.learn(ONE, hash_secret(SECRET))
     assert seals.dead(said) is None
 
 
 def test_each_process_draws_a_secret_of_its_own() -> None:
     own = Endpoint(address=config(1).members[0].address, port=Port(10000))
-    assert len({LastWill(lambda *_: None, own).seal for _ in range(100)}) == 100
+    assert len({LastWill(lambda *_: None, own).secret_hash for _ in range(100)}) == 100
 
 
 class Wills:
@@ -254,7 +254,7 @@ async def test_member_revokes_its_goodbye_when_it_stops(port: int, keys: Path, t
             assert others == []
             assert (order, function) == (goodbye.ORDER, goodbye.FUNCTION)
             assert order >= FIRST_STATEMENT  # it rests on the deeds
-            await until(lambda: two.transport._death_notices._commitments._sealed)
+            await until(lambda: two.transport._death_notices._hashes._hashes)
             await say(payload)
             assert ("n1", Goodbye()) in two.received
         assert wills.left == {}

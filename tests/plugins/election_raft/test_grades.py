@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from attrs import evolve
 
-from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, Placer, Stand
+from kubevip_election_raft._consensus.choices.placement import UNFIT_MOVE_SECONDS, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
@@ -17,9 +17,9 @@ def is_there(process: Process) -> str:
     return ""
 
 
-def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None = None) -> dict[str, Stand]:
+def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None = None) -> dict[str, LiveMember]:
     return {
-        name: Stand.of(
+        name: LiveMember.of(
             PROCESSES[name],
             Offers(version=1, offers=(Offer(group="g", fitness=value, prefer=prefer, fail_back_seconds=fail_back),)),
         )
@@ -27,7 +27,7 @@ def stands(*fitness: int, prefer: tuple[str, ...] = (), fail_back: float | None 
     }
 
 
-def mark(there: dict[str, Stand], name: str, **changes: bool) -> dict[str, Stand]:
+def mark(there: dict[str, LiveMember], name: str, **changes: bool) -> dict[str, LiveMember]:
     return there | {name: evolve(there[name], **changes)}
 
 

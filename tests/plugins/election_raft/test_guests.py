@@ -69,7 +69,7 @@ async def test_member_knows_the_marks_of_guests() -> None:
     assert election.marks("g") == ("0",)
     group.join("n4")
     group.cut_off("n4")
-    node.member_changes.add_guests([MemberRecord(name="n4", birth=0xABC)], group.now)
+    node.member_changes.add_guests([MemberRecord(name="n4", disk_id=0xABC)], group.now)
     group.advance(0.2)
     election.changed(node.state)
     assert election.marks("g") == ("0", "abc")

@@ -8,7 +8,7 @@ import pytest
 from attrs import evolve
 
 from kubevip_election_raft._consensus import raft
-from kubevip_election_raft._consensus.choices.quorum import PATIENCE
+from kubevip_election_raft._consensus.choices.quorum import DELAYS
 from kubevip_election_raft._consensus.state import disk_lag, outbox
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
@@ -36,7 +36,7 @@ def start_three(groups=6):
 
 def start_with_two_guests():
     weather = GuestWeather(members=5, founders=3, most_voters=3, **CALM)
-    return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", PATIENCE)))
+    return start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
 
 
 def wait(world, seconds):
@@ -48,7 +48,7 @@ def find_leader(world):
     return leader
 
 
-def list_heirs(world):
+def list_successors(world):
     leader = find_leader(world)
     return leader.raft.leader.successors(world.machines[leader.process.name].local(world.now))
 
@@ -105,15 +105,15 @@ def test_member_with_a_slow_disk_keeps_and_takes_groups(role):
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
-def test_member_with_a_hung_disk_is_no_holder_leader_or_heir(role):
+def test_member_with_a_hung_disk_is_no_holder_leader_or_successor(role):
     world = start_three()
     hang(world, [name := pick(world, role)], 7.0)
     wait(world, 6.0)
     leader = find_leader(world)
-    assert name not in (leader.process.name, *list_heirs(world), *count_held(world))
+    assert name not in (leader.process.name, *list_successors(world), *count_held(world))
     assert count_held(world).total() == 6
     wait(world, 2.0)
-    assert name in list_heirs(world)
+    assert name in list_successors(world)
 
 
 @pytest.mark.parametrize("role", ["leader", "follower"])
@@ -160,7 +160,7 @@ def test_leader_refuses_a_move_to_a_member_with_a_hung_disk():
 @pytest.mark.parametrize("reason", ["spreading", "fail-back"])
 def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     weather = GuestWeather(members=3, founders=3, most_voters=3, **CALM)
-    world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", PATIENCE)))
+    world = start(WithGuests(1, weather=weather, prepare=lambda node: setattr(node, "patience", DELAYS)))
     slow_down(world, name := pick(world, "follower"))
     hang(world, [name], 0.0)
     for each in world.machines if reason == "fail-back" else ():
@@ -265,14 +265,14 @@ def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
     assert leader.raft.leader.followers[name].matched == leader.raft.log.last_index
 
 
-def test_member_is_the_last_fit_heir_while_on_probation():
+def test_member_is_the_last_fit_successor_while_on_probation():
     world = start(World(1, weather=Weather(members=5, **CALM)))
-    slow, unfit, *others = list_heirs(world)
+    slow, unfit, *others = list_successors(world)
     slow_down(world, slow)
     hang(world, [slow], 0.0)
     offer(world, unfit, fitness=0)
     wait(world, 12.0)
-    assert list_heirs(world) == (*others, slow, unfit)
+    assert list_successors(world) == (*others, slow, unfit)
     world.crash(world.machines[pick(world, "leader")])
     wait(world, 0.25)
     assert count_held(world).total() == 6

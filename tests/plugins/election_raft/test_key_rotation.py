@@ -11,11 +11,11 @@ from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup
 from kubevip_election_raft._tls.derived_keys import write_keys
 from kubevip_election_raft._tls.keys import MADE_BY, PREVIOUS, load_keys
 
-MEMBERS = tuple(MemberRecord(name=f"n{number}", birth=number) for number in (1, 2, 3))
+MEMBERS = tuple(MemberRecord(name=f"n{number}", disk_id=number) for number in (1, 2, 3))
 HAS_KEY, LACKS_KEY = NoGroup("wrong cluster", is_other_cluster=True), NoGroup("wrong CA", has_other_keys=True)
 SILENT = NoGroup("no answer")
 MOVED = FoundGroup(answered_by="n2", members=MEMBERS)
-NEW = FoundGroup(answered_by="n2", members=(MemberRecord(name="n2", birth=77),))
+NEW = FoundGroup(answered_by="n2", members=(MemberRecord(name="n2", disk_id=77),))
 
 
 def test_keys_of_the_running_group_are_kept(tmp_path):

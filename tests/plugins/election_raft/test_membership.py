@@ -25,14 +25,14 @@ from kubevip import Interface, Machine, Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.introductions import Greeter
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
-from kubevip_election_raft._membership.departure import is_founded_anew, is_needless, is_obsolete
+from kubevip_election_raft._membership.discovery import AwaitedFileError, discovery_of, read_deleted
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
-from kubevip_election_raft._membership.meeting import AwaitedFileError, meeting_of, read_deleted
 from kubevip_election_raft._membership.own_address import own_address
+from kubevip_election_raft._membership.rejoin import is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.removals import GONE_SECONDS, Absences, find_deleted, find_lost_disks
 from kubevip_election_raft._membership.search import NoGroupError, search_group
 from kubevip_election_raft._tls.authority import new_authority
@@ -166,16 +166,16 @@ def test_group_file_says_how_to_find_the_group(tmp_path: Path) -> None:
     file = tmp_path / "group.json"
     config = RaftConfig(group_file=file)
     with pytest.raises(AwaitedFileError, match="not there yet; the agent `k8s-group` writes it"):
-        meeting_of(config)
+        discovery_of(config)
     said = {"address": "192.168.0.70", "join": ["192.168.0.71"], "first": True, "ca_key": "/k", "zone": "a"}
     file.write_text(json.dumps(said))
-    found = meeting_of(config)
+    found = discovery_of(config)
     assert found is not None
     assert (found.is_first, found.zone, list(map(str, found.at))) == (True, "a", ["192.168.0.71"])
     for wrong in ("{", "[]", json.dumps(said | {"address": "x"}), json.dumps(said | {"first": 1})):
         file.write_text(wrong)
         with pytest.raises(ElectionError, match=r"group\.json: "):
-            meeting_of(config)
+            discovery_of(config)
 
 
 # The question
@@ -236,7 +236,7 @@ async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port
 
 
 @pytest.mark.parametrize(
-    ("voters", "birth", "has_state", "is_over"),
+    ("voters", "disk_id", "has_state", "is_over"),
     [
         ({"n1": 1}, 2, True, True),
         ({"n1": 1}, 1, True, False),  # it was away
@@ -247,10 +247,10 @@ async def test_founder_waits_until_the_group_before_is_gone(tmp_path: Path, port
     ],
 )
 def test_group_is_over_when_its_only_voter_founds_another(
-    voters: dict[str, int], birth: int, has_state: bool, is_over: bool
+    voters: dict[str, int], disk_id: int, has_state: bool, is_over: bool
 ) -> None:
-    records = [MemberRecord(name=name, birth=it) for name, it in voters.items()]
-    process = Process(name="n1", incarnation=1, birth=birth)
+    records = [MemberRecord(name=name, disk_id=it) for name, it in voters.items()]
+    process = Process(name="n1", incarnation=1, disk_id=disk_id)
     assert is_founded_anew(records, process, Introduction(has_state=has_state)) is is_over
 
 
@@ -266,14 +266,14 @@ def test_group_is_over_when_its_only_voter_founds_another(
 )
 def test_founder_that_is_alone_joins_another_group(voters: dict[str, int], is_over: bool) -> None:
     node = Node(
-        process=Process(name="n1", incarnation=1, birth=7),
+        process=Process(name="n1", incarnation=1, disk_id=7),
         members=("n1",),
         timing=DEFAULT,
         saved=Saved(),
         rng=Random(1),
         now=0.0,
     )
-    others = [MemberRecord(name=name, birth=birth) for name, birth in voters.items()]
+    others = [MemberRecord(name=name, disk_id=disk_id) for name, disk_id in voters.items()]
     assert is_needless(node, others) is is_over
 
 
@@ -288,15 +288,15 @@ def test_founder_that_is_alone_joins_another_group(voters: dict[str, int], is_ov
     ],
 )
 def test_group_is_dead_that_needs_a_lost_disk(voters: dict[str, int], is_dead: bool) -> None:
-    members = tuple(MemberRecord(name=name, birth=birth) for name, birth in voters.items())
-    assert is_obsolete(Process(name="n1", incarnation=1, birth=7), Introduction(members=members)) is is_dead
+    members = tuple(MemberRecord(name=name, disk_id=disk_id) for name, disk_id in voters.items())
+    assert is_obsolete(Process(name="n1", incarnation=1, disk_id=7), Introduction(members=members)) is is_dead
 
 
 # Members that are none any more
 
 
 @pytest.mark.parametrize(
-    ("birth", "has_state", "source", "silent_seconds", "is_lost"),
+    ("disk_id", "has_state", "source", "silent_seconds", "is_lost"),
     [
         (2, False, "", 5, True),
         (1, False, "", 5, False),  # it has the disk that the group knows
@@ -306,11 +306,15 @@ def test_group_is_dead_that_needs_a_lost_disk(voters: dict[str, int], is_dead: b
     ],
 )
 def test_voter_is_removed_whose_machine_lost_its_disk(
-    birth: int, has_state: bool, source: str, silent_seconds: float, is_lost: bool
+    disk_id: int, has_state: bool, source: str, silent_seconds: float, is_lost: bool
 ) -> None:
-    voters = [MemberRecord(name="n1", birth=1), MemberRecord(name="n2", birth=1), MemberRecord(name="n3", birth=0)]
-    process, introduction = Process(name="n2", incarnation=1, birth=birth), Introduction(has_state=has_state)
-    met = Met(process=process, introduction=introduction, source=source, at=10.0)
+    voters = [
+        MemberRecord(name="n1", disk_id=1),
+        MemberRecord(name="n2", disk_id=1),
+        MemberRecord(name="n3", disk_id=0),
+    ]
+    process, introduction = Process(name="n2", incarnation=1, disk_id=disk_id), Introduction(has_state=has_state)
+    met = Greeter(process=process, introduction=introduction, source=source, at=10.0)
     assert find_lost_disks(voters, [met], lambda name: 10.0 - silent_seconds) == (["n2"] if is_lost else [])
 
 

@@ -187,22 +187,22 @@ async def test_admission_limits_handshakes_with_strangers(port: int, keys: Path)
 
 def test_admission_accepts_strangers_again_after_a_while() -> None:
     now = 0.0
-    door = admission.Admission(["127.0.0.2"], lambda: now)
+    join_endpoint = admission.Admission(["127.0.0.2"], lambda: now)
     for _ in range(admission.MOST_STRANGERS_IN_A_ROW):
-        assert door.admit("127.0.0.9") == ""
-        door.leave("")
-    assert door.admit("127.0.0.9") is None
-    assert door.admit("127.0.0.2") == "127.0.0.2"
+        assert join_endpoint.admit("127.0.0.9") == ""
+        join_endpoint.leave("")
+    assert join_endpoint.admit("127.0.0.9") is None
+    assert join_endpoint.admit("127.0.0.2") == "127.0.0.2"
     now = 1.0
-    assert door.admit("127.0.0.9") == ""
+    assert join_endpoint.admit("127.0.0.9") == ""
 
 
 def test_admission_remembers_a_bounded_number_of_refusals(caplog: pytest.LogCaptureFixture) -> None:
-    door = admission.Admission([], lambda: 0.0)
+    join_endpoint = admission.Admission([], lambda: 0.0)
     for number in range(1000):
-        door.refuse(f"192.0.2.{number}", "wrong CA")
-        assert len(door._logged_at) <= 256
-    assert door.refused_count == 1000
+        join_endpoint.refuse(f"192.0.2.{number}", "wrong CA")
+        assert len(join_endpoint._logged_at) <= 256
+    assert join_endpoint.refused_count == 1000
 
 
 # Replacing keys

@@ -13,9 +13,9 @@ from kubevip_election_raft._consensus.state.introductions import (
     ASKING_SECONDS,
     MOST_STRANGERS,
     STAYING_SECONDS,
+    Greeter,
     Introductions,
     Membership,
-    Met,
 )
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
@@ -45,23 +45,23 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from .group import NoChance
 
 P = DEFAULT.promise_seconds
-BIRTHS = {"n1": 11, "n2": 12, "n3": 13, "n4": 14}
+DISK_IDS = {"n1": 11, "n2": 12, "n3": 13, "n4": 14}
 
 
 def listed(*names: str) -> tuple[MemberRecord, ...]:
     return tuple(MemberRecord(name=name, address=f"192.0.2.{name[1:]}", port=10000) for name in names)
 
 
-def born(*names: str, **births: int) -> tuple[MemberRecord, ...]:
-    return tuple(evolve(record, birth=births.get(record.name, BIRTHS[record.name])) for record in listed(*names))
+def born(*names: str, **disk_ids: int) -> tuple[MemberRecord, ...]:
+    return tuple(evolve(record, disk_id=disk_ids.get(record.name, DISK_IDS[record.name])) for record in listed(*names))
 
 
 THREE = listed("n1", "n2", "n3")
 FRESH = Introduction(has_state=False, members=THREE)
 
 
-def process(name: str, birth: int = 0) -> Process:
-    return Process(name=name, incarnation=1, birth=birth or BIRTHS[name])
+def process(name: str, disk_id: int = 0) -> Process:
+    return Process(name=name, incarnation=1, disk_id=disk_id or DISK_IDS[name])
 
 
 def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved: Saved | None = None) -> Node:
@@ -70,7 +70,7 @@ def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved:
         process=process(name),
         members=tuple(record.name for record in records),
         timing=DEFAULT,
-        saved=saved or Saved(hard_state=HardState(birth=BIRTHS[name])),
+        saved=saved or Saved(hard_state=HardState(disk_id=DISK_IDS[name])),
         rng=NoChance(),
         now=0.0,
         seeds=records,
@@ -88,7 +88,7 @@ def ask_for_vote(node: Node, sender: str, term: int, now: float) -> VoteResponse
 
 
 def after(node: Node, *readies: Ready) -> Saved:
-    saved = Saved(hard_state=HardState(birth=node.process.birth))
+    saved = Saved(hard_state=HardState(disk_id=node.process.disk_id))
     for ready in readies:
         saved = saved.after(ready.hard_state, ready.snapshot, ready.entries)
     return saved
@@ -115,7 +115,7 @@ def test_majority_of_new_members_forms_a_group_after_its_silence() -> None:
     founded = save(node, node.tick(P), P)
     assert members_of(after(node, founded)) == (*born("n1", "n2"), THREE[2])
     assert node.roster.membership is Membership.MEMBER
-    assert not node.roster.introduce_to().members[2].birth
+    assert not node.roster.introduce_to().members[2].disk_id
     node.tick(node.deadline)
     assert node.state.role is Role.PRE_CANDIDATE
 
@@ -159,9 +159,9 @@ def test_new_member_forms_no_group_when_a_peer_has_state() -> None:
 def test_peer_that_lost_its_state_counts_as_new() -> None:
     node = newcomer()
     node.meet(process("n3"), Introduction(members=THREE), 0.01)
-    node.meet(process("n3", birth=99), FRESH, 0.02)
+    node.meet(process("n3", disk_id=99), FRESH, 0.02)
     founded = save(node, node.tick(P), P)
-    assert members_of(after(node, founded)) == (*born("n1"), THREE[1], evolve(THREE[2], birth=99))
+    assert members_of(after(node, founded)) == (*born("n1"), THREE[1], evolve(THREE[2], disk_id=99))
 
 
 @pytest.mark.parametrize(
@@ -196,7 +196,7 @@ def test_warning_names_both_files_when_they_differ() -> None:
 
 
 def test_restarted_member_is_known_before_it_formed_a_group() -> None:
-    """Its birth was saved, and those that founded the group with it know it."""
+    """Its disk id was saved, and those that founded the group with it know it."""
     node = newcomer("n2")
     node.meet(process("n1"), Introduction(members=born("n1", "n2", "n3")), 0.01)
     assert node.roster.membership is Membership.MEMBER
@@ -227,7 +227,7 @@ def test_founder_remembers_the_members_after_a_restart() -> None:
     assert again.roster.membership is Membership.MEMBER
     assert again.roster.introduce_to() == Introduction(members=(*born("n1", "n2"), THREE[2]), guests=())
     assert (
-        again.receive_messages(process("n2", birth=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P)
+        again.receive_messages(process("n2", disk_id=99), (VoteRequest(term=5, last_index=0, last_term=0),), 2 * P)
         == Ready()
     )
 
@@ -262,15 +262,15 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
     assert again.roster.membership is Membership.MEMBER
 
 
-@pytest.mark.parametrize(("birth", "votes"), [(11, True), (99, False)])
-def test_member_votes_when_a_peers_log_names_its_disk(birth: int, votes: bool) -> None:
+@pytest.mark.parametrize(("disk_id", "votes"), [(11, True), (99, False)])
+def test_member_votes_when_a_peers_log_names_its_disk(disk_id: int, votes: bool) -> None:
     """Else a group of two could wait for it for ever: nobody can lead who would tell it."""
     known = (THREE[0], *born("n2", "n3"))
-    saved = Saved(hard_state=HardState(birth=11), snapshot=Snapshot(state=GroupState(members=known)))
+    saved = Saved(hard_state=HardState(disk_id=11), snapshot=Snapshot(state=GroupState(members=known)))
     node = newcomer(saved=saved)
     assert node.roster.membership is Membership.DISK_UNKNOWN
     assert not ask_for_vote(node, "n2", 5, 1.0).is_granted
-    node.meet(process("n2"), Introduction(members=born("n1", "n2", n1=birth)), 1.0)
+    node.meet(process("n2"), Introduction(members=born("n1", "n2", n1=disk_id)), 1.0)
     assert ask_for_vote(node, "n2", 5, 1.1).is_granted is votes
 
 
@@ -334,7 +334,7 @@ def test_removed_member_stops_standing_when_it_is_told() -> None:
     node = member("n3")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=3), 1.0)
     assert node.roster.membership is Membership.MEMBER  # older than what it knows itself
-    node.meet(process("n1", birth=99), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
+    node.meet(process("n1", disk_id=99), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     assert node.roster.membership is Membership.MEMBER  # nobody that it knows
     assert node.raft.timer.due < float("inf")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
@@ -367,7 +367,7 @@ def test_removed_member_is_one_again_when_added_again() -> None:
 def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, hears: bool) -> None:
     """It is told who the members are, and stands again when its log says so as well."""
     filling = tuple(Entry(term=3, index=index, command=SetMembers(members=born("n1", "n2"))) for index in range(1, 5))
-    saved = Saved(hard_state=HardState(term=3, birth=BIRTHS["n1"]), entries=filling)
+    saved = Saved(hard_state=HardState(term=3, disk_id=DISK_IDS["n1"]), entries=filling)
     node = newcomer("n1", listed("n1", "n2", "n4"), saved)
     assert node.members == ("n1", "n2")
     newer = born("n1", "n2", "n4")
@@ -377,7 +377,7 @@ def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, he
     assert ask_for_vote(node, "n2", 4, 1.0).is_granted
     added = Entry(term=4, index=5, command=SetMembers(members=newer))
     append = AppendEntries(
-        term=4, round=1, previous_index=4, previous_term=3, commit=5, seconds=P, entries=(added,), heirs=("n1",)
+        term=4, round=1, previous_index=4, previous_term=3, commit=5, seconds=P, entries=(added,), successors=("n1",)
     )
     assert bool(node.receive_messages(process("n4"), (append,), 1.1).entries) == hears
     assert node.raft.timer.due < 2.0
@@ -390,8 +390,8 @@ def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
     node = member("n1")
     four = listed("n1", "n2", "n3", "n4")
     node.meet(process("n4"), Introduction(has_state=False, members=four), 1.0)
-    node.meet(process("n3", birth=99), FRESH, 1.0)
-    node.meet(Process(name="n9", incarnation=1, birth=19), Introduction(members=THREE), 1.0, "192.0.2.9")
+    node.meet(process("n3", disk_id=99), FRESH, 1.0)
+    node.meet(Process(name="n9", incarnation=1, disk_id=19), Introduction(members=THREE), 1.0, "192.0.2.9")
     assert list(of_others(node, 2.0)) == [
         "n4 wants to join: kubevip raft add n4 --address 192.0.2.4",
         "n9 was removed, but still runs: stop it, or add it again: kubevip raft add n9 --address 192.0.2.9",
@@ -403,12 +403,12 @@ def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
 
 
 @pytest.mark.parametrize(
-    ("source", "seconds_ago", "birth"), [("", 1.0, 14), ("192.0.2.4", 1.0, 14), ("192.0.2.9", 1.0, 0), ("", 9.0, 0)]
+    ("source", "seconds_ago", "disk_id"), [("", 1.0, 14), ("192.0.2.4", 1.0, 14), ("192.0.2.9", 1.0, 0), ("", 9.0, 0)]
 )
-def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, seconds_ago: float, birth: int) -> None:
+def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, seconds_ago: float, disk_id: int) -> None:
     met = Introductions(process("n1"), THREE)
-    met.record_introduction(Met(process=process("n4"), introduction=FRESH, source=source, at=0.0))
-    assert met.disk_id_of(listed("n4")[0], seconds_ago) == birth
+    met.record_introduction(Greeter(process=process("n4"), introduction=FRESH, source=source, at=0.0))
+    assert met.disk_id_of(listed("n4")[0], seconds_ago) == disk_id
 
 
 @pytest.mark.parametrize(
@@ -424,7 +424,9 @@ def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, sec
 def test_member_names_its_own_address(address: str, incarnation: int, seconds_ago: float, expected: str) -> None:
     met = Introductions(process("n1"), (evolve(THREE[0], address="192.0.2.11"), *THREE[1:]))
     others = (evolve(THREE[0], address="192.0.2.99"), evolve(THREE[1], address=address), THREE[2])
-    met.record_introduction(Met(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0))
+    met.record_introduction(
+        Greeter(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0)
+    )
     heard = evolve(process("n2"), incarnation=incarnation)
     assert met.located(THREE[1], heard, seconds_ago).address == expected
     assert met.located(THREE[0]).address == "192.0.2.11"
@@ -433,10 +435,10 @@ def test_member_names_its_own_address(address: str, incarnation: int, seconds_ag
 
 def test_member_remembers_only_the_newest_strangers() -> None:
     met = Introductions(process("n1"), THREE)
-    met.record_introduction(Met(process=process("n2"), introduction=FRESH, source="", at=0.0))
+    met.record_introduction(Greeter(process=process("n2"), introduction=FRESH, source="", at=0.0))
     for number in range(5, 100):
         stranger = Process(name=f"n{number}", incarnation=1)
-        met.record_introduction(Met(process=stranger, introduction=FRESH, source="", at=0.0))
+        met.record_introduction(Greeter(process=stranger, introduction=FRESH, source="", at=0.0))
     names = [found.process.name for found in met.newest(0.0)]
     assert names == ["n2", *(f"n{number}" for number in range(100 - MOST_STRANGERS, 100))]
 
@@ -445,7 +447,7 @@ def member(name: str) -> Node:
     """Return a node of a group of three, whose log has its members at index 4."""
     entry = Entry(term=3, index=1, command=SetMembers(members=born("n1", "n2", "n3")))
     filling = tuple(evolve(entry, index=index) for index in range(1, 5))
-    return newcomer(name, saved=Saved(hard_state=HardState(term=3, birth=BIRTHS[name]), entries=filling))
+    return newcomer(name, saved=Saved(hard_state=HardState(term=3, disk_id=DISK_IDS[name]), entries=filling))
 
 
 def save(node: Node, ready: Ready, now: float) -> Ready:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kubevip_election_raft._consensus.choices.placement import Placer, Stand
+from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART
@@ -10,12 +10,12 @@ from kubevip_election_raft._consensus.values.sizes import NEW_GROUPS_PER_PART
 NAMES = ("n1", "n2", "n3")
 
 
-def stands(*names: str, prefer: tuple[str, ...] = ()) -> dict[str, Stand]:
+def stands(*names: str, prefer: tuple[str, ...] = ()) -> dict[str, LiveMember]:
     offers = Offers(version=1, offers=(Offer(group="g", prefer=prefer),))
-    return {name: Stand.of(Process(name=name, incarnation=1), offers) for name in names}
+    return {name: LiveMember.of(Process(name=name, incarnation=1), offers) for name in names}
 
 
-def decide(placer: Placer, there: dict[str, Stand], now: float) -> list[str]:
+def decide(placer: Placer, there: dict[str, LiveMember], now: float) -> list[str]:
     def name_of(placed: Placed) -> str:
         return placed.process.name if placed.process is not None else ""
 
@@ -55,7 +55,7 @@ def test_new_group_waits_for_no_less_preferred_member() -> None:
 
 def test_many_new_groups_wait_longer_for_a_slow_member() -> None:
     offers = Offers(version=1, offers=tuple(Offer(group=f"g{number}") for number in range(300)))
-    there = {name: Stand.of(Process(name=name, incarnation=1), offers) for name in NAMES}
+    there = {name: LiveMember.of(Process(name=name, incarnation=1), offers) for name in NAMES}
     waits = placer()
     assert decide(waits, {"n1": there["n1"]}, 1.0) == decide(waits, {"n1": there["n1"]}, 1.3) == []
     assert waits.look_at < 1.4

@@ -14,13 +14,13 @@ from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import Grant, HardState, Placement, Process, Snapshot
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Refusal
-from kubevip_election_raft._consensus.values.ready import Rise
+from kubevip_election_raft._consensus.values.ready import Takeover
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, Timing
 
 A1, A2 = Process(name="a", incarnation=1), Process(name="a", incarnation=2)
 B1 = Process(name="b", incarnation=1)
 P = 0.18
-RISE = Rise(why="first", silent_since=None, stood_at=0.0)
+TAKEOVER = Takeover(why="first", silent_since=None, stood_at=0.0)
 
 
 def grant(index: int) -> Grant:
@@ -220,7 +220,7 @@ def test_long_promise_is_saved_before_it_is_given_after_silence() -> None:
 def holder_of_three(*, is_committed: bool = True) -> Holder:
     holder = Holder(A1, Timing(promise_seconds=P))
     holder.set_voters("abc", 0, 0.0)
-    holder.place(["g"], grant(5), RISE, is_committed=is_committed, now=10.0)
+    holder.place(["g"], grant(5), TAKEOVER, is_committed=is_committed, now=10.0)
     return holder
 
 
@@ -269,7 +269,7 @@ def test_holder_holds_a_group_only_when_it_is_committed() -> None:
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
     assert until(holder) is None
-    holder.place(["g"], grant(5), RISE, is_committed=True, now=10.02)
+    holder.place(["g"], grant(5), TAKEOVER, is_committed=True, now=10.02)
     assert until(holder) == 10.0 + P / CLOCK_RATIO
 
 
@@ -337,7 +337,7 @@ def test_holder_keeps_its_tenure_when_placed_here_again() -> None:
     holder.ask(10.0)
     for voter in ("a", "b"):
         holder.answer(voter, answer(1), 10.01)
-    holder.place(["g"], grant(8), RISE, is_committed=True, now=10.02)
+    holder.place(["g"], grant(8), TAKEOVER, is_committed=True, now=10.02)
     assert (holder.holdings["g"].tenure, holder.holdings["g"].grant) == (1, grant(8))
 
 
@@ -368,9 +368,9 @@ def test_answer_does_not_count_for_a_group_placed_after_it() -> None:
     holder.ask(10.05)
     holder.withdraw(["g"], 10.06)
     holder.release(["g"], 10.06)
-    holder.place(["g"], grant(5), RISE, is_committed=True, now=10.07)
+    holder.place(["g"], grant(5), TAKEOVER, is_committed=True, now=10.07)
     assert holder.claims == ()  # a grant that was given back is spent
-    holder.place(["g"], grant(9), RISE, is_committed=True, now=10.07)
+    holder.place(["g"], grant(9), TAKEOVER, is_committed=True, now=10.07)
     for voter in ("a", "b", "c"):
         holder.answer(voter, answer(2), 10.08)
     assert until(holder) is None
@@ -395,7 +395,7 @@ def test_lease_ends_before_the_promise_whatever_clocks_do(
     """Scenario A 13: real times; asked at 0, received after `travel`."""
     holder = Holder(A1, Timing(promise_seconds=seconds))
     holder.set_voters("b", 0, 0.0)
-    holder.place(["g"], grant(1), RISE, is_committed=True, now=0.0)
+    holder.place(["g"], grant(1), TAKEOVER, is_committed=True, now=0.0)
     holder.ask(0.0)
     holder.answer("b", answer(1), 0.0)
     voter = Promises(silent_until=-math.inf)
@@ -406,7 +406,7 @@ def test_lease_ends_before_the_promise_whatever_clocks_do(
 
 def test_holder_loses_only_the_refused_groups_of_a_lot() -> None:
     holder = holder_of_three()
-    holder.place(["x", "y", "z"], grant(6), RISE, is_committed=True, now=10.0)
+    holder.place(["x", "y", "z"], grant(6), TAKEOVER, is_committed=True, now=10.0)
     for round_, now, refused in ((1, 10.0, ()), (2, 10.1, (Refusal(group="y"),))):
         holder.ask(now)
         holder.answer("a", answer(round_), now)

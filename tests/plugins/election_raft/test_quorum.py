@@ -7,9 +7,9 @@ from attrs import evolve
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_election_raft._consensus.choices.quorum import PATIENCE, Change, Member, next_change
+from kubevip_election_raft._consensus.choices.quorum import DELAYS, Change, Member, next_change
 
-LONG = 10 * PATIENCE.settled_seconds
+LONG = 10 * DELAYS.settled_seconds
 
 
 def member(text: str) -> Member:
@@ -22,7 +22,7 @@ def member(text: str) -> Member:
         is_control_plane="control" in said,
         is_deleted="deleted" in said,
         here_seconds=0.0 if {"lost", "silent"} & {*said} else 2.0 if "new" in said else LONG,
-        away_seconds=PATIENCE.lost_seconds if "lost" in said else 5.0 if "silent" in said else 0.0,
+        away_seconds=DELAYS.lost_seconds if "lost" in said else 5.0 if "silent" in said else 0.0,
     )
 
 
@@ -95,7 +95,7 @@ def test_changes_come_to_an_end(members: list[Member], most: int) -> None:
     voters = [it for it in after if it.votes]
     assert len(voters) % 2 == 1
     assert len(voters) <= most
-    if any(it.away_seconds >= PATIENCE.lost_seconds for it in voters):
+    if any(it.away_seconds >= DELAYS.lost_seconds for it in voters):
         assert all(it.votes or it.here_seconds < 1 for it in after)
 
 

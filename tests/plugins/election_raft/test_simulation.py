@@ -30,7 +30,7 @@ from kubevip_election_raft._consensus.values.messages import (
     PromiseResponse,
     TimeoutNow,
 )
-from kubevip_election_raft._consensus.values.ready import Ready, Rise, Role
+from kubevip_election_raft._consensus.values.ready import Ready, Role, Takeover
 
 from .simulator import Machine, ViolationError, Weather, World, draw_weather, failures, main
 
@@ -142,7 +142,7 @@ def forgets_the_length_of_what_waits(node: Node) -> None:
 
 
 class _Forgetful(Promises):
-    longest_parked_seconds = 0.0
+    longest_deferred_seconds = 0.0
 
 
 def promises_others_more_than_its_disk_knows(node: Node) -> None:
@@ -164,14 +164,14 @@ def answers_before_its_disk_does(node: Node) -> None:
 
 
 def lets_others_be_released_with_its_own(node: Node) -> None:
-    """As if a parked request were answered whatever else stands in its way."""
+    """As if a deferred request were answered whatever else stands in its way."""
     promises = node.voter.promises
     ask = promises.ask
 
     def without_others(
         process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
-        if (parked := promises._waiting.get(process.name)) is not None and parked.request is request:
+        if (deferred := promises._waiting.get(process.name)) is not None and deferred.request is request:
             for claim in request.claims:
                 promises._given.pop(claim.group, None)
         return ask(process, request, agreed, now)
@@ -245,9 +245,9 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
     holder = node.leases.holder
     place = holder.place
 
-    def with_any_round(groups: list[str], grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
+    def with_any_round(groups: list[str], grant: Grant, takeover: Takeover, *, is_committed: bool, now: float) -> None:
         with holder.batch(now):
-            place(groups, grant, rise, is_committed=is_committed, now=now)
+            place(groups, grant, takeover, is_committed=is_committed, now=now)
             for lot in holder._lots.select(groups):
                 if not lot.is_leaving:
                     lot.first_round = 0
@@ -366,7 +366,7 @@ class _Hasty(Introductions):
     @property
     def founders(self) -> tuple[MemberRecord, ...]:
         return tuple(
-            evolve(record, birth=self._own.birth if record.name == self._own.name else 0) for record in self.listed
+            evolve(record, disk_id=self._own.disk_id if record.name == self._own.name else 0) for record in self.listed
         )
 
 

@@ -6,18 +6,18 @@ from collections import Counter
 
 import pytest
 
-from kubevip_election_raft._consensus.choices.placement import Placer, Stand
+from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer
 from kubevip_election_raft._consensus.choices.spreading import SETTLED_SECONDS, Spreader
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Placed, Process
 from kubevip_election_raft._consensus.values.messages import Offer, Offers
 
 
-def stand(name: str, fitness: dict[str, int], heavy: str = "") -> Stand:
+def stand(name: str, fitness: dict[str, int], heavy: str = "") -> LiveMember:
     offers = tuple(Offer(group=it, fitness=value, weight=3 if it == heavy else 1) for it, value in fitness.items())
-    return Stand.of(Process(name=name, incarnation=1), Offers(version=1, offers=offers))
+    return LiveMember.of(Process(name=name, incarnation=1), Offers(version=1, offers=offers))
 
 
-def spread(placer: Placer, *stands: Stand, seconds: float = 60.0) -> None:
+def spread(placer: Placer, *stands: LiveMember, seconds: float = 60.0) -> None:
     """Let a leader spread the groups for a while."""
     spreader, by_name, now, index = Spreader(), {it.process.name: it for it in stands}, 0.0, 1
     while now < seconds:
@@ -27,7 +27,7 @@ def spread(placer: Placer, *stands: Stand, seconds: float = 60.0) -> None:
         now = max(now + 0.05, spreader.look_at)
 
 
-def held_by(first: Stand) -> Placer:
+def held_by(first: LiveMember) -> Placer:
     """Return the decisions of a leader that placed everything on the first member."""
     placer = Placer(own=first.process.name, order=())
     for group in first.offers:
@@ -60,7 +60,7 @@ def test_group_goes_only_where_all_of_it_can_be_held() -> None:
 @pytest.mark.parametrize("difference", [{"prefer": ("n1",)}, {"weight": 3}])
 def test_group_is_not_spread_while_the_two_files_differ(difference) -> None:
     offers = Offers(version=1, offers=tuple(Offer(group=group, **difference) for group in "abcd"))
-    placer = held_by(first := Stand.of(Process(name="n1", incarnation=1), offers))
+    placer = held_by(first := LiveMember.of(Process(name="n1", incarnation=1), offers))
     spread(placer, first, stand("n2", dict.fromkeys("abcd", 100)))
     assert placer.held == Counter(n1=4)
 

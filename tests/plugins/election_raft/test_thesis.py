@@ -22,7 +22,7 @@ from kubevip_election_raft._consensus.values.entries import (
     Snapshot,
 )
 from kubevip_election_raft._consensus.values.messages import (
-    NOT_STANDING,
+    NO_CANDIDATE,
     AppendEntries,
     AppendResponse,
     Goodbye,
@@ -56,7 +56,7 @@ def append(
     *entries: Entry,
     after: tuple[int, int] = (0, 0),
     commit: int = 0,
-    heirs: tuple[str, ...] = (),
+    successors: tuple[str, ...] = (),
 ) -> AppendEntries:
     """What a leader says; `after` is term and index of the entry before."""
     return AppendEntries(
@@ -67,7 +67,7 @@ def append(
         commit=commit,
         seconds=P,
         entries=entries,
-        heirs=heirs,
+        successors=successors,
     )
 
 
@@ -478,14 +478,14 @@ def test_3_8_new_disk_id_is_saved_before_anything_is_sent() -> None:
     before = HardState(term=5, vote="n2", promise_seconds=0.18)
 
     def first(saved: HardState) -> Ready:
-        process = Process(name="n1", incarnation=1, birth=7)
+        process = Process(name="n1", incarnation=1, disk_id=7)
         members = ("n1", "n2", "n3")
         disk = Saved(hard_state=saved)
         node = Node(process=process, members=members, timing=DEFAULT, saved=disk, rng=Random(1), now=0.0)
         return node.offer((Offer(group="g"),), 0.0)
 
-    assert first(before) == Ready(hard_state=evolve(before, birth=7))
-    assert first(evolve(before, birth=7)) == Ready()
+    assert first(before) == Ready(hard_state=evolve(before, disk_id=7))
+    assert first(evolve(before, disk_id=7)) == Ready()
 
 
 def test_3_8_nothing_is_saved_at_rest() -> None:
@@ -533,7 +533,7 @@ def test_3_10_transfer_is_immediate_and_moves_no_group() -> None:
 def test_3_10_late_request_to_stand_does_nothing() -> None:
     group = Group(3)
     group.elect()
-    late = TimeoutNow(term=1, heir="n3", why="stopped")
+    late = TimeoutNow(term=1, successor="n3", why="stopped")
     group.cut_off("n1")
     group.elect("n2")
     group.heal()
@@ -563,7 +563,7 @@ def test_3_10_successor_with_a_full_log_goes_first() -> None:
     group.do("n1", lambda node, now: node.tick(now))
     group.stabilize()
     resigned = group.do("n1", lambda node, now: node.resign(now)).early
-    assert {outgoing.message for outgoing in resigned} == {TimeoutNow(term=1, heir="n3", why="n1 stopped")}
+    assert {outgoing.message for outgoing in resigned} == {TimeoutNow(term=1, successor="n3", why="n1 stopped")}
     group.stabilize()
     assert group.leaders == ["n3"]
 
@@ -773,14 +773,14 @@ def test_4_1_holder_counts_only_committed_members() -> None:
     assert group.holders == ["n2"]
 
 
-def test_member_with_another_birth_is_another_member() -> None:
+def test_member_with_another_disk_id_is_another_member() -> None:
     """It lost its disk, and with it its votes and entries: it counts for nothing until it is replaced."""
     group = Group(3)
     group.elect()
-    records = (MemberRecord(name="n1", birth=7), MemberRecord(name="n2", birth=7), MemberRecord(name="n3"))
+    records = (MemberRecord(name="n1", disk_id=7), MemberRecord(name="n2", disk_id=7), MemberRecord(name="n3"))
     group.say("n2", "n3", append(9, Entry(term=9, index=3, command=SetMembers(members=records)), after=(1, 2)))
-    stranger = Process(name="n1", incarnation=9, birth=8)
-    known = Process(name="n1", incarnation=9, birth=7)
+    stranger = Process(name="n1", incarnation=9, disk_id=8)
+    known = Process(name="n1", incarnation=9, disk_id=7)
     group.now += 2 * P
     assert group.say(stranger, "n3", vote_request(12, (9, 9))) == Ready()
     assert group.say(known, "n3", vote_request(12, (9, 9))).hard_state is not None
@@ -960,7 +960,7 @@ def test_9_6_candidate_with_the_newer_log_goes_first() -> None:
     group.do("n1", lambda node, now: node.tick(now))
     before = group["n1"].state.role
     group.take()
-    group.say("n2", "n1", PreVoteRequest(term=2, last_index=3, last_term=1, fitness=NOT_STANDING, rank=2))
+    group.say("n2", "n1", PreVoteRequest(term=2, last_index=3, last_term=1, fitness=NO_CANDIDATE, rank=2))
     assert (before, group["n1"].state.role) == (Role.PRE_CANDIDATE, Role.FOLLOWER)
     (answer,) = group.take(to="n2")
     assert answer.message == PreVoteResponse(term=1, asked=2, is_granted=True)

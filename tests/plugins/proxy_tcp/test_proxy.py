@@ -19,7 +19,7 @@ from typing import Any, cast
 import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
-from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
+from tests.plugins.dataplane.bench import WATCH_CLIENT_SECONDS, Server, is_readable, own_address
 
 from kubevip import Backend, Duration, Host, Listener, ListenerHealth, Tenure
 from kubevip.abc import Proxy
@@ -50,7 +50,7 @@ class Reports:
 
 
 async def until(test: Callable[[], bool]) -> None:
-    with fail_after(PATIENCE_SECONDS):
+    with fail_after(WATCH_CLIENT_SECONDS):
         while not test():
             await sleep(0.005)
 
@@ -105,14 +105,14 @@ def _listener(*servers: Server, is_bound: bool = False, **fields: Any) -> Listen
 
 
 def _connect(listener: Listener, host: str | None = None) -> socket.socket:
-    return socket.create_connection((host or str(listener.address), listener.port), timeout=PATIENCE_SECONDS)
+    return socket.create_connection((host or str(listener.address), listener.port), timeout=WATCH_CLIENT_SECONDS)
 
 
 def _pair(listener: Listener, server: Server) -> tuple[socket.socket, socket.socket]:
     client = _connect(listener)
-    server.listening.settimeout(PATIENCE_SECONDS)
+    server.listening.settimeout(WATCH_CLIENT_SECONDS)
     taken, _ = server.listening.accept()
-    taken.settimeout(PATIENCE_SECONDS)
+    taken.settimeout(WATCH_CLIENT_SECONDS)
     server.taken.append(taken)
     return client, taken
 
@@ -129,10 +129,10 @@ async def _next_of(listener: Listener, *servers: Server) -> Server:
 def _is_served(listener: Listener, server: Server, host: str | None = None) -> None:
     """Pass a byte each way through a new connection."""
     with _connect(listener, host) as client:
-        server.listening.settimeout(PATIENCE_SECONDS)
+        server.listening.settimeout(WATCH_CLIENT_SECONDS)
         taken, _ = server.listening.accept()
         with taken:
-            taken.settimeout(PATIENCE_SECONDS)
+            taken.settimeout(WATCH_CLIENT_SECONDS)
             client.send(b"?")
             assert taken.recv(1) == b"?"
             taken.send(b"!")
@@ -395,7 +395,7 @@ async def test_connections_stay_when_their_backend_rests(proxy: Proxy, server: S
     async with proxy.serve(listener, reports) as serving:
         client, taken = _pair(listener, server)
         serving.set_backends([Backend(address=server.host, port=server.port, weight=0), _backend(other)])
-        with fail_after(PATIENCE_SECONDS):
+        with fail_after(WATCH_CLIENT_SECONDS):
             while await _next_of(listener, server, other) is not other:
                 pass  # the worker has not heard of it yet
         assert [await _next_of(listener, server, other) for _ in range(3)] == [other] * 3
@@ -466,7 +466,7 @@ async def test_clients_wait_while_a_killed_worker_is_replaced(proxy: Proxy, serv
         late = _connect(listener)  # nobody accepts now, or somebody does already: it is never refused
         await until(lambda: _pids(proxy)[0] not in (None, before))
         with late:
-            server.listening.settimeout(PATIENCE_SECONDS)
+            server.listening.settimeout(WATCH_CLIENT_SECONDS)
             taken, _ = server.listening.accept()
             taken.send(b"x")
             assert late.recv(1) == b"x"
@@ -599,8 +599,8 @@ async def test_workers_end_when_the_control_process_is_killed(server: Server) ->
         clients: list[socket.socket] = []
         try:
             for _ in range(8):
-                clients.append(socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_SECONDS))
-                server.listening.settimeout(PATIENCE_SECONDS)
+                clients.append(socket.create_connection(("127.0.0.1", port), timeout=WATCH_CLIENT_SECONDS))
+                server.listening.settimeout(WATCH_CLIENT_SECONDS)
                 server.taken.append(server.listening.accept()[0])
             os.kill(pids[0], signal.SIGSTOP)
         finally:
@@ -675,7 +675,7 @@ async def test_clients_wait_while_there_are_no_descriptors(proxy: Proxy, server:
         assert _cpu_seconds(pid) - before < 0.25
         assert 1 <= health.connections < 20
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (4096, 4096))
-        server.listening.settimeout(PATIENCE_SECONDS)
+        server.listening.settimeout(WATCH_CLIENT_SECONDS)
         for _ in clients:
             taken, _ = server.listening.accept()
             server.taken.append(taken)
@@ -698,7 +698,9 @@ async def test_workers_share_a_port(server: Server) -> None:
             pairs = [_pair(listener, server) for _ in range(60)]
             await reports.until(lambda health: health.connections == 60)
             sharing = {
-                index for index, report in cast("Any", proxy)._pool.tenants()[0]._reports.items() if report.connections
+                index
+                for index, report in cast("Any", proxy)._pool.list_hosted()[0]._reports.items()
+                if report.connections
             }
             assert len(sharing) == 3
             with pytest.raises(ProxyError, match="another load balancer of this kubevip"):

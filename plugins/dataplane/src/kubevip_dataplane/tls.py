@@ -40,13 +40,15 @@ class TlsSocket:
     :param name: of the server, on the client's side: its certificate has to bear this name.
     """
 
-    __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "setsockopt")
+    __slots__ = ("__weakref__", "_sock", "_tls", "fileno", "getsockopt", "is_unverified", "setsockopt")
 
     def __init__(self, sock: Socket, context: ssl.SSLContext, name: str | None = None) -> None:
         self._sock = _Socket(sock.family, sock.type, sock.proto, sock.detach())
         self._sock.setblocking(False)
         # Any: it is what SSLSocket itself is made of, and has no types.
         self._tls: Any = context._wrap_socket(self._sock, name is None, name, owner=self)  # type: ignore[attr-defined]  # pyright: ignore
+        self.is_unverified = False
+        """Whether the handshake failed because the peer's certificate cannot be verified."""
         self.fileno = self._sock.fileno
         self.setsockopt, self.getsockopt = self._sock.setsockopt, self._sock.getsockopt
 
@@ -151,6 +153,7 @@ class Handshake:
         except BlockingIOError:
             return
         except ssl.SSLCertVerificationError as error:
+            self._sock.is_unverified = True
             self._whose.on_no_encryption(f"its certificate cannot be verified ({error.verify_message})")
         except OSError as error:
             self._whose.on_no_encryption(f"no TLS with it: {error.strerror or error}")

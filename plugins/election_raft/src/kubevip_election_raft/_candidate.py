@@ -10,7 +10,7 @@ from attrs import define
 
 from kubevip import Candidacy, Cause, Following, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
-from kubevip_election_raft._consensus.values.ready import Holding, Rise, SoftState
+from kubevip_election_raft._consensus.values.ready import Holding, SoftState, Takeover
 
 #: By `Cause.kind`, how its reasons end. The log and the wire carry only the phrase, often after a member's name.
 _PHRASES = {
@@ -85,7 +85,7 @@ class Candidate:
         if is_new:
             self._tenure, self._following = holding.tenure, None
             self.term = max(self.term + 1, holding.grant.index)
-            self._cause = _cause_of(holding.rise, offset)
+            self._cause = _cause_of(holding.takeover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
         told = math.inf if follows_lease else holding.until
         leading = partial(Leading, term=self.term, cause=self._cause, rank=holding.grant.index)
@@ -124,8 +124,8 @@ class Candidate:
 
 
 @lru_cache(maxsize=1)  # groups that rise together have the same
-def _cause_of(rise: Rise, offset: float) -> Cause:
+def _cause_of(takeover: Takeover, offset: float) -> Cause:
     """Return the same in the time of the event loop, which is `offset` ahead of the node's clock."""
-    silent_since = None if rise.silent_since is None else rise.silent_since + offset
-    kind = next((kind for kind, phrases in _PHRASES.items() if rise.why.endswith(phrases)), "other")
-    return Cause(why=rise.why, kind=kind, silent_since=silent_since, stood_at=rise.stood_at + offset)
+    silent_since = None if takeover.silent_since is None else takeover.silent_since + offset
+    kind = next((kind for kind, phrases in _PHRASES.items() if takeover.why.endswith(phrases)), "other")
+    return Cause(why=takeover.why, kind=kind, silent_since=silent_since, stood_at=takeover.stood_at + offset)

@@ -33,7 +33,7 @@ class Candidates:
         self.by_group: dict[str, Candidate] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
-        self._backlog = Backlog(self._tell_now)
+        self._backlog = Backlog(self._report_now)
         self._state: SoftState | None = None
         self._is_in_touch = False
 
@@ -44,31 +44,33 @@ class Candidates:
             tg.start_soon(self._backlog.tell_others)
 
     @contextmanager
-    def standing(self, candidacy: Candidacy) -> Generator[None]:
+    def registered(self, candidacy: Candidacy) -> Generator[None]:
         """Keep a candidacy informed while the body runs."""
         group = candidacy.group
-        seat = self.by_group[group] = Candidate(candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own)
-        seat.offer()  # made now, not for thousands in one turn
+        candidate = self.by_group[group] = Candidate(
+            candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
+        )
+        candidate.offer()  # made now, not for thousands in one turn
         if not candidacy.shares_lease:
-            self._renewed_by_report[group] = seat
+            self._renewed_by_report[group] = candidate
         try:
             if self._state is not None:
-                self._tell_now((seat,))
+                self._report_now((candidate,))
             yield
         finally:
-            if self.by_group.get(group) is seat:
+            if self.by_group.get(group) is candidate:
                 del self.by_group[group]
                 self._renewed_by_report.pop(group, None)
-                self._last_terms[group] = seat.term
+                self._last_terms[group] = candidate.term
 
-    def tell_renewal(self, state: SoftState) -> None:
+    def report_renewal(self, state: SoftState) -> None:
         """Take a state in which only the end of the lease has changed."""
         self._state = state
         self._renew(state)
         if self._renewed_by_report:
             self._notify_candidates(self._renewed_by_report.values(), state)
 
-    def tell_change(self, state: SoftState) -> None:
+    def report_change(self, state: SoftState) -> None:
         """Take a state in which anything may have changed."""
         before, self._state = self._state, state
         self._renew(state)
@@ -93,7 +95,7 @@ class Candidates:
         for old, new in pairs:
             if old is not new:
                 changed.update(old.keys() - new.keys(), [group for group in new if old.get(group) is not new[group]])
-        return [seat for group, seat in self.by_group.items() if group in changed]
+        return [candidate for group, candidate in self.by_group.items() if group in changed]
 
     def _renew(self, state: SoftState) -> None:
         """Make the lease of all groups last as long as it does now."""
@@ -102,31 +104,31 @@ class Candidates:
         if until <= now or self._lease.renew(until):
             return
         self._lease = Lease(until)
-        for seat in self._candidates_of(state.holdings):
-            seat.renew_term()
+        for candidate in self._candidates_of(state.holdings):
+            candidate.renew_term()
         self._notify_candidates(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
-        return [seat for group in groups if (seat := self.by_group.get(group)) is not None]
+        return [candidate for group in groups if (candidate := self.by_group.get(group)) is not None]
 
-    def _notify_candidates(self, seats: Collection[Candidate], state: SoftState) -> None:
-        self._backlog.notify_candidates(seats, state.holdings)
+    def _notify_candidates(self, candidates: Collection[Candidate], state: SoftState) -> None:
+        self._backlog.notify_candidates(candidates, state.holdings)
 
-    def _tell_now(self, seats: Iterable[Candidate]) -> None:
+    def _report_now(self, candidates: Iterable[Candidate]) -> None:
         state = self._state
         assert state is not None  # nobody is told before there is one
         # The order of the two readings matters: a stall between them makes the tenure end earlier, never later.
         anyio_now = current_time()
         now = self._clock.now()
-        for seat in seats:
-            if self.by_group.get(seat.candidacy.group) is not seat:  # it ended while it waited
+        for candidate in candidates:
+            if self.by_group.get(candidate.candidacy.group) is not candidate:  # it ended while it waited
                 continue
-            holding = state.holdings.get(seat.candidacy.group)
+            holding = state.holdings.get(candidate.candidacy.group)
             if holding is not None and holding.until <= now:
                 holding = None
             if holding is not None:
-                self._claim(seat.candidacy.group)
-            seat.report_leadership(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
+                self._claim(candidate.candidacy.group)
+            candidate.report_leadership(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
 
 
 class Backlog:
@@ -143,15 +145,15 @@ class Backlog:
         self._others: dict[Candidate, None] = {}
         self._has_rising, self._has_others = Event(), Event()
 
-    def notify_candidates(self, seats: Collection[Candidate], held: Container[str]) -> None:
+    def notify_candidates(self, candidates: Collection[Candidate], held: Container[str]) -> None:
         """Tell these candidacies, now or soon; first those whose groups are `held` here."""
-        if len(seats) <= NEWS_AT_ONCE:
-            self._tell(seats)
+        if len(candidates) <= NEWS_AT_ONCE:
+            self._tell(candidates)
             return
-        for seat in seats:
-            if not seat.is_leading:
-                (self._rising if seat.candidacy.group in held else self._others)[seat] = None
-        self._tell([seat for seat in seats if seat.is_leading])
+        for candidate in candidates:
+            if not candidate.is_leading:
+                (self._rising if candidate.candidacy.group in held else self._others)[candidate] = None
+        self._tell([candidate for candidate in candidates if candidate.is_leading])
         self._has_rising.set()
         self._has_others.set()
 
@@ -179,6 +181,6 @@ class Backlog:
 
     def _tell_some(self, waiting: dict[Candidate, None], count: int) -> None:
         some = [*waiting][:count]
-        for seat in some:
-            del waiting[seat]
+        for candidate in some:
+            del waiting[candidate]
         self._tell(some)

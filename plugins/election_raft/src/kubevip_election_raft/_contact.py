@@ -10,7 +10,7 @@ from kubevip import Latest
 from kubevip_election_raft._consensus.values.ready import SoftState
 
 #: A takeover may be under way for so long, in which nobody leads and everybody keeps what it holds.
-PATIENCE_SECONDS, PATIENCE_PROMISES = 1.0, 3.0
+LEADERLESS_SECONDS, LEADERLESS_PROMISES = 1.0, 3.0
 
 
 class Contact:
@@ -33,7 +33,7 @@ class Contact:
             await self._state.wait_until(_has_leader)
             self._set(is_there=True)
             await self._state.wait_until(_has_none)
-            with move_on_after(max(PATIENCE_SECONDS, PATIENCE_PROMISES * self._promise_seconds())):
+            with move_on_after(max(LEADERLESS_SECONDS, LEADERLESS_PROMISES * self._promise_seconds())):
                 await self._state.wait_until(_has_leader)
                 continue
             self._set(is_there=False)

@@ -41,7 +41,7 @@ from kubevip_election_raft._consensus.values.sizes import (
     OFFER_SECONDS_PER_GROUP,
 )
 from kubevip_election_raft._contact import Contact
-from kubevip_election_raft._handover import Before, Inheritance, handing_over, refuse_if_needed
+from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
 from kubevip_election_raft._machine.driver import Clock, Driver
 from kubevip_election_raft._releases import Releases
@@ -52,9 +52,9 @@ LONGEST_NAME = 253
 
 
 #: How long `relieve` waits for the leader's answer, and for others to take over.
-RELIEF_ANSWER_SECONDS, RELIEF_SECONDS = 0.3, 0.8
+MOVE_AWAY_ANSWER_SECONDS, MOVE_AWAY_SECONDS = 0.3, 0.8
 #: The leader moves many groups in parts, which takes longer.
-RELIEF_SECONDS_PER_GROUP = 0.0009
+MOVE_AWAY_SECONDS_PER_GROUP = 0.0009
 #: And for another member to vote in its place: two changes of the members, a promise apart.
 VOTE_SECONDS = 1.4
 
@@ -79,7 +79,7 @@ class RaftElection:
         secret: Callable[[], bytes] = bytes,
         silent: Callable[[], Sequence[str]] = tuple,
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
-        before: Before | None = None,
+        before: PreviousMember | None = None,
     ) -> None:
         """Prepare.
 
@@ -93,7 +93,7 @@ class RaftElection:
         :param before: the handover from the previous version of kubevip.
         """
         self._silent, self._locate, self._handover_seconds = silent, locate, 0.0
-        self._secret, self._inheritance = secret, Inheritance(None if before is None else before.member, clock)
+        self._secret, self._previous = secret, PreviousHoldings(None if before is None else before.member, clock)
         self._process, self._members, self._clock, self._describe = process, tuple(members), clock, describe
         self._is_witness, self._explain = is_witness, explain
         self._driver: Driver | None = None
@@ -105,10 +105,10 @@ class RaftElection:
         self._offers_changed = Event()
         self._state: Latest[SoftState | None] = Latest(None)
         self._renewals = Latencies()
-        self._candidates = Candidates(process.name, last_terms, clock, self._inheritance.claim)
+        self._candidates = Candidates(process.name, last_terms, clock, self._previous.claim)
         self._releases = Releases(self._wait_until_withdrawn)
         self._leader_requests = LeaderRequests(process.name, self._state, clock=clock, rng=rng)
-        self._contact = Contact(self._state, self._longest_promise, self._tell_contact)
+        self._contact = Contact(self._state, self._longest_promise, self._report_contact)
 
     @property
     def follows_fitness(self) -> bool:
@@ -116,14 +116,14 @@ class RaftElection:
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the births of all voters and guests, which are drawn by chance; this one's first."""
+        """Return the disk ids of all voters and guests, which are drawn by chance; this one's first."""
         if (state := self._state.value) is None:
-            return (f"{self._process.birth:x}",)
+            return (f"{self._process.disk_id:x}",)
         if (state.members, state.guests) != self._marked:  # asked for each announcement that is sent or heard
             self._marked = state.members, state.guests
             records = (*state.members, *state.guests.values())
-            others = (record.birth for record in records if record.name != self._process.name and record.birth)
-            self._marks = tuple(f"{birth:x}" for birth in (self._process.birth, *others))
+            others = (record.disk_id for record in records if record.name != self._process.name and record.disk_id)
+            self._marks = tuple(f"{disk_id:x}" for disk_id in (self._process.disk_id, *others))
         return self._marks
 
     def why_nobody_leads(self, group: str) -> str:
@@ -141,11 +141,11 @@ class RaftElection:
         async with create_task_group() as tg:
             self._tasks = tg
             tg.start_soon(driver.run)
-            tg.start_soon(self._tell_offers)
+            tg.start_soon(self._send_offers)
             tg.start_soon(self._candidates.run)
             tg.start_soon(self._releases.run, driver)
             tg.start_soon(self._contact.run)
-            await self._inheritance.run()
+            await self._previous.run()
             self._offers_changed.set()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
@@ -171,7 +171,7 @@ class RaftElection:
                 "Let virtual IPs share a group"
             )
         try:
-            with self._candidates.standing(candidacy):
+            with self._candidates.registered(candidacy):
                 await self._follow_fitness(candidacy)
         except get_cancelled_exc_class():
             with move_on_after(candidacy.grace_seconds, shield=True):
@@ -201,7 +201,7 @@ class RaftElection:
 
         with self._leader_requests.asked(lambda answer: kept.set(getattr(answer, "kept", None))) as request:
             driver.do(leave)
-            with move_on_after(RELIEF_ANSWER_SECONDS):
+            with move_on_after(MOVE_AWAY_ANSWER_SECONDS):
                 await kept.wait_until(lambda count: count is not None)
             if (left := kept.value) is not None:
                 is_in_parts = held - left > MANY_GROUPS  # a leader of an earlier release counts only the first
@@ -218,7 +218,7 @@ class RaftElection:
         def is_done(state: SoftState | None) -> bool:
             return state is not None and len(state.holdings) <= left and self._count(state) <= left
 
-        with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * held)):
+        with move_on_after(max(MOVE_AWAY_SECONDS, MOVE_AWAY_SECONDS_PER_GROUP * held)):
             await self._state.wait_until(is_done)
 
     @staticmethod
@@ -296,12 +296,12 @@ class RaftElection:
         elif state.holdings is before.holdings and state.leaving is before.leaving and state.agreed is before.agreed:
             if state.until != before.until:
                 self._state.set(state)
-                self._candidates.tell_renewal(state)
+                self._candidates.report_renewal(state)
             return
         if before is not None and state.agreed.members is not before.agreed.members:
             self._offers_changed.set()  # it may be a witness now, or none any more
         self._state.set(state)
-        self._candidates.tell_change(state)
+        self._candidates.report_change(state)
         self._releases.withdraw(state.leaving)
 
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
@@ -322,7 +322,7 @@ class RaftElection:
         assert self._driver is not None  # as above
         self._driver.do(lambda node, now: node.disconnected(peer, now))
 
-    def _tell_contact(self) -> None:
+    def _report_contact(self) -> None:
         self._candidates.set_contact(is_there=self._contact.is_there)
 
     def _longest_promise(self) -> float:
@@ -345,17 +345,19 @@ class RaftElection:
         is_witness = self._is_witness if known is None else known.is_witness
         if is_witness:
             return ()
-        return self._inheritance.complete(seat.offer() for seat in self._candidates.by_group.values())
+        return self._previous.complete(candidate.offer() for candidate in self._candidates.by_group.values())
 
     @property
     def _promise_seconds(self) -> float:
         """The shortest promise that is safe for the addresses held here."""
-        return max(self._inheritance.promise_seconds, self._handover_seconds, self.unfenced_seconds)
+        return max(self._previous.promise_seconds, self._handover_seconds, self.unfenced_seconds)
 
     @property
     def unfenced_seconds(self) -> float:
         """How long addresses without a fence need until another node may take them."""
-        return max((seat.candidacy.soonest_takeover() for seat in self._candidates.by_group.values()), default=0.0)
+        return max(
+            (candidate.candidacy.soonest_takeover() for candidate in self._candidates.by_group.values()), default=0.0
+        )
 
     async def _follow_fitness(self, candidacy: Candidacy) -> None:
         self._offers_changed.set()
@@ -365,7 +367,7 @@ class RaftElection:
         finally:
             stop_following()
 
-    async def _tell_offers(self) -> None:
+    async def _send_offers(self) -> None:
         """Tell the node what this member stands for; once for all that changes in the same moment, or soon after."""
         known = 0
         while True:
@@ -388,14 +390,14 @@ class RaftElection:
     async def _wait_until_withdrawn(self, group: str) -> None:
         """Return when nothing of `group` is up here any more; its candidacy was told that it does not hold it."""
         candidate = self._candidates.by_group.get(group)
-        if self._inheritance.may_be_up(group):
-            await self._inheritance.wait_until_down(group)
+        if self._previous.may_be_up(group):
+            await self._previous.wait_until_down(group)
         elif candidate is not None and self._driver is not None:
             await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
         """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
-        if self._driver is None or self._inheritance.may_be_up(group):  # then the promises of others end it
+        if self._driver is None or self._previous.may_be_up(group):  # then the promises of others end it
             return
         await self._releases.release(group)
         if self._candidates.by_group:
@@ -406,7 +408,7 @@ class RaftElection:
         has_successor = node.has_successor(self._clock.now())
         self._driver.do(Node.resign)
         until = current_time() + SUCCESSOR_PROMISES * node.timing.promise_seconds
-        while has_successor and node.roster.has_standing_peer and current_time() < until:  # all may stop together
+        while has_successor and node.roster.has_candidate_peer and current_time() < until:  # all may stop together
             with move_on_after(GATHER_SECONDS):
                 await self._state.wait_until(lambda it: it is not None and it.leader not in (None, self._process.name))
                 return

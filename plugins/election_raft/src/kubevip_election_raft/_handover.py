@@ -30,14 +30,14 @@ READY_SECONDS, LOOK_SECONDS = 5.0, 0.1
 
 
 @frozen(kw_only=True)
-class Before:
+class PreviousMember:
     """The member as the version before left it; `secret` is what its keeper knows it by."""
 
     member: Continuation
     secret: bytes
 
     @classmethod
-    def read(cls, left: Handover | None) -> Before | None:
+    def read(cls, left: Handover | None) -> PreviousMember | None:
         """Return what `handing_over` yielded in the version before; None where there was none."""
         if left is None:
             return None
@@ -104,7 +104,7 @@ async def handing_over(
         driver.do(lambda node, now: node.lengthen(ask_for(0.0), now))
 
 
-class Inheritance:
+class PreviousHoldings:
     """The previous version's holdings, until its promises end: the addresses are up, and perhaps unwatched.
 
     Before that nothing is given away that the core has not begun to hold, and this node counts as fit as before: it is

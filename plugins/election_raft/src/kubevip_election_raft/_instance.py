@@ -18,22 +18,22 @@ from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._handover import Before
+from kubevip_election_raft._handover import PreviousMember
 from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._machine.pace import keep_pace
-from kubevip_election_raft._membership.beginning import begin, endpoint_of, own_member
-from kubevip_election_raft._membership.departure import Departure, is_founded_anew, is_needless, is_obsolete
+from kubevip_election_raft._membership.discovery import await_discovery
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._membership.key_rotation import find_rotation
 from kubevip_election_raft._membership.locator import Locator
-from kubevip_election_raft._membership.meeting import await_meeting
 from kubevip_election_raft._membership.own_keys import find_keys
+from kubevip_election_raft._membership.rejoin import Rejoin, is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
+from kubevip_election_raft._membership.start_state import begin, endpoint_of, own_member
+from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
-from kubevip_election_raft._report.roll_call import RollCall
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
@@ -55,31 +55,31 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
     :raises ElectionError: when the state cannot be used, or the address or port is not to be had.
     """
     own_member(config, host.node_name)
-    meeting = await await_meeting(config)
-    keys = await to_thread.run_sync(find_keys, config, host, meeting)
+    discovery = await await_discovery(config)
+    keys = await to_thread.run_sync(find_keys, config, host, discovery)
     if (rotation := await find_rotation(config, host, keys)) is not None:
         keys = rotation.previous
     storage = Storage(host.state_dir / "raft", cluster=keys.cluster, member=host.node_name)
-    clock, rng, before = Clock(), Random(host.rng.getrandbits(64)), Before.read(host.handed_over)
+    clock, rng, before = Clock(), Random(host.rng.getrandbits(64)), PreviousMember.read(host.handed_over)
     async with AsyncExitStack() as stack:
         stack.enter_context(storage.locked())
         as_before = None if before is None else before.member.process
-        beginning = await begin(config, host, meeting, keys, storage, rng=rng, clock=clock.now, before=as_before)
-        identity, listed = beginning.identity, beginning.listed
-        process, finds_itself = identity.process, meeting is not None
+        start_state = await begin(config, host, discovery, keys, storage, rng=rng, clock=clock.now, before=as_before)
+        identity, listed = start_state.identity, start_state.listed
+        process, finds_itself = identity.process, discovery is not None
         pace = await stack.enter_async_context(keep_pace(config, host, storage))
         members = tuple(record.name for record in listed)
         node = Node(
             process=process,
             members=members,
             timing=pace.timing,
-            saved=beginning.saved,
+            saved=start_state.saved,
             rng=rng,
             now=clock.now(),
             stands_first=config.stand_first,
             seeds=listed,
             asks=True,
-            own=beginning.own,
+            own=start_state.own,
             most_voters=config.most_voters if finds_itself else 0,
         )
         if before is not None:
@@ -112,7 +112,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             locate=(lambda address: locator.locate(address)) if finds_itself else None,
             before=before,
         )
-        departure = Departure()
+        rejoin = Rejoin()
         peers = {name: endpoints[name] for name in node.roster.peers}
         other_voters = {name: endpoints[name] for name in node.roster.other_voters}
         will = LastWill(host.will, identity.own, None if before is None else before.secret)
@@ -121,9 +121,9 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             if finds_itself and not source and introduction.has_state:
                 locator.note_records(it for it in introduction.records if it.name == sender.name)
                 if is_founded_anew(node.records, sender, introduction):
-                    departure.note_founder(sender.name)
+                    rejoin.note_founder(sender.name)
                 elif is_needless(node, introduction.members):
-                    departure.note_group(sender.name)
+                    rejoin.note_group(sender.name)
                 elif is_obsolete(process, introduction):
                     return  # its sender will hear of the group that there is
             election.met(sender, introduction, source)
@@ -137,11 +137,11 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             clock=clock.now,
             rng=rng,
             digest=host.config_digest,
-            superseded=departure.note_epoch,
+            superseded=rejoin.note_epoch,
             introduce=node.roster.introduce_to,
             object_to=node.roster.object_to,
             met=meet,
-            seal=will.seal,
+            secret_hash=will.secret_hash,
             listed=endpoints_of(listed),
             takes_in=finds_itself,
             complete_ping=lambda ping: gossip.complete(ping, clock.now()),
@@ -195,11 +195,11 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 return
             listeners = [stack.enter_context(listening(identity.own, LISTEN_BACKLOG))]
             if config.join is not None:
-                door = Endpoint(address=config.join, port=config.port)
-                listeners.append(stack.enter_context(listening(door, LISTEN_BACKLOG, is_virtual=True)))
+                join_endpoint = Endpoint(address=config.join, port=config.port)
+                listeners.append(stack.enter_context(listening(join_endpoint, LISTEN_BACKLOG, is_virtual=True)))
             stack.enter_context(will.left(other_voters))
             tg.start_soon(transport.run, *listeners)
-            tg.start_soon(RollCall(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
+            tg.start_soon(MissingMembers(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
             is_listening = True
 
         def reconfigure(new: RaftConfig) -> bool:
@@ -223,9 +223,9 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                         await driver.change_timing(pace.timing)
 
         host.on_reconfigure(reconfigure)
-        stack.push_async_callback(departure.begin_anew, storage, process.name, listed)
+        stack.push_async_callback(rejoin.begin_anew, storage, process.name, listed)
         async with create_task_group() as tg:
-            tg.start_soon(departure.leave)
+            tg.start_soon(rejoin.leave)
             if keys.shared is not None:
                 tg.start_soon(keys.shared.watch)
             if rotation is not None:
@@ -235,10 +235,10 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             tg.start_soon(election.run, driver)
             if config.group_file is not None:
                 tg.start_soon(follow_deleted, node, config.group_file)
-            if meeting is not None:
+            if discovery is not None:
                 tg.start_soon(remove_lost, node, election, clock.now)
-                places = meeting.endpoints(config.port)
-                tg.start_soon(watch_for_others, places, identity, keys.keyring, node, departure)
+                places = discovery.endpoints(config.port)
+                tg.start_soon(watch_for_others, places, identity, keys.keyring, node, rejoin)
                 tg.start_soon(locator.run, places)
             logger.info("member=%s of=%s term=%d", process.name, ",".join(members), node.raft.term)
             yield election

@@ -61,10 +61,10 @@ class LeaderRequests:
         self._outstanding: dict[int, Callable[[Answer], None]] = {}
 
     @contextmanager
-    def asked(self, take: Callable[[Answer], None]) -> Generator[int]:
-        """Have `take` called with the answer to the question that bears this number, while the body runs."""
+    def asked(self, on_answer: Callable[[Answer], None]) -> Generator[int]:
+        """Have `on_answer` called with the answer to the question that bears this number, while the body runs."""
         number = self._rng.getrandbits(32) or 1
-        self._outstanding[number] = take
+        self._outstanding[number] = on_answer
         try:
             yield number
         finally:
@@ -72,9 +72,9 @@ class LeaderRequests:
 
     def handle_answer(self, answer: Answer) -> None:
         """Take an answer; one that nobody waits for is dropped."""
-        take = self._outstanding.pop(answer.request, None)
-        if take is not None:
-            take(answer)
+        on_answer = self._outstanding.pop(answer.request, None)
+        if on_answer is not None:
+            on_answer(answer)
 
     # Moving
 
@@ -171,7 +171,7 @@ class LeaderRequests:
             )
         await self.change(record, is_removal=True, may_be_so=True)
         try:
-            await self.change(evolve(record, birth=0), is_removal=False)
+            await self.change(evolve(record, disk_id=0), is_removal=False)
         except ElectionError as error:
             raise ElectionError(
                 f"{name} is removed, but not added again yet: {error}; run the same command again"

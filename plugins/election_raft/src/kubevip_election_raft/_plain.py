@@ -22,12 +22,15 @@ from typing import Any, TypeVar, get_args, get_origin, get_type_hints
 
 import attrs
 from cattrs import Converter
-from cattrs.gen import make_dict_structure_fn
+from cattrs.gen import make_dict_structure_fn, override
 
 _LONGEST_NAME = 253
 LONGEST_LIST = 8192
 #: So many recent items of a list or mapping are kept, so that equal ones are parsed once.
 _RECENT_ITEMS = 8
+
+#: The fields that have another name on the wire and on disk.
+_WRITTEN_NAMES = {"disk_id": "birth", "successor": "heir", "successors": "heirs", "secret_hash": "seal"}
 
 T = TypeVar("T")
 Hook = Callable[[Any, Any], Any]  # of cattrs: takes any JSON value, and the type that it should be
@@ -36,6 +39,11 @@ _hints_of: Callable[[Any], dict[str, Any]] = cache(get_type_hints)
 
 class ShapeError(ValueError):
     """Data that is not the value that it should be; the message says what is wrong with it."""
+
+
+def written_name(field: str) -> str:
+    """Return the key of a field in JSON."""
+    return _WRITTEN_NAMES.get(field, field)
 
 
 def to_plain(value: object) -> Any:
@@ -66,7 +74,7 @@ def write_fields(value: Any, *, without: str = "", packs: bool = False) -> str:
     """Return an attrs value as a JSON object, `without` one of its fields."""
     optional = _left_out_when_empty(value.__class__)
     return join_fields(
-        (name, write(getattr(value, name), packs=packs))
+        (written_name(name), write(getattr(value, name), packs=packs))
         for name, write in writers(value.__class__)
         if name != without and (name not in optional or getattr(value, name))
     )
@@ -186,11 +194,14 @@ def parse_given(cls: type[Any], data: Any) -> dict[str, Any]:
     :raises ShapeError: when one is not of its type.
     """
     given = parse_dict(data, cls.__name__)
-    return {name: parse(hint, given[name]) for name, hint in _hints_of(cls).items() if name in given}
+    return {
+        name: parse(hint, given[key]) for name, hint in _hints_of(cls).items() if (key := written_name(name)) in given
+    }
 
 
 def _class_hook(cls: type[Any]) -> Hook:
-    structure = make_dict_structure_fn(cls, _converter)
+    renamed: dict[str, Any] = {name: override(rename=key) for name, key in _WRITTEN_NAMES.items()}
+    structure = make_dict_structure_fn(cls, _converter, **renamed)
 
     def parse_object(data: Any, _: Any) -> Any:
         try:

@@ -14,7 +14,7 @@ from kubevip_election_raft._machine.driver import Driver
 
 #: One task waits for the groups of a decision, one after the other: they fall silent together, and a task for each
 #: would take longer than that. A group may be stuck, so twice as many tasks join it each time that so long has passed.
-PATIENCE_SECONDS = 0.02
+STUCK_SECONDS = 0.02
 
 
 class Releases:
@@ -40,10 +40,10 @@ class Releases:
             tg.start_soon(self._keep_releasing, driver)
             tasks = 1
             while True:
-                with move_on_after(PATIENCE_SECONDS if self._waiting else None) as patience:
+                with move_on_after(STUCK_SECONDS if self._waiting else None) as limit:
                     await self._is_waiting.wait()
                 self._is_waiting = Event()
-                tasks = min(max(2 * tasks, 1) if patience.cancelled_caught else 1, len(self._waiting))
+                tasks = min(max(2 * tasks, 1) if limit.cancelled_caught else 1, len(self._waiting))
                 for _ in range(tasks):
                     tg.start_soon(self._wait_for_groups)
 

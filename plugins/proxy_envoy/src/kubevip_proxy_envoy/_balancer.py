@@ -159,7 +159,7 @@ class Balancer:
         return () if self._port is None else (Backend(address="127.0.0.1", port=self._port),)
 
     def hear_envoy(self, port: int | None, down: Collection[str], problem: str) -> None:
-        """Take note of what Envoy, or its end, says of it; `port`: where it serves, if it does."""
+        """Record what Envoy, or its end, says of it; `port`: where it serves, if it does."""
         if port is not None and port != self._port:
             self._port = port
             self.is_ready.set()
@@ -172,7 +172,7 @@ class Balancer:
         self._report_health()
 
     def hear_front(self, health: ListenerHealth) -> None:
-        """Take note of what the workers say: their one backend is Envoy."""
+        """Record what the workers say: their one backend is Envoy."""
         self._front = health
         self._report_health()
 

@@ -288,7 +288,7 @@ class Backends:
             self._turns.weights[index] = self._targets[index].weight * part
 
     def answered(self, target: Target) -> None:
-        """Take note that `target` accepted a connection."""
+        """Note that `target` accepted a connection."""
         target.accepted += 1
         if target.reason:
             target.reason, target.is_silent = "", False
@@ -298,7 +298,7 @@ class Backends:
         target.is_asked = False
 
     def failed(self, target: Target, reason: str, now: float, *, is_silent: bool = False) -> None:
-        """Take note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
+        """Note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
         if not target.reason:
             self._count(target, +1)
         elif target.reason != reason:
@@ -307,7 +307,7 @@ class Backends:
         target.down_until = now + RETRY_SECONDS
 
     def spared(self, target: Target) -> None:
-        """Take note that a connection to `target` was given up before anybody knew how it would go."""
+        """Note that a connection to `target` was given up before anybody knew how it would go."""
         target.is_asked = False
 
     def _count(self, target: Target, step: int) -> None:

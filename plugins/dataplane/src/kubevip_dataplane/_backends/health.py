@@ -64,7 +64,7 @@ class HealthTeller:
 
     def __init__(self, name: str, report: Callable[[ListenerHealth], None], *, needs_backends: bool = True) -> None:
         self._name, self._report, self._needs_backends = name, report, needs_backends
-        self._told: ListenerHealth | None = None
+        self._reported: ListenerHealth | None = None
         self._down_since: dict[str, float] = {}
 
     def tell(
@@ -111,10 +111,10 @@ class HealthTeller:
             is_broken=is_broken,
             requests=None if requests is None else add_requests(requests.values()),
         )
-        if health == self._told:
+        if health == self._reported:
             return None
         self._log(health)
-        self._told = health
+        self._reported = health
         self._report(health)
         return health
 
@@ -139,7 +139,7 @@ class HealthTeller:
         )
 
     def _log(self, health: ListenerHealth) -> None:
-        before = {one.backend: one for one in self._told.backends} if self._told is not None else {}
+        before = {one.backend: one for one in self._reported.backends} if self._reported is not None else {}
         for one in health.backends:
             was_up = one.backend not in before or before[one.backend].is_up
             if was_up and not one.is_up:

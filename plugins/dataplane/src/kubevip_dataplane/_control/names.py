@@ -27,7 +27,7 @@ REFRESH_SECONDS = 10.0
 RETRY_SECONDS = 2.0
 
 #: Lookups at a time. Each takes a thread until the resolver answers or gives up.
-MOST_QUESTIONS = 32
+MOST_LOOKUPS = 32
 
 #: The answers of so long a time are reported together: a listener with 1,000 names must not change 1,000 times.
 BATCH_SECONDS = 0.1
@@ -103,7 +103,7 @@ class Names:
 
     async def run(self) -> None:
         """Look names up until cancelled."""
-        limiter = CapacityLimiter(MOST_QUESTIONS)
+        limiter = CapacityLimiter(MOST_LOOKUPS)
         async with create_task_group() as tg:
             while True:
                 self._wake = Event()
@@ -117,7 +117,7 @@ class Names:
                     if self._due.get(name, now) <= now:
                         self._asked.add(name)
                         tg.start_soon(self._ask, name, limiter)
-                if has_reported or len(wanted) > MOST_QUESTIONS:
+                if has_reported or len(wanted) > MOST_LOOKUPS:
                     await sleep(BATCH_SECONDS)
                 due = (self._due[name] - current_time() for name in wanted - self._asked)
                 with move_on_after(min(due, default=None)):
@@ -135,7 +135,7 @@ class Names:
         before = self._addresses.get(name) or self._problems.get(name)
         try:
             async with limiter:
-                self._addresses[name] = await Question(name).answer()
+                self._addresses[name] = await Lookup(name).answer()
             self._due[name] = current_time() + REFRESH_SECONDS
         except OSError as error:
             self._problems[name] = f"its name is not known: {error.strerror or error}"
@@ -146,7 +146,7 @@ class Names:
         self._wake.set()
 
 
-class Question:
+class Lookup:
     """The addresses of one name, sorted: resolvers rotate them, which must not count as a change."""
 
     def __init__(self, name: str) -> None:

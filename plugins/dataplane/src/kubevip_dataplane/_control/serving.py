@@ -50,7 +50,7 @@ class _Report:
 
 
 class ServedListener:
-    """A listener that listens. A `kubevip.Serving` for the core, a tenant for the pool."""
+    """A listener that listens. A `kubevip.Serving` for the core, a `HostedListener` for the pool."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class ServedListener:
         self._is_leaving = False
         self._log_level = logging.INFO
         self._all_closed = Event()
-        self._patience = CancelScope(shield=True)
+        self._timeout = CancelScope(shield=True)
 
     # Calls from the core
 
@@ -111,7 +111,7 @@ class ServedListener:
                 self._closed_in(index)
             case "health":
                 if index not in self._reports:
-                    self._pool.predecessors.relieve(self._listener, index)
+                    self._pool.predecessors.stop_accepting(self._listener, index)
                 down = {str(key): str(reason) for key, reason in message["down"].items()}
                 self._reports[index] = _Report(
                     connections=int(message["connections"]),
@@ -133,7 +133,7 @@ class ServedListener:
                 logger.debug("unknown message %r from worker index=%d", other, index)
 
     def lost(self, index: int, reason: str) -> None:
-        """Take note that worker `index` ended."""
+        """Note that worker `index` ended."""
         self._reports[index] = _Report(
             down={}, problem=f"its worker ended ({reason}) and is replaced: new clients wait", has_ended=True
         )
@@ -175,7 +175,7 @@ class ServedListener:
         down = {key: reason for report in self._reports.values() for key, reason in report.down.items()}
         down |= {**self._ill, **self._resolved.unknown}
         problems = (report.problem for report in self._reports.values() if report.problem)
-        told = self._health.tell(
+        health = self._health.tell(
             self._resolved.backends,
             down,
             connections=sum(report.connections for report in self._reports.values()),
@@ -187,8 +187,8 @@ class ServedListener:
             connect_errors=sum(report.connect_errors for report in self._reports.values()),
             traffic=add_traffic(self._resolved.backends, [report.traffic for report in self._reports.values()]),
         )
-        if told is not None and not any(report.has_ended for report in self._reports.values()):
-            self._pool.troubles.follow(self._title, told.problem)
+        if health is not None and not any(report.has_ended for report in self._reports.values()):
+            self._pool.troubles.follow(self._title, health.problem)
 
     def _requests(self) -> dict[str, RequestCounts]:
         """Return the sums of what the workers have counted, by backend."""
@@ -202,7 +202,7 @@ class ServedListener:
 
     def enter(self) -> None:
         """Have the workers serve it."""
-        if self._listener.is_bound and self._pool.has_many_tenants:
+        if self._listener.is_bound and self._pool.has_many_listeners:
             self._log_level = logging.DEBUG
         self._resolved = self._pool.names.resolve(self._written)
         self._pool.admit(self)
@@ -228,7 +228,7 @@ class ServedListener:
         try:
             self._send_close()
             if self._open_in:
-                with self._patience:
+                with self._timeout:
                     await self._all_closed.wait()
             with CancelScope(shield=True):
                 for index in tuple(self._open_in):
@@ -252,7 +252,7 @@ class ServedListener:
         return show_place(self._listener.address, self._listener.port)
 
     def _send_close(self) -> None:
-        self._patience.deadline = current_time() + self._drain_seconds + OBEY_SECONDS
+        self._timeout.deadline = current_time() + self._drain_seconds + OBEY_SECONDS
         self._pool.predecessors.close(self._listener, self._drain_seconds)
         for index in tuple(self._open_in):
             worker = self._pool.workers[index]
@@ -316,7 +316,7 @@ async def serve(
     :raises ProxyError: when a socket cannot be opened.
     """
     count = len(pool.workers)
-    sockets = pool.predecessors.take_sockets(listener, count) or await open_sockets(listener, count)
+    sockets = pool.predecessors.adopt_sockets(listener, count) or await open_sockets(listener, count)
     try:
         await listen(listener, sockets)
         served = ServedListener(pool, listener, options, sockets, report)

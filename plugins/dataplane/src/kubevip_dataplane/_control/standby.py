@@ -113,7 +113,7 @@ async def stand_by(
     :raises ProxyError: when a socket cannot be opened, or could not listen.
     """
     count = len(pool.workers)
-    sockets = pool.predecessors.take_sockets(listener, count) or await reserve_port(listener, count)
+    sockets = pool.predecessors.adopt_sockets(listener, count) or await reserve_port(listener, count)
     standby = StandbyListener(pool, listener, options, sockets, report)
     pool.on_failure[standby] = standby.report_failure
     pool.names.follow(standby, listener.backends, _keep)

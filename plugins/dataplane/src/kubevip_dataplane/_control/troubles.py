@@ -32,12 +32,12 @@ MOST_NAMED = 3
 class _Trouble:
     problem: str
     since: float
-    is_told: bool = False
+    is_logged: bool = False
     away_since: float | None = None
 
     @property
     def due_at(self) -> float | None:
-        if not self.is_told:
+        if not self.is_logged:
             return self.since + GATHER_SECONDS
         return None if self.away_since is None else self.away_since + QUIET_SECONDS
 
@@ -49,7 +49,7 @@ class Troubles:
         self._known: dict[str, _Trouble] = {}
 
     def follow(self, listener: str, problem: str, now: float) -> bool:
-        """Take note of what ails `listener`, "": nothing; return whether there is something to tell later."""
+        """Record what ails `listener`, "": nothing; return whether there is something to tell later."""
         known = self._known.get(listener)
         if not problem:
             if known is None or known.away_since is not None:
@@ -72,8 +72,8 @@ class Troubles:
         for listener, trouble in tuple(self._known.items()):
             if trouble.due_at is None or trouble.due_at > now:
                 continue
-            if not trouble.is_told:
-                trouble.is_told = True
+            if not trouble.is_logged:
+                trouble.is_logged = True
                 begun[trouble.problem].append(listener)
             elif trouble.away_since is not None:
                 del self._known[listener]
@@ -102,7 +102,7 @@ class TroubleLog:
     _changed: Event = field(factory=Event, init=False)
 
     def follow(self, listener: str, problem: str) -> None:
-        """Take note of what ails `listener`, "": nothing."""
+        """Record what ails `listener`, "": nothing."""
         if self._troubles.follow(listener, problem, current_time()):
             self._changed.set()
 

@@ -101,7 +101,7 @@ class RoutedConnection(Connection):
         self.watch_client()
         self._read_hello()
         if self.target is None and not self.is_over:
-            loop.call_at(loop.now + HELLO_SECONDS, lambda: self._take_route(""))
+            loop.call_at(loop.now + HELLO_SECONDS, lambda: self._choose_route(""))
 
     def on_connecting(self, end: End, events: int) -> None:
         """Read on while the ClientHello is incomplete."""
@@ -122,9 +122,9 @@ class RoutedConnection(Connection):
                 self._hello = None
                 self.reset()
             elif (name := self._hello.feed(data)) is not None:
-                self._take_route(name)
+                self._choose_route(name)
 
-    def _take_route(self, name: str) -> None:
+    def _choose_route(self, name: str) -> None:
         hello, self._hello = self._hello, None
         if hello is not None and not self.is_over:
             routes = self._listener.options.routes

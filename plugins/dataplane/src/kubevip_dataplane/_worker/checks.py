@@ -44,7 +44,7 @@ class Verdict:
         """Why it is down; "": it is up."""
 
     def record_answer(self, reason: str) -> bool:
-        """Take note of an answer, "" for a good one, else what is wrong; return whether `reason` changed."""
+        """Record an answer, "" for a good one, else what is wrong; return whether `reason` changed."""
         if bool(reason) == bool(self.reason) and self._is_known:
             self._against = 0
             changed = reason != self.reason
@@ -93,15 +93,15 @@ class Pace:
 
 
 class Checker:
-    """Asks `targets` until it is stopped, and calls `tell` whenever `down` returns something else.
+    """Asks `targets` until it is stopped, and calls `changed` whenever `down` returns something else.
 
     :param pace: that of all who ask here.
     :param wire: the settings of the check, as `kubevip_dataplane.pool` sends them.
     """
 
-    def __init__(self, loop: Loop, pace: Pace, wire: Message, tell: Callable[[], None]) -> None:
-        self._loop, self._pace, self._tell = loop, pace, tell
-        self._asked: dict[str, _Asked] = {}
+    def __init__(self, loop: Loop, pace: Pace, wire: Message, changed: Callable[[], None]) -> None:
+        self._loop, self._pace, self._changed = loop, pace, changed
+        self._asked: dict[str, _CheckedBackend] = {}
         self.problem = ""
         """Why nobody is asked."""
         self._settings = CheckSettings(wire)
@@ -118,7 +118,9 @@ class Checker:
             if (known := self._asked.get(key)) is not None:
                 known.target = target
             else:
-                asked = self._asked[key] = _Asked(self._loop, self._pace, self._settings, target, self._tell)
+                asked = self._asked[key] = _CheckedBackend(
+                    self._loop, self._pace, self._settings, target, self._changed
+                )
                 asked.offset_seconds = pause
                 self._loop.call_soon(asked.await_turn)  # at once: until it has answered, it counts as up
                 pause += step
@@ -133,7 +135,7 @@ class Checker:
             files, reason = " or ".join(dict.fromkeys(filter(None, self._files))), error.strerror or str(error)
             self.problem = f"healthCheck: {files} cannot be used ({reason}): no backend is asked how it is"
         if self.problem != before:
-            self._loop.call_soon(self._tell)
+            self._loop.call_soon(self._changed)
 
     def down(self) -> dict[str, str]:
         """Return why each backend that is down is so, by key."""
@@ -146,13 +148,13 @@ class Checker:
         self._asked.clear()
 
 
-class _Asked:
+class _CheckedBackend:
     """One backend that is asked again and again."""
 
     def __init__(
-        self, loop: Loop, pace: Pace, settings: CheckSettings, target: Target, tell: Callable[[], None]
+        self, loop: Loop, pace: Pace, settings: CheckSettings, target: Target, changed: Callable[[], None]
     ) -> None:
-        self._loop, self._pace, self._settings, self._tell = loop, pace, settings, tell
+        self._loop, self._pace, self._settings, self._changed = loop, pace, settings, changed
         self.target = target
         self.verdict = Verdict(rise=settings.rise, fall=settings.fall, reason=target.illness)
         self.offset_seconds = 0.0
@@ -177,7 +179,7 @@ class _Asked:
     def _record_answer(self, reason: str | None) -> None:
         self._probe = None
         if reason is not None and not self._is_stopped and self.verdict.record_answer(reason):
-            self._tell()
+            self._changed()
 
     def stop(self) -> None:
         self._is_stopped = True

@@ -12,7 +12,7 @@ import socket
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
-from kubevip_dataplane._worker.admission.entrance import Entrance
+from kubevip_dataplane._worker.admission.entrance import Admission
 from kubevip_dataplane._worker.admission.queue import BackendQueue
 from kubevip_dataplane._worker.relayed import Settings
 from kubevip_dataplane._worker.sockets import acceptor, count_waiting, new_socket, set_keepalive
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 ACCEPT_FEW, ACCEPT_MOST = 8, 64
 
 #: A client is watched for giving up once its backend has taken this long.
-PATIENCE_SECONDS = 0.1
+WATCH_CLIENT_SECONDS = 0.1
 
 #: Pause after an accept that failed for want of descriptors or memory, unless a connection ends before.
 PAUSE_SECONDS = 0.25
@@ -84,8 +84,8 @@ class BalancedListener(Generic[SettingsT]):
         self._loop, self._notices = shop.loop, notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
-        self._entrance = Entrance(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
-        self._greetings = self._entrance.greetings
+        self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
+        self._header_readers = self._admission.readers
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
         self._seen_changes = self.backends.changes
         self._complaint = ""
@@ -139,7 +139,7 @@ class BalancedListener(Generic[SettingsT]):
         if events & select.EPOLLHUP:
             self._stop_listening()  # the control process shut it down; it will say so
             return
-        room = self.options.most_connections - len(self._connections) - len(self._greetings)
+        room = self.options.most_connections - len(self._connections) - len(self._header_readers)
         if room <= 0:
             self._pause(f"limit of {self.options.most_connections} connections reached: new clients wait")
             return
@@ -156,10 +156,10 @@ class BalancedListener(Generic[SettingsT]):
                     self.complain(error)
                     return
                 continue  # the client has gone again (accept(2): ECONNABORTED and pending network errors)
-            if self._entrance.is_open:
+            if self._admission.is_open:
                 self._admit(client, host, None)
             else:
-                self._entrance.enter(client, host)
+                self._admission.enter(client, host)
         self._notices.changed()
 
     def _admit(self, client: Socket, host: str, origin: Origin | None) -> None:
@@ -180,7 +180,7 @@ class BalancedListener(Generic[SettingsT]):
             self._queue.admit(seeker)
 
     def leave(self, target: Target) -> None:
-        """Take note that `target` serves one client less."""
+        """Note that `target` serves one client less."""
         target.connections -= 1
         if self._queue is not None:
             self._queue.wake()
@@ -224,12 +224,12 @@ class BalancedListener(Generic[SettingsT]):
         set_keepalive(sock, self.options.keepalive_seconds)
 
     def answered(self, target: Target) -> None:
-        """Take note that `target` accepted a connection."""
+        """Note that `target` accepted a connection."""
         self.backends.answered(target)
-        self._tell_of_backends()
+        self._report_backends()
 
     def refused(self, target: Target, code: int) -> None:
-        """Take note of the error of connect(2) with which a connection to `target` ended."""
+        """Record the error of connect(2) with which a connection to `target` ended."""
         if code in _OWN_ERRORS:
             self.backends.spared(target)
             self.complain(OSError(code, os.strerror(code)))
@@ -238,12 +238,12 @@ class BalancedListener(Generic[SettingsT]):
             self.failed(target, os.strerror(code).lower(), is_silent=is_silent)
 
     def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
-        """Take note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
+        """Note that `target` did not accept a connection; `is_silent`: it let the whole timeout pass."""
         self._connect_errors += 1
         self.backends.failed(target, reason, self.now, is_silent=is_silent)
-        self._tell_of_backends()
+        self._report_backends()
 
-    def _tell_of_backends(self) -> None:
+    def _report_backends(self) -> None:
         if self._seen_changes != self.backends.changes:
             self._seen_changes = self.backends.changes
             self._notices.changed()
@@ -288,14 +288,14 @@ class BalancedListener(Generic[SettingsT]):
         if self._is_paused and not self._is_resuming:
             self._resume()
         self._notices.changed()
-        if self.is_closing and not self._connections and not self._greetings:
+        if self.is_closing and not self._connections and not self._header_readers:
             self._finish()
 
     # Time
 
     @property
     def _tick_seconds(self) -> float:
-        return min(PATIENCE_SECONDS, self.options.connect_seconds / 4)
+        return min(WATCH_CLIENT_SECONDS, self.options.connect_seconds / 4)
 
     def _tick(self) -> None:
         """Look after the connections that have been without a backend for a while."""
@@ -303,7 +303,7 @@ class BalancedListener(Generic[SettingsT]):
         for attempt in tuple(self.connecting):
             if attempt.deadline <= now:
                 attempt.timed_out()
-            elif attempt.started_at <= now - PATIENCE_SECONDS:
+            elif attempt.started_at <= now - WATCH_CLIENT_SECONDS:
                 attempt.watch_client()
         self._is_ticking = bool(self.connecting)
         if self._is_ticking:
@@ -359,7 +359,7 @@ class BalancedListener(Generic[SettingsT]):
         self._stop_listening()
         self.is_closing = True
         self._close_at = self.now + drain_seconds
-        if not self._connections and not self._greetings:
+        if not self._connections and not self._header_readers:
             self._finish()
         elif drain_seconds <= 0:
             self._expire()
@@ -369,7 +369,7 @@ class BalancedListener(Generic[SettingsT]):
 
     def _wind_up(self) -> None:
         """End the connections on which nothing is under way."""
-        self._entrance.close()
+        self._admission.close()
         for connection in tuple(self._connections):
             connection.wind_up()
         if not self._connections:
@@ -378,7 +378,7 @@ class BalancedListener(Generic[SettingsT]):
     def _expire(self) -> None:
         if self._is_closed or self.now < self._close_at:  # another end was set meanwhile
             return
-        self._entrance.close()
+        self._admission.close()
         over = tuple(self._connections)
         for connection in over:
             connection.hang_up()

@@ -93,7 +93,7 @@ class Loop:
     def run(self) -> None:
         """Run until stopped."""
         while not self._is_stopped:
-            self.turn(self._patience())
+            self.turn(self._timeout())
 
     def turn(self, patience: float | None) -> None:
         """Wait up to `patience` seconds (None: for ever) for events, and deal with all that is due then."""
@@ -114,7 +114,7 @@ class Loop:
         while self._timers and self._timers[0][0] <= self.now:
             heappop(self._timers)[2]()
 
-    def _patience(self) -> float | None:
+    def _timeout(self) -> float | None:
         if self._soon:
             return 0
         return max(0.0, self._timers[0][0] - self._clock()) if self._timers else None

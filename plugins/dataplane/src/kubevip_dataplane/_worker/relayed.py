@@ -96,7 +96,7 @@ class Relayed(Seeker, Protocol):
         """Give up the backend that is tried, because it was removed, and try the next."""
 
     def wind_up(self) -> None:
-        """Take note that the listener closes: end when what is under way is done."""
+        """Note that the listener closes: end when what is under way is done."""
 
     def hang_up(self) -> None:
         """Reset the client's side; nothing is relayed any more. `reset` follows."""

@@ -110,12 +110,12 @@ class Session:
                 entry = self._listeners[name] = _Entry(self, name)
                 targets = [Target.parse(wire) for wire in message["backends"]]
                 if "check" in message:
-                    entry.checker = Checker(self._loop, self._pace, message["check"], entry.tell_of_checks)
+                    entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
                     entry.checker.set_targets(targets)
                 entry.listener = self._relay.open_listener(listening, targets, message["options"], entry)
             case "watch":  # backends whose clients are served elsewhere
                 entry = self._listeners[name] = _Entry(self, name)
-                entry.checker = Checker(self._loop, self._pace, message["check"], entry.tell_of_checks)
+                entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
                 entry.checker.set_targets([Target.parse(wire) for wire in message["backends"]])
             case "backends":
                 if (known := self._listeners.get(name)) is not None:
@@ -195,7 +195,7 @@ class _Entry:
             else:
                 loop.call_at(self._last + HEALTH_SECONDS, self._report)
 
-    def tell_of_checks(self) -> None:
+    def report_checks(self) -> None:
         if (checker := self.checker) is not None and self._session._listeners.get(self._name) is self:
             message = {"do": "checked", "id": self._name, "down": checker.down(), "problem": checker.problem}
             self._session.send(message)

@@ -17,11 +17,11 @@ from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.lease import LeaseKeeper
 from kubevip_election_etcd._driver.link import Link
-from kubevip_election_etcd._driver.stand import Stand
+from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
-from kubevip_election_etcd._election.contender import GO_BACK_SECONDS
 from kubevip_election_etcd._election.keys import Keys, lease_of
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.participant import GO_BACK_SECONDS
+from kubevip_election_etcd._election.table import GroupTable
 from kubevip_election_etcd._election.timing import Timing
 
 logger = logging.getLogger("kubevip.etcd")
@@ -41,19 +41,19 @@ class EtcdElection:
         *,
         node: str,
         last_terms: MutableMapping[str, int],
-        bequeath: Callable[[int, Connection | None], None],
+        update_will: Callable[[int, Connection | None], None],
         drained: DrainedBackends,
     ) -> None:
         """Prepare; nothing happens before `run`, nor before somebody stands.
 
         :param last_terms: by group, the last term that this process has reported.
-        :param bequeath: has the lease revoked, the way that a connection goes, should this process die.
+        :param update_will: has the lease revoked, the way that a connection goes, should this process die.
         """
-        self._link, self._timing, self._last_terms, self._bequeath = link, timing, last_terms, bequeath
-        self._roll, self._writer = Roll(node, keys), Writer()
+        self._link, self._timing, self._last_terms, self._update_will = link, timing, last_terms, update_will
+        self._table, self._writer = GroupTable(node, keys), Writer()
         self._keeper = LeaseKeeper(timing, self._lease_changed, self._lease_renewed)
-        self._groups = Groups(node, self._roll, self._writer, self._keeper)
-        self._follower = Follower(self._roll, self._groups, self._writer, timing.ttl_seconds, self._works)
+        self._groups = Groups(node, self._table, self._writer, self._keeper)
+        self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._works)
         self._connection: Connection | None = None
         self._is_wanted, self._drained = Event(), drained
 
@@ -71,7 +71,7 @@ class EtcdElection:
         if not self._keeper.id:
             return ()
         own = f"{self._keeper.id:x}"
-        return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._roll[group].line))))
+        return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._table[group].line))))
 
     def why_nobody_leads(self, group: str) -> str:
         """Say what is wrong with the connection to etcd, if something is."""
@@ -93,28 +93,28 @@ class EtcdElection:
     async def campaign(self, candidacy: Candidacy) -> None:
         """Stand until cancelled; returns when this node has left the line, or when the grace is over."""
         group = candidacy.group
-        contender = self._roll[group]
-        stand = self._groups.stands[group] = Stand(candidacy, contender, self._last_terms)
-        contender.stand(candidacy.placement, candidacy.fitness.value, clock.now())
+        participant = self._table[group]
+        reporter = self._groups.reporters[group] = Reporter(candidacy, participant, self._last_terms)
+        participant.stand(candidacy.placement, candidacy.fitness.value, clock.now())
         self._is_wanted.set()
 
         async def follow_fitness() -> None:
             while True:
-                contender.fitness = await candidacy.fitness.wait_for_change(contender.fitness)
+                participant.fitness = await candidacy.fitness.wait_for_change(participant.fitness)
                 self._groups.review_groups((group,))
 
         def let_go() -> None:
-            contender.let_go()
+            participant.let_go()
             self._groups.review_groups((group,))
 
         try:
             async with create_task_group() as tg:
                 tg.start_soon(follow_fitness)
                 self._groups.review_groups((group,))
-                await stand.give_away(let_go)
+                await reporter.give_away(let_go)
         finally:
-            del self._groups.stands[group]
-            contender.withdraw()
+            del self._groups.reporters[group]
+            participant.withdraw()
             with move_on_after(candidacy.grace_seconds, shield=True):
                 await self._groups.leave(group)
 
@@ -123,11 +123,11 @@ class EtcdElection:
 
         :raises ElectionError: it does not stand for the group, is unfit for it, or has not got it in time.
         """
-        contender = self._roll[group]
-        line = contender.line
+        participant = self._table[group]
+        line = participant.line
         with move_on_after(GO_BACK_SECONDS):  # a node that goes to the end of the line is away for a moment
-            await self._groups.changed.wait_until(lambda _: not contender.refusal(to))
-        if why := contender.refusal(to):
+            await self._groups.changed.wait_until(lambda _: not participant.refusal(to))
+        if why := participant.refusal(to):
             raise ElectionError(f"group {group!r}: {why}")
         self._groups.moving[group] = to
         self._groups.review_groups((group,))
@@ -156,8 +156,10 @@ class EtcdElection:
             "members": [self._describe_endpoint(url, now) for url in (it.url for it in self._link.endpoints)],
         }
         if self._follower.is_current:
-            described["groups_without_spare"] = [it for it in self._groups.stands if not self._roll[it].line.has_spare]
-        if self._groups.stands and (left <= 0 or not self._follower.has_begun):
+            described["groups_without_spare"] = [
+                it for it in self._groups.reporters if not self._table[it].line.has_spare
+            ]
+        if self._groups.reporters and (left <= 0 or not self._follower.has_begun):
             described["waiting"] = f"waiting for etcd: {self._link.problem}"
         return described
 
@@ -200,7 +202,7 @@ class EtcdElection:
 
     async def _share_drained(self, connection: Connection) -> None:
         async def write(text: str) -> None:
-            await connection.write([Put(key=self._roll.keys.drained, value=text.encode(), lease=0)])
+            await connection.write([Put(key=self._table.keys.drained, value=text.encode(), lease=0)])
 
         await self._drained.keep_in(self._follower.drained, write)
 
@@ -208,23 +210,23 @@ class EtcdElection:
         while connection.has_user:
             await sleep(TOKEN_SECONDS)
             await connection.authenticate()
-            self._bequeath(self._keeper.id, connection)
+            self._update_will(self._keeper.id, connection)
 
     def _lease_changed(self) -> None:
         self._writer.forget()
-        self._roll.set_lease(self._keeper.id)
-        self._groups.review_groups(self._roll)
-        self._bequeath(self._keeper.id, self._connection)
+        self._table.set_lease(self._keeper.id)
+        self._groups.review_groups(self._table)
+        self._update_will(self._keeper.id, self._connection)
 
     def _lease_renewed(self) -> None:
         self._works()
         self._groups.renew()
 
     def _works(self) -> None:
-        """Take note that a part of it works: all of it does when there is a lease, and the keys were read."""
+        """Note that a part of it works: all of it does when there is a lease, and the keys were read."""
         if not self._link.is_up and self._keeper.id and self._follower.is_current:
             self._link.works()
-            self._bequeath(self._keeper.id, self._connection)
+            self._update_will(self._keeper.id, self._connection)
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:

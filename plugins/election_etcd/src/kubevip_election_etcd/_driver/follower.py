@@ -11,14 +11,14 @@ from kubevip_election_etcd._client.values import Change, Listing, Written
 from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.writer import Writer
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.table import GroupTable
 
 
 class Follower:
-    """Keeps the roll up to date. `is_current` tells whether it is, `has_begun` whether it ever was."""
+    """Keeps the table up to date. `is_current` tells whether it is, `has_begun` whether it ever was."""
 
     def __init__(
-        self, roll: Roll, groups: Groups, writer: Writer, ttl_seconds: float, listed: Callable[[], None]
+        self, table: GroupTable, groups: Groups, writer: Writer, ttl_seconds: float, listed: Callable[[], None]
     ) -> None:
         """Prepare.
 
@@ -26,7 +26,7 @@ class Follower:
         :param listed: called after each list.
         """
         self.is_current = self.has_begun = False
-        self._roll, self._groups, self._writer, self._ttl_seconds = roll, groups, writer, ttl_seconds
+        self._table, self._groups, self._writer, self._ttl_seconds = table, groups, writer, ttl_seconds
         self._listed = listed
         self._cluster = self._revision = 0
         self.drained: Latest[str | None] = Latest(None)
@@ -37,7 +37,7 @@ class Follower:
 
         :raises EtcdError: it broke, or its endpoint has no leader.
         """
-        prefix, self.is_current = self._roll.keys.all, False
+        prefix, self.is_current = self._table.keys.all, False
         while True:
             listing = await connection.list(prefix)
             self._apply_listing(listing)
@@ -54,11 +54,11 @@ class Follower:
             if isinstance(change, Written):
                 self._revision = max(self._revision, change.key.created)
                 self._writer.settle(change.key.key)
-                if change.key.key == self._roll.keys.drained:
+                if change.key.key == self._table.keys.drained:
                     self.drained.set(change.key.value.decode(errors="replace"))
             else:
                 self._writer.settle(change.key)
-            if (group := self._roll.change(change)) is not None:
+            if (group := self._table.change(change)) is not None:
                 groups[group] = None
         self._groups.review_groups(groups)
 
@@ -69,9 +69,9 @@ class Follower:
             self._groups.look_at(self._groups.store_quiet_until)
         self._cluster, self._revision = listing.cluster, listing.revision
         self._writer.forget()
-        self._roll.list(listing.keys)
-        drained = next((it.value for it in listing.keys if it.key == self._roll.keys.drained), b"")
+        self._table.list(listing.keys)
+        drained = next((it.value for it in listing.keys if it.key == self._table.keys.drained), b"")
         self.drained.set(drained.decode(errors="replace"))
-        self._groups.review_groups(self._roll)
+        self._groups.review_groups(self._table)
         self.is_current = self.has_begun = True
         self._listed()

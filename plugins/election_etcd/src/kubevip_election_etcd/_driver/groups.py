@@ -1,4 +1,4 @@
-"""Has carried out what every contender decides, and tells the stands what has come of it."""
+"""Has carried out what every participant decides, and tells the reporters what has come of it."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from kubevip import Latest
 from kubevip_election_etcd._client.values import Delete, Put
 from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.lease import LeaseKeeper
-from kubevip_election_etcd._driver.stand import Stand
+from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
-from kubevip_election_etcd._election.contender import HandOver, Join, Leave, Stay
 from kubevip_election_etcd._election.keys import write_value
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.participant import HandOver, Join, Leave, Stay
+from kubevip_election_etcd._election.table import GroupTable
 
 
 class Groups:
     """The groups of this node. `changed` is set after each look; `moving` is where it asks for some to be moved."""
 
-    def __init__(self, node: str, roll: Roll, writer: Writer, keeper: LeaseKeeper) -> None:
+    def __init__(self, node: str, table: GroupTable, writer: Writer, keeper: LeaseKeeper) -> None:
         self.changed: Latest[object] = Latest(None)
         self.moving: dict[str, str] = {}
-        self.stands: dict[str, Stand] = {}
+        self.reporters: dict[str, Reporter] = {}
         self.store_quiet_until = -math.inf  # it has lost what it knew: nobody begins to hold before that
-        self._node, self._roll, self._writer, self._keeper = node, roll, writer, keeper
-        self._told = keeper.lease
+        self._node, self._table, self._writer, self._keeper = node, table, writer, keeper
+        self._reported_lease = keeper.lease
         self._leaving: dict[str, Event] = {}
         self._look_at = math.inf
         self._is_earlier = Event()
@@ -40,7 +40,7 @@ class Groups:
             self._is_earlier = Event()
             if clock.now() >= self._look_at:
                 self._look_at = math.inf
-                self.review_groups(self._roll)
+                self.review_groups(self._table)
 
     def review_groups(self, groups: Iterable[str]) -> None:
         """Decide anew for some groups, and tell those who stand for them."""
@@ -48,9 +48,9 @@ class Groups:
             if self._keeper.id:
                 self._carry_out(group)
             self._report_leadership(group)
-            if group in self._leaving and self._roll[group].is_idle:
+            if group in self._leaving and self._table[group].is_idle:
                 self._leaving.pop(group).set()
-            self._roll.forget(group)
+            self._table.forget(group)
         self.changed.set(object())
 
     async def leave(self, group: str) -> None:
@@ -60,38 +60,40 @@ class Groups:
         await left.wait()
 
     def renew(self) -> None:
-        """Tell those stands what has become of the lease that do not see it themselves: all, when it is another one."""
-        lease, before = self._keeper.lease, self._told
-        self._told = lease
-        for group, stand in self.stands.items():
-            if lease is not before or lease.remaining_seconds <= 0 or not stand.shares_lease:
+        """Tell the reporters what has become of the lease that do not see it themselves: all, when it is another one."""
+        lease, before = self._keeper.lease, self._reported_lease
+        self._reported_lease = lease
+        for group, reporter in self.reporters.items():
+            if lease is not before or lease.remaining_seconds <= 0 or not reporter.shares_lease:
                 self._report_leadership(group)
 
     def _report_leadership(self, group: str) -> None:
-        if (stand := self.stands.get(group)) is not None:
+        if (reporter := self.reporters.get(group)) is not None:
             is_waiting = clock.now() < self.store_quiet_until
-            stand.report_leadership(self._keeper.lease, is_waiting_for_store=is_waiting)
+            reporter.report_leadership(self._keeper.lease, is_waiting_for_store=is_waiting)
 
     def _carry_out(self, group: str) -> None:
-        contender, lease = self._roll[group], self._keeper.id
-        match contender.decide(clock.now()):
+        participant, lease = self._table[group], self._keeper.id
+        match participant.decide(clock.now()):
             case Stay(until=until):
                 self.look_at(until)
             case Join():
-                self._writer.ask(Put(key=contender.key, value=write_value(self._node, contender.fitness), lease=lease))
+                self._writer.ask(
+                    Put(key=participant.key, value=write_value(self._node, participant.fitness), lease=lease)
+                )
             case Leave(created=created):
-                self._writer.ask(Delete(key=contender.key, created=created))
+                self._writer.ask(Delete(key=participant.key, created=created))
             case HandOver(why=why):
-                if (stand := self.stands.get(group)) is not None:
-                    stand.hand_over(why)
+                if (reporter := self.reporters.get(group)) is not None:
+                    reporter.hand_over(why)
         self._ask_to_move(group, lease)
 
     def _ask_to_move(self, group: str, lease: int) -> None:
-        wish, to = self._roll.wishes.get(group), self.moving.get(group)
-        if to is not None and self._roll[group].wish != to:
-            self._writer.ask(Put(key=self._roll.keys.wish(group), value=to.encode(), lease=lease))
-        elif to is None and wish is not None and wish.lease == lease:
-            self._writer.ask(Delete(key=wish.key, created=wish.created))
+        key, to = self._table.move_keys.get(group), self.moving.get(group)
+        if to is not None and self._table[group].move_to != to:
+            self._writer.ask(Put(key=self._table.keys.move(group), value=to.encode(), lease=lease))
+        elif to is None and key is not None and key.lease == lease:
+            self._writer.ask(Delete(key=key.key, created=key.created))
 
     def look_at(self, moment: float) -> None:
         """Look at all groups at `moment`, on `clock`, if not before."""

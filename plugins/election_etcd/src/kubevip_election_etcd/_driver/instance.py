@@ -46,7 +46,7 @@ async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdEl
         config.keys,
         node=host.node_name,
         last_terms=_last_terms.setdefault((host.state_dir, host.node_name, config.prefix), {}),
-        bequeath=will.set,
+        update_will=will.set,
         drained=host.drained_backends,
     )
     with will.kept():

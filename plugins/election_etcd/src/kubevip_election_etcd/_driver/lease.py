@@ -48,7 +48,7 @@ class LeaseKeeper:
                 self.lose()
 
     def lose(self) -> None:
-        """Take note that it has ended, and every key with it."""
+        """Note that it has ended, and every key with it."""
         self.id, self.lease = 0, Lease(-math.inf)
         self._changed()
 

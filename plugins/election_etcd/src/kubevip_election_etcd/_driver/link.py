@@ -69,7 +69,7 @@ class Link:
         return False
 
     def works(self) -> None:
-        """Take note that the endpoint does what it is for."""
+        """Note that the endpoint does what it is for."""
         if not self.is_up:
             logger.info("endpoint=%s answers", self.endpoint.url)
         self.is_up, self._failures = True, 0

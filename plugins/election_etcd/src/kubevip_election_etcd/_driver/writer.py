@@ -26,7 +26,7 @@ class Writer:
             self._has_work.set()
 
     def settle(self, key: bytes) -> None:
-        """Take note that a key has changed: the request for it has been carried out, or is out of date."""
+        """Note that a key has changed: the request for it has been carried out, or is out of date."""
         self._sent.pop(key, None)
 
     def forget(self) -> None:

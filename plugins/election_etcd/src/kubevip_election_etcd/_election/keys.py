@@ -21,11 +21,11 @@ _LONGEST_NAME = 80
 
 
 @frozen(kw_only=True)
-class Place:
-    """The subject of a key: a candidate for `group`, or the wish to move it."""
+class Subject:
+    """The subject of a key: a candidate for `group`, or the request to move it."""
 
     group: str
-    is_wish: bool
+    is_move: bool
 
 
 @frozen(kw_only=True)
@@ -52,16 +52,16 @@ class Keys:
         """Return the key of the candidate whose lease this is."""
         return f"{self.election(group)}/{lease:x}".encode()
 
-    def wish(self, group: str) -> bytes:
+    def move(self, group: str) -> bytes:
         """Return the key that says where a group is to move."""
         return f"{self.election(group)}{_MOVE}".encode()
 
-    def place(self, key: bytes) -> Place | None:
+    def place(self, key: bytes) -> Subject | None:
         """Return what a key is about; None when it is none of an election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:
-            return Place(group=unquote(name), is_wish=False) if candidate else None
-        return Place(group=unquote(name.removesuffix(_MOVE)), is_wish=True) if name.endswith(_MOVE) else None
+            return Subject(group=unquote(name), is_move=False) if candidate else None
+        return Subject(group=unquote(name.removesuffix(_MOVE)), is_move=True) if name.endswith(_MOVE) else None
 
 
 def lease_of(key: bytes) -> str:

@@ -51,11 +51,11 @@ class Line:
         return len(self._candidates)
 
     def put(self, candidate: Candidate) -> None:
-        """Take note of a candidate that came, or said something new."""
+        """Record a candidate that came, or said something new."""
         self._candidates[candidate.key] = candidate
 
     def remove(self, key: bytes) -> None:
-        """Take note that a candidate left."""
+        """Note that a candidate left."""
         self._candidates.pop(key, None)
 
     def clear(self) -> None:

@@ -1,6 +1,6 @@
 """The last will of a node: its parent process revokes the lease, with a request that was finished beforehand.
 
-Standard library only: the calling process may have nothing else. A statement and no deed: it is sent only when the
+Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
 addresses were taken down. gRPC is HTTP/2 (RFC 9113), of which one call needs little: the request is bytes, and of the
 answer only its kind is read.
 """

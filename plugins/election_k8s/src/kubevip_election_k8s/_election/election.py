@@ -108,9 +108,9 @@ class LeaseElection:
             tg.start_soon(self._drained.run)
             if self._scope is Scope.SERVICE:
                 tg.start_soon(self._clear_up)
-                tg.start_soon(self._tell_of_overload)
+                tg.start_soon(self._log_overload)
 
-    async def _tell_of_overload(self) -> None:
+    async def _log_overload(self) -> None:
         """Say once that there are more Leases than the API bears, and once that there is room again."""
         while True:
             await self._pace.refused.wait_until(bool)

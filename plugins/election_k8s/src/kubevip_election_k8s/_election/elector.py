@@ -16,11 +16,11 @@ from attrs import evolve
 
 from kubevip import Candidacy, Cause, Latest
 from kubevip.errors import ElectionError
-from kubevip_election_k8s._election.groups import Candidacies, Clock, Stand, in_loop_time
+from kubevip_election_k8s._election.groups import Candidacies, Clock, GroupReport, in_loop_time
 from kubevip_election_k8s._election.pace import Pace
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Read, Wait, Write
 from kubevip_election_k8s._lease.record import with_annotations, with_labels, write_record
-from kubevip_election_k8s._lease.transfer import Transfer, wish_of
+from kubevip_election_k8s._lease.transfer import Transfer, read_move_request
 from kubevip_k8s import (
     LEASES,
     AlreadyExists,
@@ -85,9 +85,9 @@ class Elector:
         self._candidacies = Candidacies(candidate, node, clock, last_terms)
         self._transfer = Transfer(candidate.identity, node)
         self._count = Latest(0)
-        self._news: Latest[object] = Latest(None)
+        self._changes: Latest[object] = Latest(None)
         self._resting = Latest(True)
-        self._standing: CancelScope | None = None
+        self._campaign_scope: CancelScope | None = None
         self._cause: Cause | None = None
         self._before: str | None = None  # the node that held before
         self._refused_until = -math.inf  # for want of room
@@ -106,7 +106,7 @@ class Elector:
 
     async def stand(self, candidacy: Candidacy) -> None:
         """Stand for a group until cancelled; the last to leave returns when the Lease is released, or in time."""
-        mine = Stand(candidacy)
+        mine = GroupReport(candidacy)
         cause = self._cause  # a group that comes later has not been without a holder since then
         self._candidacies.add(mine, Cause(why=cause.why, kind=cause.kind) if cause is not None else None)
         self._resting.set(False)
@@ -115,35 +115,35 @@ class Elector:
         try:
             while True:
                 fitness = await candidacy.fitness.wait_for_change(fitness)
-                self._news.set(object())
+                self._changes.set(object())
         finally:
             self._candidacies.remove(mine)
             self._count.set(len(self._candidacies))
             if not self._candidacies:
-                if self._standing is None:
+                if self._campaign_scope is None:
                     self._resting.set(True)
                 else:
-                    self._standing.cancel()
+                    self._campaign_scope.cancel()
                 with move_on_after(candidacy.grace_seconds, shield=True):
                     await self._resting.wait_until(lambda rests: rests or bool(self._candidacies))
 
     def apply_lease(self, lease: JsonObject | None, version: str, absent_since: float) -> None:
-        """Take note of what a watch or a list said of the Lease, and since when it knew of none before."""
+        """Record what a watch or a list said of the Lease, and since when it knew of none before."""
         now = self._clock.now()
         self.candidate.apply_lease(lease, version, now, absent_since)
         self._report(now)
-        self._news.set(object())
+        self._changes.set(object())
 
     async def run(self) -> None:
         """Stand whenever somebody wants it, until cancelled. Releases only when nobody wants it any more."""
         while True:
             await self._count.wait_until(bool)
-            self._standing = CancelScope()
-            with self._standing:
+            self._campaign_scope = CancelScope()
+            with self._campaign_scope:
                 await self._campaign()
             self.candidate.let_go()
             await self._release()  # a candidacy that comes meanwhile waits for its end
-            self._standing = None
+            self._campaign_scope = None
             if not self._candidacies:
                 self._resting.set(True)
 
@@ -153,11 +153,11 @@ class Elector:
         :raises ElectionError: it did not come forward, or somebody else was faster.
         """
         self._transfer.to = to
-        self._news.set(object())
+        self._changes.set(object())
         try:
             with fail_after(self.candidate.timing.lease_seconds):
                 while self.candidate.holder_node != to:
-                    await self._news.wait_for_change(self._news.value)
+                    await self._changes.wait_for_change(self._changes.value)
         except TimeoutError:
             holder = self.candidate.holder_node
             raise ElectionError(
@@ -166,11 +166,11 @@ class Elector:
             ) from None
         finally:
             self._transfer.to = ""
-            self._news.set(object())
+            self._changes.set(object())
 
     async def _campaign(self) -> None:
         while True:
-            known, now = self._news.value, self._clock.now()
+            known, now = self._changes.value, self._clock.now()
             self._report(now)
             if not (self.candidate.may_be_ours or self.candidate.holds(now)):
                 self._pace.dismiss(self.lease)
@@ -201,7 +201,7 @@ class Elector:
         """Let go of the Lease, as long as nobody has to wait for it longer than for its end."""
         began = self._clock.now()
         while True:
-            known, now = self._news.value, self._clock.now()
+            known, now = self._changes.value, self._clock.now()
             decision = self.candidate.decide_release(now, self._clock.stamp())
             if decision is None or now - began > self.candidate.timing.renew_seconds:
                 self._leave_will(self.lease, None)
@@ -216,12 +216,12 @@ class Elector:
         """
         if isinstance(decision, Wait):
             with move_on_after(decision.until - now):
-                await self._news.wait_for_change(known)
+                await self._changes.wait_for_change(known)
             return
         async with self._pace.turn(due) as turn:
             if turn.has_waited:
                 now = self._clock.now()
-                if self._news.value is not known or now >= due > -math.inf:
+                if self._changes.value is not known or now >= due > -math.inf:
                     return  # the decision is out of date
                 if math.isfinite(due):
                     decision = evolve(decision, timeout_seconds=min(decision.timeout_seconds, due - now))
@@ -233,7 +233,7 @@ class Elector:
             turn.is_write = isinstance(decision, Write)
             problem = await self._request(decision)
             turn.has_failed = bool(problem)
-        self._tell_problem(problem)
+        self._log_problem(problem)
 
     def _note_before(self, decision: Write, now: float) -> None:
         """Note why the Lease is written, and leave the last will: both before it is asked for."""
@@ -244,7 +244,7 @@ class Elector:
         if decision.holds:
             self._leave_will(self.lease, decision.record.transitions)
 
-    def _tell_problem(self, problem: str) -> None:
+    def _log_problem(self, problem: str) -> None:
         """Log what is wrong, and when that is over; of many Leases only the first and the last one."""
         if problem != self.problem:
             level = logging.WARNING if problem else logging.INFO
@@ -310,11 +310,11 @@ class Elector:
     def _delay_seconds(self) -> float:
         """Return how long this node lets others go first."""
         seen = self.candidate.seen
-        if seen is None or not self._candidacies or (is_heir := self._transfer.is_heir(seen)):
+        if seen is None or not self._candidacies or (is_successor := self._transfer.is_successor(seen)):
             return 0.0
         if seen.since != self._drawn_for:
             self._drawn_for, self._spread_seconds = seen.since, self._rng.uniform(0, SPREAD_SECONDS)
-        others = self.candidate.timing.retry_seconds if is_heir is False else 0.0
+        others = self.candidate.timing.retry_seconds if is_successor is False else 0.0
         return self._spread_seconds + self._others_first_seconds + others
 
     @property
@@ -336,7 +336,7 @@ class Elector:
             kind, why = ("restarted", "restarted") if seen.holder else ("returned", "nobody else took it")
         elif seen.holder:
             kind, why = "lost", f"{before} is silent"
-        elif wish_of(seen).fitness is not None:
+        elif read_move_request(seen).fitness is not None:
             kind, why = "unfit", f"{before} is unfit"
         else:
             kind, why = "stopped", f"{before} let go"

@@ -1,6 +1,6 @@
 """Releases the Leases of a holder that died; run by its parent process as a last will.
 
-Standard library only: the calling process may have nothing else. A statement and no deed: it is sent only when the
+Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
 release what somebody else holds, whenever it arrives.
 """
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 FUNCTION = "kubevip_election_k8s._election.goodbye:say"
-ORDER = 120  # after the deeds, which are below 100; other instances of the election follow
+ORDER = 120  # after the cleanups, which are below 100; other instances of the election follow
 
 #: All of it may take so long, which is less than the parent process allows. A Lease that was not released runs out.
 SECONDS = 2.5

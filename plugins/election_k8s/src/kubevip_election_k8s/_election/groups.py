@@ -54,7 +54,7 @@ SLEEP_SECONDS = 0.010
 
 
 @define(eq=False)
-class Stand:
+class GroupReport:
     """One group's candidacy; `term` while it leads. `until` and `leader` are what was reported last."""
 
     candidacy: Candidacy
@@ -71,29 +71,29 @@ class Candidacies:
 
     def __init__(self, candidate: Candidate, node: str, clock: Clock, last_terms: MutableMapping[str, int]) -> None:
         self._candidate, self._node, self._clock, self._last_terms = candidate, node, clock, last_terms
-        self._candidacies: list[Stand] = []
+        self._candidacies: list[GroupReport] = []
 
     def __len__(self) -> int:
         return len(self._candidacies)
 
-    def add(self, stand: Stand, cause: Cause | None) -> None:
+    def add(self, report: GroupReport, cause: Cause | None) -> None:
         """Let a group stand, and tell it how things are."""
-        self._candidacies.append(stand)
-        self._report_one(stand, self._clock.now(), cause)
+        self._candidacies.append(report)
+        self._report_one(report, self._clock.now(), cause)
 
-    def remove(self, stand: Stand) -> None:
+    def remove(self, report: GroupReport) -> None:
         """Let a group stand no more."""
-        self._candidacies.remove(stand)
+        self._candidacies.remove(report)
 
     @property
     def fitness(self) -> int:
         """How fit the node is for the group that it is fittest for."""
-        return max((stand.candidacy.fitness.value for stand in self._candidacies), default=0)
+        return max((report.candidacy.fitness.value for report in self._candidacies), default=0)
 
     @property
     def term(self) -> int | None:
         """The newest term that is reported now; None while nothing is held."""
-        return max((stand.term for stand in self._candidacies if stand.term is not None), default=None)
+        return max((report.term for report in self._candidacies if report.term is not None), default=None)
 
     @property
     def rank(self) -> int:
@@ -116,43 +116,43 @@ class Candidacies:
 
     def report_all(self, now: float, cause: Cause | None) -> None:
         """Report to every group what has changed."""
-        for stand in tuple(self._candidacies):
-            self._report_one(stand, now, cause)
+        for report in tuple(self._candidacies):
+            self._report_one(report, now, cause)
 
     async def withdraw(self, until: float) -> None:
         """Report that this node leads no more; return when nothing is up.
 
         :param until: before then nobody else can hold; a reading of `anyio.current_time()`.
         """
-        for stand in tuple(self._candidacies):
-            stand.term, stand.leader = None, None
-            stand.candidacy.report(Following(valid_until=until))
-        for stand in tuple(self._candidacies):
-            if stand.candidacy.withdrawn is None:
+        for report in tuple(self._candidacies):
+            report.term, report.leader = None, None
+            report.candidacy.report(Following(valid_until=until))
+        for report in tuple(self._candidacies):
+            if report.candidacy.withdrawn is None:
                 await sleep(max(until - current_time(), 0.0))
             else:
-                await stand.candidacy.withdrawn()
+                await report.candidacy.withdrawn()
 
     def _placements(self) -> Iterator[Placement]:
-        return (stand.candidacy.placement for stand in self._candidacies)
+        return (report.candidacy.placement for report in self._candidacies)
 
-    def _report_one(self, stand: Stand, now: float, cause: Cause | None) -> None:
+    def _report_one(self, report: GroupReport, now: float, cause: Cause | None) -> None:
         if self._candidate.holds(now):
             until = in_loop_time(self._candidate.valid_until, self._clock)
-            if stand.term is None:
-                group = stand.candidacy.group
-                stand.term = max(self._last_terms.get(group, 0), self._candidate.transitions) + 1
-                self._last_terms[group] = stand.term
-            elif abs(until - stand.until) < SLEEP_SECONDS:
+            if report.term is None:
+                group = report.candidacy.group
+                report.term = max(self._last_terms.get(group, 0), self._candidate.transitions) + 1
+                self._last_terms[group] = report.term
+            elif abs(until - report.until) < SLEEP_SECONDS:
                 return
-            stand.until = until
+            report.until = until
             rank = self._candidate.transitions + 1
-            stand.candidacy.report(Leading(term=stand.term, valid_until=until, cause=cause, rank=rank))
+            report.candidacy.report(Leading(term=report.term, valid_until=until, cause=cause, rank=rank))
             return
         leader = None if self._candidate.is_ours else self._candidate.shown_holder
-        if stand.term is not None or leader != stand.leader:
-            stand.term, stand.leader = None, leader
-            stand.candidacy.report(Following(leader=leader))
+        if report.term is not None or leader != report.leader:
+            report.term, report.leader = None, leader
+            report.candidacy.report(Following(leader=leader))
 
 
 def _rank(node: str, placement: Placement) -> int:

@@ -96,7 +96,7 @@ class Pace:
         return True
 
     def dismiss(self, lease: LeaseName) -> None:
-        """Take note that this node does not hold `lease`."""
+        """Note that this node does not hold `lease`."""
         self._admitted.discard(lease)
 
     @asynccontextmanager

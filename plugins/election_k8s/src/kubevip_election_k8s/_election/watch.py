@@ -33,7 +33,7 @@ WATCH_SECONDS = 300.0
 
 
 #: Called for each Lease, with its name, itself, its version, and since when there was none before it.
-Told = Callable[[str, JsonObject | None, str, float], None]
+OnLease = Callable[[str, JsonObject | None, str, float], None]
 
 
 class LeaseWatch:
@@ -44,8 +44,8 @@ class LeaseWatch:
         api: Api,
         namespace: str,
         selector: Mapping[str, str],
-        told: Told,
-        listed: Callable[[frozenset[str], str], None],
+        on_lease: OnLease,
+        on_list: Callable[[frozenset[str], str], None],
         *,
         timing: Timing,
         clock: Clock,
@@ -54,13 +54,13 @@ class LeaseWatch:
         """Prepare; nothing happens before `run`.
 
         :param selector: the query's `fieldSelector` or `labelSelector`.
-        :param told: called with the name, the Lease (None: deleted) and the version of each that was listed or changed,
-            and since when there was none before this one (infinite: not known), on `clock`.
-        :param listed: called after a list, with the names of all Leases there are, and the list's version.
+        :param on_lease: called with the name, the Lease (None: deleted) and the version of each that was listed or
+            changed, and since when there was none before this one (infinite: not known), on `clock`.
+        :param on_list: called after a list, with the names of all Leases there are, and the list's version.
         """
         self.problem = ""
         self._api, self._path, self._selector = api, LEASES.path(namespace), selector
-        self._on_lease, self._on_list, self._timing, self._clock, self._rng = told, listed, timing, clock, rng
+        self._on_lease, self._on_list, self._timing, self._clock, self._rng = on_lease, on_list, timing, clock, rng
         self._listed_at = math.inf
         self._gone_at: dict[str, float] = {}  # since then; infinite: it is there
 

@@ -126,7 +126,7 @@ class Candidate:
     def apply_lease(
         self, lease: Mapping[str, object] | None, version: str, now: float, absent_since: float = math.inf
     ) -> None:
-        """Take note of what a watch or a list said: it may be late, and is no news then.
+        """Record what a watch or a list said: it may be late, and is no news then.
 
         :param absent_since: since when a watch without a gap has known that there was none before this one.
         """
@@ -141,13 +141,13 @@ class Candidate:
             self._hold()
 
     def apply_read(self, lease: Mapping[str, object] | None, now: float) -> None:
-        """Take note of what `Read` found."""
+        """Record what `Read` found."""
         self._must_read, self._may_hold = False, False
         version = self.seen.version if self.seen is not None else ""
         self._observe(lease, version if lease is None else version_of(lease), now)
 
     def apply_written(self, lease: Mapping[str, object], sent_at: float, now: float) -> None:
-        """Take note of what `Write` made of the Lease, which was sent at `sent_at`."""
+        """Record what `Write` made of the Lease, which was sent at `sent_at`."""
         self._must_read, self._may_hold = False, False
         self._refusals = 0
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
@@ -159,18 +159,18 @@ class Candidate:
             self._hold()
 
     def apply_conflict(self, now: float, stretch: float) -> None:
-        """Take note that somebody was faster: read, at once the first time."""
+        """Note that somebody was faster: read, at once the first time."""
         self._must_read = True
         if self._refusals:
             self._pause(now, stretch)
         self._refusals += 1
 
     def apply_missing(self, now: float) -> None:
-        """Take note that there is no Lease to write to."""
+        """Note that there is no Lease to write to."""
         self.apply_read(None, now)
 
     def apply_failure(self, now: float, stretch: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
-        """Take note that a request failed; go on after a pause, `stretch` times as long (0.5 to 1).
+        """Note that a request failed; go on after a pause, `stretch` times as long (0.5 to 1).
 
         :param is_uncertain: it may have been carried out all the same.
         :param at_least_seconds: how long the server asked to be left alone; heeded up to half of what is left of the
@@ -184,7 +184,7 @@ class Candidate:
         self._refusals += 1
 
     def apply_cancelled(self) -> None:
-        """Take note that a request was cut off: its outcome is unknown."""
+        """Note that a request was cut off: its outcome is unknown."""
         self._may_hold = self._must_read = True
 
     def let_go(self) -> None:

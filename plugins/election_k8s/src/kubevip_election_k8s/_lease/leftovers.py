@@ -40,14 +40,14 @@ class Leftovers:
         self._seen: dict[str, Leftover] = {}
 
     def apply_lease(self, name: str, lease: Mapping[str, object] | None, now: float) -> None:
-        """Take note of what became of a Lease."""
+        """Record what became of a Lease."""
         if lease is None:
             self._seen.pop(name, None)
         elif (seen := self._seen.get(name)) is None or seen.version != version_of(lease):
             self._seen[name] = Leftover(name=name, uid=uid_of(lease), version=version_of(lease), since=now)
 
     def apply_list(self, names: Collection[str]) -> None:
-        """Take note of which Leases there are."""
+        """Record which Leases there are."""
         for name in [name for name in self._seen if name not in names]:
             del self._seen[name]
 

@@ -7,8 +7,8 @@ anybody's.
 1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next
    holder. A holder that is unfit writes how fit a node has to be instead, whichever it is.
 2. A candidate that is meant, and fit, writes its identity: it is there, and ready. Nothing was released for nobody.
-3. The holder withdraws, and releases. Others than the heir wait longer than it takes the heir to hear of it.
-4. The next holder removes both; so does the present one when no heir has come forward, or when it is fit again.
+3. The holder withdraws, and releases. Others than the successor wait longer than it takes the successor to hear of it.
+4. The next holder removes both; so does the present one when no successor has come forward, or when it is fit again.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ from attrs import evolve, frozen
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Wait, Write
 from kubevip_election_k8s._lease.record import Observation, annotations_of, node_of
 
-TO, HEIR = "kubevip.io/move-to", "kubevip.io/heir"
+TO, SUCCESSOR = "kubevip.io/move-to", "kubevip.io/heir"
 
 #: How long a holder leaves the wish for a node that does not come forward.
-PATIENCE_SECONDS = 5.0
+MOVE_SECONDS = 5.0
 
-NOTHING: Mapping[str, str | None] = {TO: None, HEIR: None}
+NOTHING: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
 #: Fit enough to hold something, and everything: a holder below either level wants a successor that reaches it.
 SOME_FITNESS, WHOLE_FITNESS = 1, 50
@@ -44,31 +44,33 @@ _ANYBODY = re.compile(r"\*([0-9]{1,3})", re.ASCII)
 
 
 @frozen(kw_only=True)
-class Wish:
+class MoveRequest:
     """Which node is to hold the Lease, and which candidate is ready to; "" for none.
 
     Any node will do that is at least `fitness` fit; None: it is about the node `to`.
     """
 
     to: str = ""
-    heir: str = ""
+    successor: str = ""
     fitness: int | None = None
 
     @property
     def is_ready(self) -> bool:
         """Whether somebody is ready who was meant."""
-        return bool(self.heir) if self.fitness is not None else bool(self.to) and node_of(self.heir) == self.to
+        return (
+            bool(self.successor) if self.fitness is not None else bool(self.to) and node_of(self.successor) == self.to
+        )
 
 
-def wish_of(seen: Observation | None) -> Wish:
+def read_move_request(seen: Observation | None) -> MoveRequest:
     """Return what a Lease says of it."""
     if seen is None or seen.lease is None:
-        return Wish()
+        return MoveRequest()
     annotations = annotations_of(seen.lease)
-    to, heir = annotations.get(TO), annotations.get(HEIR)
-    to, heir = to if isinstance(to, str) else "", heir if isinstance(heir, str) else ""
+    to, successor = annotations.get(TO), annotations.get(SUCCESSOR)
+    to, successor = to if isinstance(to, str) else "", successor if isinstance(successor, str) else ""
     anybody = _ANYBODY.fullmatch(to)
-    return Wish(to=to, heir=heir, fitness=int(anybody[1]) if anybody is not None else None)
+    return MoveRequest(to=to, successor=successor, fitness=int(anybody[1]) if anybody is not None else None)
 
 
 class Transfer:
@@ -77,20 +79,20 @@ class Transfer:
     def __init__(self, identity: str, node: str) -> None:
         self.to = ""
         self._identity, self._node = identity, node
-        self._wish, self._since = Wish(), -math.inf
+        self._request_seen, self._since = MoveRequest(), -math.inf
         self._wanted_since = math.inf
         self._came_at = self._asked_at = -math.inf
         self._again_at = math.inf
 
     def is_due(self, seen: Observation | None) -> bool:
         """Return whether this candidate, which holds the Lease, is to withdraw and release it."""
-        wish = wish_of(seen)
-        return wish.is_ready and self._node not in (wish.to, node_of(wish.heir))
+        request = read_move_request(seen)
+        return request.is_ready and self._node not in (request.to, node_of(request.successor))
 
-    def is_heir(self, seen: Observation | None) -> bool | None:
+    def is_successor(self, seen: Observation | None) -> bool | None:
         """Return whether a Lease that is free is meant for this candidate, None when it is meant for nobody."""
-        wish = wish_of(seen)
-        return wish.heir == self._identity if wish.is_ready else None
+        request = read_move_request(seen)
+        return request.successor == self._identity if request.is_ready else None
 
     def decide(
         self,
@@ -117,7 +119,7 @@ class Transfer:
         if changes and (annotating := candidate.decide_annotating(now, stamp, changes)) is not None:
             return annotating
         decision = candidate.decide(now, delay_seconds, stamp)
-        if isinstance(decision, Write) and decision.acquires and wish_of(candidate.seen) != Wish():
+        if isinstance(decision, Write) and decision.acquires and read_move_request(candidate.seen) != MoveRequest():
             return evolve(decision, annotations=NOTHING)
         if isinstance(decision, Wait) and (due := self.due(fail_back_seconds)) > now:
             return Wait(until=min(decision.until, due))
@@ -142,30 +144,34 @@ class Transfer:
         self._again_at = math.inf
         if seen is None or not seen.holder:
             return {}
-        wish = wish_of(seen)
-        if wish != self._wish:
-            self._wish, self._since = wish, now
+        request = read_move_request(seen)
+        if request != self._request_seen:
+            self._request_seen, self._since = request, now
         if seen.holder == self._identity:
             self._wanted_since = math.inf
-            change = self._change_of_holder(wish, now, fitness)
+            change = self._change_of_holder(request, now, fitness)
         else:
-            change = self._change_of_heir(wish, node_of(seen.holder), now, fitness, fail_back_seconds, first_seconds)
-        if not change and self.to and wish.to != self.to and self.to != node_of(seen.holder):
-            return {TO: self.to, HEIR: None}
+            change = self._change_of_successor(
+                request, node_of(seen.holder), now, fitness, fail_back_seconds, first_seconds
+            )
+        if not change and self.to and request.to != self.to and self.to != node_of(seen.holder):
+            return {TO: self.to, SUCCESSOR: None}
         return change
 
     def due(self, fail_back_seconds: float | None) -> float:
         """Return when to look again although nothing has changed; in the past when there is no such time."""
-        patience = self._since + PATIENCE_SECONDS if self._wish.to and self._wish.fitness is None else math.inf
+        given_up_at = (
+            self._since + MOVE_SECONDS if self._request_seen.to and self._request_seen.fitness is None else math.inf
+        )
         wanted = self._wanted_since + (fail_back_seconds if fail_back_seconds is not None else math.inf)
-        return min(patience, wanted, self._again_at)
+        return min(given_up_at, wanted, self._again_at)
 
-    def _change_of_holder(self, wish: Wish, now: float, fitness: int) -> Mapping[str, str | None]:
+    def _change_of_holder(self, request: MoveRequest, now: float, fitness: int) -> Mapping[str, str | None]:
         needed = SOME_FITNESS if fitness <= 0 else WHOLE_FITNESS if fitness < WHOLE_FITNESS else None
-        if wish.fitness is None and wish.to:
-            is_over = wish.to == self._node or (not wish.is_ready and now - self._since >= PATIENCE_SECONDS)
-            return NOTHING if is_over and wish.to != self.to else {}
-        if wish.fitness == needed or (needed is None and not wish.to):
+        if request.fitness is None and request.to:
+            is_over = request.to == self._node or (not request.is_ready and now - self._since >= MOVE_SECONDS)
+            return NOTHING if is_over and request.to != self.to else {}
+        if request.fitness == needed or (needed is None and not request.to):
             return {}
         if needed is None:
             return NOTHING
@@ -173,33 +179,38 @@ class Transfer:
             self._again_at = due
             return {}
         self._asked_at = now
-        return {TO: f"*{needed}", HEIR: None}
+        return {TO: f"*{needed}", SUCCESSOR: None}
 
-    def _change_of_heir(
+    def _change_of_successor(
         self,
-        wish: Wish,
+        request: MoveRequest,
         holder: str,
         now: float,
         fitness: int,
         fail_back_seconds: float | None,
         first_seconds: float,
     ) -> Mapping[str, str | None]:
-        if wish.heir == self._identity:
+        if request.successor == self._identity:
             self._came_at = now
         is_fit = fitness > 0
         if fail_back_seconds is None or not is_fit:
             self._wanted_since = math.inf
         else:
             self._wanted_since = min(self._wanted_since, now)
-            is_free = wish.to in ("", self._node) and wish.heir != self._identity
+            is_free = request.to in ("", self._node) and request.successor != self._identity
             if is_free and now - self._wanted_since >= fail_back_seconds:
-                return {TO: self._node, HEIR: self._identity}
-        if wish.to == self._node != holder and is_fit and wish.heir != self._identity:
-            return {HEIR: self._identity}
-        if wish.fitness is None or wish.heir or fitness < max(wish.fitness, SOME_FITNESS) or holder == self._node:
+                return {TO: self._node, SUCCESSOR: self._identity}
+        if request.to == self._node != holder and is_fit and request.successor != self._identity:
+            return {SUCCESSOR: self._identity}
+        if (
+            request.fitness is None
+            or request.successor
+            or fitness < max(request.fitness, SOME_FITNESS)
+            or holder == self._node
+        ):
             return {}
         if now < (due := max(self._since + first_seconds, self._asked_at + AGAIN_SECONDS)):
             self._again_at = due
             return {}
         self._asked_at = now
-        return {HEIR: self._identity}
+        return {SUCCESSOR: self._identity}

@@ -21,7 +21,7 @@ from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.state.voter import Voter
 from kubevip_election_raft._consensus.values.entries import Entry, Grant, GroupState, Placement, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse, Release
-from kubevip_election_raft._consensus.values.ready import Rise
+from kubevip_election_raft._consensus.values.ready import Takeover
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, Timing
 
 #: A guest that asks more often than once in so many heartbeats has no time to wait for the next one.
@@ -199,8 +199,8 @@ class Leases:
             stood_at = now
             if self.stood_at is not None and silent_since is not None and self.stood_at >= silent_since:
                 stood_at = self.stood_at  # the election was a part of this takeover
-            rise = Rise(why=by.why, silent_since=silent_since, stood_at=stood_at)
-            self.holder.place([*run], by.grant, rise, is_committed=is_committed, now=now)
+            takeover = Takeover(why=by.why, silent_since=silent_since, stood_at=stood_at)
+            self.holder.place([*run], by.grant, takeover, is_committed=is_committed, now=now)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:
         """Send every voter the message that nothing is up under `claims`."""

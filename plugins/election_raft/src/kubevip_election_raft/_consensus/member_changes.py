@@ -32,11 +32,11 @@ class MemberChanges:
         roster: Roster,
         placing: Placing,
         voter: Voter,
-        patience: quorum.Patience,
+        delays: quorum.Delays,
         resign: Callable[[str, float], None],
     ) -> None:
         self._leader, self._roster, self._placing, self._voter = leader, roster, placing, voter
-        self._patience, self._resign = patience, resign
+        self._delays, self._resign = delays, resign
         self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
         self._review_at = -math.inf
         self._admitted_count = -1  # of the introductions, when it was looked last who asks to be let in
@@ -44,7 +44,7 @@ class MemberChanges:
     def propose_first_entry(self, now: float) -> None:
         """Begin the term with the members as they are heard, or with an empty entry if the log has them so."""
         records = self._voters_as_heard(now)
-        is_first = self._leader.log.members()[0] == 0 and any(it.birth for it in records)  # joiners have to know
+        is_first = self._leader.log.members()[0] == 0 and any(it.disk_id for it in records)  # joiners have to know
         is_new = is_first or records != self._roster.records
         self._placing.propose(SetMembers(members=records) if is_new else NoOp(), now)
 
@@ -95,12 +95,14 @@ class MemberChanges:
             why = "has to catch up first" if leader.has_just_answered(name, now) else "does not answer"
             return refuse(f"{name} {why}", leader.timing.heartbeat_seconds)
         heard = roster.peers[name].process if guest is not None else None
-        birth = heard.birth if heard is not None else member.birth or roster.introductions.disk_id_of(member, now)
-        return self._set_voters(name, SetMembers(members=(*roster.records, evolve(guest or member, birth=birth))), now)
+        disk_id = heard.disk_id if heard is not None else member.disk_id or roster.introductions.disk_id_of(member, now)
+        return self._set_voters(
+            name, SetMembers(members=(*roster.records, evolve(guest or member, disk_id=disk_id))), now
+        )
 
     def _set_voters(self, changed: str, command: SetMembers, now: float) -> MembersResponse:
-        unheard, count = [record.name for record in command.members if not record.birth], len(command.members)
-        if self._roster.process.birth and count - len(unheard) <= count // 2:
+        unheard, count = [record.name for record in command.members if not record.disk_id], len(command.members)
+        if self._roster.process.disk_id and count - len(unheard) <= count // 2:
             why = f"{', '.join(unheard)} does not answer yet, and the others are no majority: start it first"
             return refuse(why, self._leader.timing.promise_seconds)
         self._placing.leaving_members.discard(changed)
@@ -165,8 +167,8 @@ class MemberChanges:
         for record in roster.records:
             peer = roster.peers.get(record.name)  # None: this leader
             process = roster.process if peer is None else peer.process
-            if process is not None and record.birth == 0:
-                record = evolve(record, birth=process.birth)
+            if process is not None and record.disk_id == 0:
+                record = evolve(record, disk_id=process.disk_id)
             is_there = peer is None or now - peer.heard_at <= self._leader.timing.promise_seconds
             records.append(roster.introductions.located(record, process, now) if is_there else record)
         return tuple(records)
@@ -177,7 +179,7 @@ class MemberChanges:
         for name, record in roster.guests.items():
             peer = roster.peers[name]
             if peer.process is not None and now - peer.heard_at <= GUEST_SILENCE_SECONDS:
-                heard = roster.introductions.located(evolve(record, birth=peer.process.birth), peer.process, now)
+                heard = roster.introductions.located(evolve(record, disk_id=peer.process.disk_id), peer.process, now)
                 if heard != record:
                     changed.append(heard)
         return tuple(changed)
@@ -194,7 +196,7 @@ class MemberChanges:
             self.add_guests(self._find_asking(now), now)
         if now < self._review_at and not self.passes_vote(now):
             return
-        self._review_at, change = now + self._patience.review_seconds, self._next_change(now)
+        self._review_at, change = now + self._delays.review_seconds, self._next_change(now)
         if change is not None and (change.votes or self._has_majority_without(change.name, now)):
             answer = self.change(MemberRecord(name=change.name), is_removal=not change.votes, stays=True, now=now)
             self._review_at = now + (answer.wait_seconds or self._leader.timing.promise_seconds)
@@ -212,7 +214,7 @@ class MemberChanges:
             record = next((record for record in said if record.name == name), None)
             is_new = name not in self._roster.members and name not in self._roster.guests
             if record is not None and is_new and met.source in ("", record.address):
-                asking.append(evolve(record, birth=met.process.birth, is_witness=False))
+                asking.append(evolve(record, disk_id=met.process.disk_id, is_witness=False))
         return asking
 
     def _has_majority_without(self, name: str, now: float) -> bool:
@@ -222,7 +224,7 @@ class MemberChanges:
 
     def _next_change(self, now: float) -> quorum.Change | None:
         members = [self._describe(record, now) for record in (*self._roster.records, *self._roster.guests.values())]
-        return quorum.next_change(members, self._roster.most_voters, self._patience)
+        return quorum.next_change(members, self._roster.most_voters, self._delays)
 
     def _describe(self, record: MemberRecord, now: float) -> quorum.Member:
         roster = self._roster

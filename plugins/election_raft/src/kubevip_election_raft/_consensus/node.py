@@ -26,12 +26,12 @@ from typing import assert_never
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.choices.quorum import PATIENCE
+from kubevip_election_raft._consensus.choices.quorum import DELAYS
 from kubevip_election_raft._consensus.leases import Leases
 from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
 from kubevip_election_raft._consensus.placing import Placing
 from kubevip_election_raft._consensus.raft import Raft
-from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.introductions import Greeter
 from kubevip_election_raft._consensus.state.leader import Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -85,9 +85,9 @@ class Node:
         :param own: this member's own record, if it is not to be found in `seeds`: it asks to be a guest.
         :param most_voters: so many vote at most in a group that organizes itself; 0: people say who votes.
         """
-        log, hard_state = Log(saved.snapshot, saved.entries), evolve(saved.hard_state, birth=process.birth)
+        log, hard_state = Log(saved.snapshot, saved.entries), evolve(saved.hard_state, disk_id=process.disk_id)
         seeds = tuple(seeds) or tuple(MemberRecord(name=name) for name in members)
-        self.process, self.overload, self.patience = process, Overload(timing), PATIENCE
+        self.process, self.overload, self.delays = process, Overload(timing), DELAYS
         self.roster = Roster(process, log, seeds, asks=asks, own=own, most_voters=most_voters)
         self.outbox = Outbox(saved.hard_state, log)  # a new disk id is saved with the first step
         self.voter = Voter(hard_state=hard_state, log=log, promise_seconds=timing.promise_seconds, now=now)
@@ -236,7 +236,7 @@ class Node:
         :param source: the address that it came from, unless its name was proven.
         """
         self._begin_step(now)
-        self._on_introduction(Met(process=process, introduction=introduction, source=source, at=now), now)
+        self._on_introduction(Greeter(process=process, introduction=introduction, source=source, at=now), now)
         return self._finish_step(now)
 
     def saved(self, ready: Ready, now: float) -> Ready:
@@ -382,7 +382,7 @@ class Node:
         """Begin to place groups and to keep the list of members."""
         self.leases.stood_at = self.raft.stood_at
         self.placing = placing = Placing(leader, self.roster, self._append, self.voter.promises.is_dead, now)
-        self.member_changes = MemberChanges(leader, self.roster, placing, self.voter, self.patience, self.raft.resign)
+        self.member_changes = MemberChanges(leader, self.roster, placing, self.voter, self.delays, self.raft.resign)
         self.member_changes.propose_first_entry(now)
         placing.place(now)
         leader.beat(now)
@@ -442,7 +442,7 @@ class Node:
             case wire.Release():
                 leases.on_release(sender, message, now)
             case wire.Introduction():
-                self._on_introduction(Met(process=sender, introduction=message, source="", at=now), now)
+                self._on_introduction(Greeter(process=sender, introduction=message, source="", at=now), now)
             case wire.PreVoteRequest():
                 self._found_group(now)
                 raft.on_pre_vote(sender, message, now)
@@ -480,7 +480,7 @@ class Node:
             kept = self.placing.placer.count_kept(name)
             self.outbox.send((name,), wire.OffersResponse(request=offers.request, kept=kept))
 
-    def _on_introduction(self, met: Met, now: float) -> None:
+    def _on_introduction(self, met: Greeter, now: float) -> None:
         if self.raft.on_introduction(met, now):
             self.leases.count_on_agreed_voters(now)
 

@@ -8,7 +8,7 @@ from itertools import groupby
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.choices.placement import Placer, Stand, split
+from kubevip_election_raft._consensus.choices.placement import LiveMember, Placer, split
 from kubevip_election_raft._consensus.choices.spreading import Spreader
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.peers import Peer
@@ -81,10 +81,10 @@ class Placing:
         """Decide where groups go; return whether anything was decided."""
         placer, roster = self.placer, self._roster
         placer.order, placer.gone, self._silence_at = (*roster.members, *roster.guests), self._find_gone(now), None
-        stands = self._find_stands(now)
-        decided = placer.decide(stands, lambda process: self._why_gone(process, now), now)
+        live = self._find_live_members(now)
+        decided = placer.decide(live, lambda process: self._why_gone(process, now), now)
         if roster.most_voters:
-            decided = decided or self._spreader.decide(placer, stands, now)
+            decided = decided or self._spreader.decide(placer, live, now)
             soonest = now + self._leader.timing.heartbeat_seconds
             placer.look_at = min(placer.look_at, max(self._spreader.look_at, soonest))
         self._propose_all(split(decided), now)
@@ -102,13 +102,13 @@ class Placing:
             return f"{to} is not a member (members: {', '.join((*roster.members, *roster.guests))})"
         if to in roster.witnesses:
             return f"{to} is a witness: it votes, but never holds an address"
-        stands = self._find_stands(now)
-        if to not in stands:
+        live = self._find_live_members(now)
+        if to not in live:
             ago = now - roster.peers[to].heard_at
             return f"{to} does not answer; it was {'never heard' if ago == math.inf else f'last heard {ago:.1f} s ago'}"
-        refusal = self.placer.refusal(group, to, stands)
-        if not refusal and ((wanted := self.placer.wanted.get(group)) is None or wanted.process != stands[to].process):
-            self._propose_all([(Placed(group=group, process=stands[to].process, why="moved"),)], now)
+        refusal = self.placer.refusal(group, to, live)
+        if not refusal and ((wanted := self.placer.wanted.get(group)) is None or wanted.process != live[to].process):
+            self._propose_all([(Placed(group=group, process=live[to].process, why="moved"),)], now)
             self._leader.beat(now)
         return refusal
 
@@ -141,21 +141,21 @@ class Placing:
             peer.placed_at = min(max(peer.placed_at, peer.heard_at) + now - since, now)
         self._excused_until, self._silence_at = now, None
 
-    def _find_stands(self, now: float) -> Mapping[str, Stand]:
+    def _find_live_members(self, now: float) -> Mapping[str, LiveMember]:
         """Return the members that are there and have sent their offers, by name; this leader first."""
         roster = self._roster
-        stands = {roster.process.name: Stand.of(roster.process, roster.offers)}
+        live = {roster.process.name: LiveMember.of(roster.process, roster.offers)}
         for name, peer in roster.peers.items():
             if peer.process is not None and peer.offers is not None and not self._why_gone(peer.process, now):
-                stands[name] = Stand.of(peer.process, peer.offers)
-        for name in self.leaving_members & stands.keys():
-            stands[name] = evolve(stands[name], is_leaving=True)
+                live[name] = LiveMember.of(peer.process, peer.offers)
+        for name in self.leaving_members & live.keys():
+            live[name] = evolve(live[name], is_leaving=True)
         for name, follower in self._leader.followers.items():
-            if follower.disk.is_on_probation and name in stands:
-                stands[name] = evolve(stands[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
-        for name in roster.witnesses & stands.keys():  # as the log says, whatever its own file does
-            stands[name] = evolve(stands[name], offers=_NOTHING, preferring=())
-        return stands
+            if follower.disk.is_on_probation and name in live:
+                live[name] = evolve(live[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
+        for name in roster.witnesses & live.keys():  # as the log says, whatever its own file does
+            live[name] = evolve(live[name], offers=_NOTHING, preferring=())
+        return live
 
     def _find_gone(self, now: float) -> frozenset[str]:
         """Return the members that are not there."""

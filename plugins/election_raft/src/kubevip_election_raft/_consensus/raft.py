@@ -15,7 +15,7 @@ from typing import Protocol
 from attrs import evolve
 
 from kubevip_election_raft._consensus.state.election_timer import Ballot, ElectionTimer
-from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.introductions import Greeter
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -179,7 +179,7 @@ class Raft:
             return math.inf
         return self._voter.silent_until
 
-    def on_introduction(self, met: Met, now: float) -> bool:
+    def on_introduction(self, met: Greeter, now: float) -> bool:
         """Learn from an introduction whether there is a group, and whether this member is in it.
 
         Returns whether this new member has got another first list of voters.
@@ -256,7 +256,7 @@ class Raft:
         """Handle the resignation of the current leader (3.10)."""
         if message.term == self.term and self.leader_name in (None, sender.name) and self.role is not Role.LEADER:
             self._resigned_term = self.term
-            self.succeed_leader(message.heir, now)
+            self.succeed_leader(message.successor, now)
 
     def succeed_leader(self, successor: str | None, now: float) -> None:
         """Replace a leader that is gone by its own word, or its keeper's: `successor` stands without a pre-vote."""
@@ -427,7 +427,7 @@ class Raft:
         if self.leader is None:
             return
         successor = self.leader.choose_successor(now)
-        message = TimeoutNow(term=self.term, heir=successor, why=f"{self._name} {why}")
+        message = TimeoutNow(term=self.term, successor=successor, why=f"{self._name} {why}")
         self._outbox.send(sorted(self._roster.other_voters, key=lambda name: name == successor), message)  # it is last
         self._resigned_term = self.term
         self._follow(None, now)
@@ -469,7 +469,7 @@ class Raft:
         if self._roster.removed_by is not None:  # it was added again
             self._roster.removed_by = None
             self.update_members()
-        self.timer.follow(message.heirs, now + message.seconds)
+        self.timer.follow(message.successors, now + message.seconds)
         if isinstance(message, InstallSnapshot):
             self._restore(message, now)
             self._outbox.send_after_save(sender.name, self._respond_to(message, message.snapshot.index))

@@ -8,12 +8,12 @@ from contextlib import contextmanager
 
 from kubevip import Will
 from kubevip_election_raft._wire import goodbye
-from kubevip_election_raft._wire.death_notices import commitment_of
+from kubevip_election_raft._wire.death_notices import hash_secret
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
 class LastWill:
-    """Keeps the will of a member up to date. `seal` is what its peers are to know of it.
+    """Keeps the will of a member up to date. `secret_hash` is what its peers are to know of it.
 
     :param secret: the one of the version before, which goes on in this process; None: a new one is drawn.
     """
@@ -22,7 +22,7 @@ class LastWill:
         """Prepare; nothing is left yet."""
         self._leave, self._own = leave, own
         self.secret = secret or secrets.token_bytes(goodbye.SECRET_BYTES)
-        self.seal = commitment_of(self.secret)
+        self.secret_hash = hash_secret(self.secret)
 
     @contextmanager
     def left(self, peers: Mapping[str, Endpoint]) -> Generator[None]:

@@ -22,9 +22,9 @@ from kubevip import Host, __version__
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._disk.storage import Storage, StorageError, owner_of
-from kubevip_election_raft._membership.beginning import endpoint_of
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
 from kubevip_election_raft._membership.own_keys import AnotherKeyError, OwnKeys, cluster_of
+from kubevip_election_raft._membership.start_state import endpoint_of
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import PREVIOUS, KeysError, load_keys
 from kubevip_election_raft._wire.identity import Identity
@@ -36,7 +36,7 @@ logger = logging.getLogger("kubevip.raft")
 ASK_SECONDS = 1.0
 
 #: The first machine gives its previous group up when no member has answered for so long.
-PATIENCE_SECONDS = 5.0
+GIVE_UP_SECONDS = 5.0
 
 #: A file beside the previous keys: the state belongs to the group of the new keys from now on.
 CARRY_OVER = "carry-over"
@@ -58,9 +58,9 @@ class Survey:
 
 def summarize(members: Sequence[MemberRecord], answers: Sequence[tuple[str, FoundGroup | NoGroup]]) -> Survey:
     """Return what the answers mean. Each has the name of the member that was asked, or "" for the virtual IP."""
-    known = {(record.name, record.birth) for record in members}
+    known = {(record.name, record.disk_id) for record in members}
     groups = [answer for _, answer in answers if isinstance(answer, FoundGroup)]
-    has_moved = any((record.name, record.birth) in known for group in groups for record in group.members)
+    has_moved = any((record.name, record.disk_id) in known for group in groups for record in group.members)
     refusals = [(name, answer) for name, answer in answers if isinstance(answer, NoGroup)]
     return Survey(
         lacking=tuple(sorted(name for name, answer in refusals if name and not answer.is_other_cluster)),
@@ -79,7 +79,7 @@ class KeyRotation:
         :raises KeysError: when one of them cannot be used.
         """
         assert config.join is not None
-        self._folder, self._door = folder / PREVIOUS, Endpoint(address=config.join, port=config.port)
+        self._folder, self._join_endpoint = folder / PREVIOUS, Endpoint(address=config.join, port=config.port)
         self._name, self._new_cluster = name, new.cluster
         asking = load_keys(folder, name, also_trusted=load_keys(self._folder, name).trusted)
         self._asking = Keyring(name, asking)
@@ -98,7 +98,7 @@ class KeyRotation:
             answers.append((name, await look_up(at, identity, self._asking)))
 
         async with create_task_group() as tg:
-            for name, at in (places | {"": self._door}).items():
+            for name, at in (places | {"": self._join_endpoint}).items():
                 tg.start_soon(ask, name, at)
         return summarize(members, answers)
 
@@ -139,7 +139,7 @@ async def find_rotation(config: RaftConfig, host: Host, keys: OwnKeys) -> KeyRot
     rotation, members = await to_thread.run_sync(_resume, config, host, keys, keys.folder)
     own = next((endpoint_of(it) for it in members if it.name == host.node_name), None)
     if rotation is not None and own is not None:
-        with move_on_after(PATIENCE_SECONDS):
+        with move_on_after(GIVE_UP_SECONDS):
             while not await rotation.decide(survey := await rotation.survey(own, members)):
                 if survey.is_anybody_there or not config.first:
                     return rotation

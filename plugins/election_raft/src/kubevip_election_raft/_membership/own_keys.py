@@ -16,7 +16,7 @@ from attrs import frozen
 from kubevip import Host
 from kubevip.errors import Awaited, ElectionError, Permanent, how_to_install
 from kubevip_election_raft._config import RaftConfig
-from kubevip_election_raft._membership.meeting import Meeting
+from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._tls.keys import MADE_BY, KeysError, NoKeysError
 
@@ -86,16 +86,16 @@ class SharedKey:
                 raise AnotherKeyError(f"{self.path} has another key now: this member takes part in the group of that")
 
 
-def find_keys(config: RaftConfig, host: Host, meeting: Meeting | None) -> OwnKeys:
+def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> OwnKeys:
     """Return the keys of this member, or none where that was allowed or nobody is there to speak to. May block.
 
     :raises AwaitedKeysError: when there are none yet.
     :raises RefusedError: when they cannot be used.
     """
-    if meeting is not None:
+    if discovery is not None:
         folder = config.pki_folder
-        if meeting.ca_key is not None:
-            return _make_keys(config, meeting.ca_key, host)
+        if discovery.ca_key is not None:
+            return _make_keys(config, discovery.ca_key, host)
         return OwnKeys(keyring=_load(config, folder, host.node_name), cluster=cluster_of(config, folder), folder=folder)
     if len(config.members) == 1:
         return OwnKeys(keyring=Keyring(host.node_name, None), cluster=config.cluster)

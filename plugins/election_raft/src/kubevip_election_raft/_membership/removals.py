@@ -15,12 +15,12 @@ from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Met
+from kubevip_election_raft._consensus.state.introductions import Greeter
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._membership.meeting import read_deleted
+from kubevip_election_raft._membership.discovery import read_deleted
 
 logger = logging.getLogger("kubevip.raft")
 
@@ -53,17 +53,19 @@ class Absences:
         return [name for name, since in self._since.items() if now - since >= GONE_SECONDS]
 
 
-def find_lost_disks(voters: Sequence[MemberRecord], met: Iterable[Met], heard_at: Callable[[str], float]) -> list[str]:
+def find_lost_disks(
+    voters: Sequence[MemberRecord], met: Iterable[Greeter], heard_at: Callable[[str], float]
+) -> list[str]:
     """Return the voters whose machines are there without the disk that the group knows.
 
     :param met: the newest introductions.
     :param heard_at: says when the voter itself, with that disk, was heard last.
     """
-    births = {record.name: record.birth for record in voters}
+    disk_ids = {record.name: record.disk_id for record in voters}
     return [
         it.process.name
         for it in met
-        if births.get(it.process.name, 0) not in (0, it.process.birth)
+        if disk_ids.get(it.process.name, 0) not in (0, it.process.disk_id)
         and not it.source  # it has proven its name
         and not it.introduction.has_state
         and it.at - heard_at(it.process.name) >= LOST_SECONDS

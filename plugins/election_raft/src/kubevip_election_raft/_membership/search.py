@@ -15,8 +15,8 @@ from attrs import evolve
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._membership.departure import Departure, is_needless
 from kubevip_election_raft._membership.lookup import FoundGroup, NoGroup, look_up
+from kubevip_election_raft._membership.rejoin import Rejoin, is_needless
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -48,14 +48,14 @@ async def search_group(
     *,
     is_first: bool,
     clock: Callable[[], float],
-    patience_seconds: float = 0.0,
+    wait_seconds: float = 0.0,
     waits_for_other_keys: bool = False,
 ) -> FoundGroup:
     """Return the group to take part in; its `members` are without this machine, unless it founds the group.
 
     :param at: where members are asked: the virtual IP, or addresses of machines that may be some.
     :param own: this machine.
-    :param patience_seconds: the first machine may have started at the same time, and has so long to found the group.
+    :param wait_seconds: the first machine may have started at the same time, and has so long to found the group.
     :param waits_for_other_keys: a machine with other keys is of the group before this one, and may still hold its
         addresses: the first machine founds the next group when all of them have left that one.
     :raises NoGroupError: when nobody answers, and this machine may not found the group.
@@ -72,11 +72,11 @@ async def search_group(
             why = "this machine alone had a vote, and has lost its disk"
         waited_seconds = clock() - began
         if waits_for_other_keys and isinstance(found, NoGroup) and found.has_other_keys:
-            if waited_seconds >= patience_seconds:
+            if waited_seconds >= wait_seconds:
                 raise NoGroupError(
                     f"{why}: waiting until it has the new key; restart or stop kubevip there if it stays so"
                 )
-        elif not is_first and waited_seconds >= patience_seconds:
+        elif not is_first and waited_seconds >= wait_seconds:
             raise NoGroupError(
                 f"no member of the group answers at {where} ({why}): waiting for one; only the first one founds a group"
             )
@@ -87,7 +87,7 @@ async def search_group(
 
 
 async def watch_for_others(
-    at: Sequence[Endpoint], identity: Identity, keyring: Keyring, node: Node, departure: Departure
+    at: Sequence[Endpoint], identity: Identity, keyring: Keyring, node: Node, rejoin: Rejoin
 ) -> None:
     """Ask who else is there for as long as this member is alone in its group, until cancelled."""
     while True:
@@ -96,7 +96,7 @@ async def watch_for_others(
             continue
         found = await look_up_all(at, identity, keyring)
         if isinstance(found, FoundGroup) and found.epoch >= node.epoch and is_needless(node, found.members):
-            departure.note_group(found.answered_by)
+            rejoin.note_group(found.answered_by)
 
 
 async def look_up_all(at: Sequence[Endpoint], identity: Identity, keyring: Keyring) -> FoundGroup | NoGroup:

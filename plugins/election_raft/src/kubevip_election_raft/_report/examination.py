@@ -23,7 +23,7 @@ from kubevip_election_raft._machine.pace import (
     priority_for,
     timing_without_real_time,
 )
-from kubevip_election_raft._report.roll_call import count_heard
+from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, connect, listening, new_connection
 
 #: So often a block is written and synced; the slowest counts.

@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator, Sequence
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Membership, Met
+from kubevip_election_raft._consensus.state.introductions import Greeter, Membership
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -128,15 +128,15 @@ def of_others(node: Node, now: float) -> Iterator[str]:
                 f"{name} has {theirs}; {node.process.name} has {ours}"
             )
     elif node.roster.membership is Membership.MEMBER:
-        births = {record.name: record.birth for record in node.records}
+        disk_ids = {record.name: record.disk_id for record in node.records}
         for met in node.roster.introductions.newest(now):
-            if met.process.name not in births:
+            if met.process.name not in disk_ids:
                 yield _application(met)
-        for name in node.roster.introductions.with_another_disk(births):
+        for name in node.roster.introductions.with_another_disk(disk_ids):
             yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
 
 
-def _application(met: Met) -> str:
+def _application(met: Greeter) -> str:
     """Say what somebody wants who is no member."""
     name, introduction = met.process.name, met.introduction
     address = next((record.address for record in introduction.members if record.name == name), met.source)

@@ -13,8 +13,8 @@ from kubevip_election_raft._consensus.values.ready import Role
 from kubevip_election_raft._machine.driver import describe_hung_disk, describe_probation
 from kubevip_election_raft._machine.pace import Pace
 from kubevip_election_raft._membership.gossip import Gossip
+from kubevip_election_raft._report.missing_members import count_heard
 from kubevip_election_raft._report.notices import of_configuration, of_others, of_overload, waits
-from kubevip_election_raft._report.roll_call import count_heard
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
 

@@ -19,6 +19,7 @@ from kubevip_election_raft._plain import (
     parse_given,
     to_json,
     writers,
+    written_name,
 )
 
 #: A list that was no longer is written whole.
@@ -33,7 +34,7 @@ def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two
         if name == "round" or old is new or old == new:
             continue
         is_long = type(old) is type(new) is tuple and len(old) > FEW_ITEMS
-        changed[name] = _replaced(old, new, packs=packs) if is_long else write(new, packs=packs)
+        changed[written_name(name)] = _replaced(old, new, packs=packs) if is_long else write(new, packs=packs)
     return join_fields(changed.items())
 
 
@@ -57,9 +58,10 @@ def read_changes(before: Any, data: Any) -> dict[str, Any]:
     :raises ShapeError: when `data` is no change of that message.
     """
     changed = parse_dict(data, "changes")
-    lists = {name for name, _ in writers(before.__class__) if type(getattr(before, name)) is tuple}
-    parts = {name: changed[name] for name in lists if type(changed.get(name)) is dict}
-    new = parse_given(before.__class__, changed | {name: part.get("items") for name, part in parts.items()})
+    lists = [name for name, _ in writers(before.__class__) if type(getattr(before, name)) is tuple]
+    parts: dict[str, Any] = {name: changed.get(written_name(name)) for name in lists}
+    parts = {name: part for name, part in parts.items() if type(part) is dict}
+    new = parse_given(before.__class__, changed | {written_name(name): it.get("items") for name, it in parts.items()})
     for name, part in parts.items():
         old, start, end = getattr(before, name), part.get("start"), part.get("end")
         if type(start) is not int or type(end) is not int or not 0 <= start <= end <= len(old):

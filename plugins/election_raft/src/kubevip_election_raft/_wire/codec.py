@@ -1,12 +1,12 @@
 """Frames: how messages become bytes, and how bytes of anybody become messages or a refusal.
 
 A frame is four bytes of length (big endian) and so many bytes of JSON: an object with `v` (protocol version), `c`
-(cluster), `s`, `i` and `b` (name, incarnation and birth of the sender), `e` (its epoch; left out: 0), `k` (kind of the
-message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one).
-Since version 2 that is said only of the first message of a kind on a connection. Each further one is an object of `k`,
-`d` (see `changes`; left out when nothing changed) and `r`. Since version 3 long lists are packed (see `_plain`).
-A length beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version
-may add some; everything else that is not as it should be raises FrameError and nothing else.
+(cluster), `s`, `i` and `b` (name, incarnation and disk id of the sender), `e` (its epoch; left out: 0), `k` (kind of
+the message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one). Since version 2 that
+is said only of the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`;
+left out when nothing changed) and `r`. Since version 3 long lists are packed (see `_plain`). A length beyond the limit
+is refused before anything is kept of it. Unknown fields are ignored, so that a later version may add some; everything
+else that is not as it should be raises FrameError and nothing else.
 
 At rest a member says the same again and again but for the round, so neither side works out the rest more than once.
 """
@@ -84,12 +84,12 @@ class Welcome:
 class Ping:
     """Keep-alive; also the first message after the greeting.
 
-    `config` names the sender's configuration, for people. `seal`: see `commitments`. `unfit` and `drained`: see
-    `_membership.gossip`.
+    `config` names the sender's configuration, for people. `secret_hash`: see `death_notices`. `unfit` and `drained`:
+    see `_membership.gossip`.
     """
 
     config: str = ""
-    seal: str = ""
+    secret_hash: str = ""
     unfit: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
     drained: tuple[str, ...] = field(default=(), metadata=LEFT_OUT_WHEN_EMPTY)
 
@@ -110,7 +110,7 @@ class Envelope:
     """Writes the frames of one sender. The part that all of them share is encoded once: it is the longer one."""
 
     def __init__(self, *, cluster: str, sender: Process, epoch: int = 0, version: int = VERSIONS[0]) -> None:
-        fields = {"v": version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.birth}
+        fields = {"v": version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.disk_id}
         if epoch:
             fields["e"] = epoch
         self._head, self._packs = to_json(fields)[:-1], version >= FIRST_PACKED

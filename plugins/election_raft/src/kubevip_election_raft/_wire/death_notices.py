@@ -1,9 +1,9 @@
 """Receives the notice that a peer's process is dead, from its parent process, on a connection without a handshake.
 
 Each process of a member draws a secret and tells its peers, to whom it has proven who it is, the SHA-256 of it: its
-seal. The secret itself is only with its parent process, which says it when nothing of the process is up any more. So
-whoever hears it knows who speaks, whatever way it came, without a handshake, which would take longer than all the rest.
-Somebody who overhears it can only say the same again, of the same process, and it is as true then.
+secret hash. The secret itself is only with its parent process, which says it when nothing of the process is up any
+more. So whoever hears it knows who speaks, whatever way it came, without a handshake, which would take longer than all
+the rest. Somebody who overhears it can only say the same again, of the same process, and it is as true then.
 
 The message has a fixed length, so nothing of it is interpreted before it is believed.
 """
@@ -29,53 +29,57 @@ logger = logging.getLogger("kubevip.raft.transport")
 GOODBYE_BYTES = len(MAGIC) + SECRET_BYTES
 
 
-def commitment_of(secret: bytes) -> str:
+def hash_secret(secret: bytes) -> str:
     """Return what peers are told of a secret."""
     return hashlib.sha256(secret).hexdigest()
 
 
-class Commitments:
-    """The seals of the peers, of the newest process of each."""
+class SecretHashes:
+    """The secret hashes of the peers, of the newest process of each."""
 
     def __init__(self) -> None:
-        self._sealed: dict[str, tuple[Process, str]] = {}
+        self._hashes: dict[str, tuple[Process, str]] = {}
 
-    def learn(self, process: Process, seal: str) -> None:
-        """Note the seal that a process told, over a connection on which it has proven who it is."""
-        known = self._sealed.get(process.name)
-        if seal and (known is None or process.incarnation >= known[0].incarnation):
-            self._sealed[process.name] = process, seal
+    def learn(self, process: Process, secret_hash: str) -> None:
+        """Note the secret hash that a process told, over a connection on which it has proven who it is."""
+        known = self._hashes.get(process.name)
+        if secret_hash and (known is None or process.incarnation >= known[0].incarnation):
+            self._hashes[process.name] = process, secret_hash
 
     def dead(self, said: bytes) -> Process | None:
         """Return the process of which a goodbye says that it is dead; None when nobody has to believe it."""
         if len(said) != GOODBYE_BYTES or not said.startswith(MAGIC):
             return None
-        seal = commitment_of(said[len(MAGIC) :])
-        return next((process for process, known in self._sealed.values() if known == seal), None)
+        secret_hash = hash_secret(said[len(MAGIC) :])
+        return next((process for process, known in self._hashes.values() if known == secret_hash), None)
 
 
 class DeathNotices:
     """Tells peers how to believe that this process is dead, and believes it of theirs."""
 
     def __init__(
-        self, seal: str, *, receive: Callable[[Process, Sequence[Message]], None], refuse: Callable[[str, str], None]
+        self,
+        secret_hash: str,
+        *,
+        receive: Callable[[Process, Sequence[Message]], None],
+        refuse: Callable[[str, str], None],
     ) -> None:
         """Prepare.
 
-        :param seal: of this process.
+        :param secret_hash: of this process.
         :param receive: called with the process that is dead, and its Goodbye.
         :param refuse: called with the address of whoever said something that is not believed, and what is wrong.
         """
-        self._seal, self._receive, self._refuse = seal, receive, refuse
-        self._commitments = Commitments()
+        self._secret_hash, self._receive, self._refuse = secret_hash, receive, refuse
+        self._hashes = SecretHashes()
 
     def ping(self, config: str) -> Ping:
-        """Return the ping by which a peer learns the seal of this process."""
-        return Ping(config=config, seal=self._seal)
+        """Return the ping by which a peer learns the secret hash of this process."""
+        return Ping(config=config, secret_hash=self._secret_hash)
 
-    def note_commitment(self, sender: Process, ping: Ping) -> None:
-        """Learn the seal of a peer that has proven who it is."""
-        self._commitments.learn(sender, ping.seal)
+    def note_secret_hash(self, sender: Process, ping: Ping) -> None:
+        """Learn the secret hash of a peer that has proven who it is."""
+        self._hashes.learn(sender, ping.secret_hash)
 
     async def receive(self, accepted: socket.socket, source: str) -> bool:
         """Take a goodbye, if that is what comes on a connection; return whether it was. The caller limits the time.
@@ -91,7 +95,7 @@ class DeathNotices:
             if not (data := accepted.recv(GOODBYE_BYTES - len(said))):
                 break
             said += data
-        process = self._commitments.dead(said)
+        process = self._hashes.dead(said)
         if process is None:
             self._refuse(source, "a goodbye that nobody has to believe")
             return True

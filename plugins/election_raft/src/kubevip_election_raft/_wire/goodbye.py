@@ -1,8 +1,8 @@
 """The last will of a member: its parent process tells the peers that it is dead, by the secret that it left.
 
-Standard library only: the calling process may have nothing else. A statement and no deed: it is said only when the
+Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is said only when the
 addresses of the member were taken down, so a peer that hears it need not wait for the promise to run out. Peers know it
-by its seal, see `commitments`: there is no handshake, which would take longer than all the rest.
+by its secret hash, see `death_notices`: there is no handshake, which would take longer than all the rest.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 FUNCTION = "kubevip_election_raft._wire.goodbye:say"
-ORDER = 110  # after the deeds, which are below 100
+ORDER = 110  # after the cleanups, which are below 100
 
 #: A goodbye consists of this and the secret.
 MAGIC, SECRET_BYTES = b"\xffbye", 32

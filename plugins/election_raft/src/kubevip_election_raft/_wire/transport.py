@@ -8,7 +8,7 @@ from it, is one write, so a heartbeat costs one system call on either side, and 
 
 With keys, nothing of a frame is looked at before the other side has proven its name. Without, its address has to do.
 The goodbye from a dead peer's parent process comes without either, and is believed for the secret in it
-(`commitments`).
+(`death_notices`).
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ class Transport:
         introduce: Callable[[str], Introduction] = lambda peer: Introduction(),
         object_to: Callable[[Introduction | None], str] = lambda introduction: "",
         met: Callable[[Process, Introduction, str], None] = lambda sender, introduction, source: None,
-        seal: str = "",
+        secret_hash: str = "",
         listed: Mapping[str, Endpoint] | None = None,
         takes_in: bool = False,
         complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
@@ -115,7 +115,7 @@ class Transport:
         :param object_to: says why a member that introduces itself so cannot be spoken with, or "".
         :param met: called with how somebody did who is a peer, or has proven a name; or else with the address that it
             came from, otherwise empty.
-        :param seal: by which peers are to believe that this process is dead.
+        :param secret_hash: by which peers are to believe that this process is dead.
         :param listed: where peers may be found that are not where `peers` has them.
         :param takes_in: the leader takes in whoever proves its name, which is refused only until it has done so.
         :param complete_ping: adds to a ping that is about to be sent.
@@ -130,7 +130,7 @@ class Transport:
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
         self._admission = Admission(self._addresses, clock)
-        self._death_notices = DeathNotices(seal, receive=receive, refuse=self._admission.refuse)
+        self._death_notices = DeathNotices(secret_hash, receive=receive, refuse=self._admission.refuse)
         self._tasks: TaskGroup | None = None
         prepare(Payload)  # some messages are first needed in a takeover
 
@@ -390,7 +390,7 @@ class Transport:
         if isinstance(message, Ping):
             if (link := self.links.get(sender.name)) is not None:
                 link.config = message.config
-            self._death_notices.note_commitment(sender, message)
+            self._death_notices.note_secret_hash(sender, message)
             self._hear_ping(sender.name, message)
             return None
         return None if isinstance(message, Hello | Welcome) else message

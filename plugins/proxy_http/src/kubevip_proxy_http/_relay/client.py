@@ -208,7 +208,7 @@ class Client(Wire):
         self.try_next()
 
     def on_body_end(self) -> None:
-        """Take note that the whole request was passed on."""
+        """Note that the whole request was passed on."""
 
     def on_drained(self) -> None:
         """Read on from the backend; or the next request."""
@@ -256,7 +256,7 @@ class Client(Wire):
             self.send(head_of(response, None, is_last=False))
 
     def on_answered(self, status: int, size: int, target: Target | None) -> None:
-        """Take note that a response of that status and size, by `target`, was passed on as a whole."""
+        """Note that a response of that status and size, by `target`, was passed on as a whole."""
         if self._listener.log is not None:
             self._write_down(status, size, target)
         self.server = self.request = None
@@ -357,7 +357,7 @@ class Client(Wire):
         self.refuse(error)
 
     def on_end(self) -> None:
-        """Take note that the client sends no more; the answer to a whole request still goes to it."""
+        """Note that the client sends no more; the answer to a whole request still goes to it."""
         self.has_more = False
         if self.request is None or self.is_leaving:
             self.close()

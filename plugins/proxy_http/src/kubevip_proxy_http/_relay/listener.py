@@ -87,7 +87,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         if client.own_servers:
             rather = client.own_servers.__contains__
         elif options.cookie is not None and client.request is not None:
-            rather = options.cookie.read_wish(client.request)
+            rather = options.cookie.read_backend(client.request)
         among = backends.of_route(client.line) if options.routed else None
         return backends.choose(self._loop.now, tried, source, among=among, rather=rather)
 
@@ -98,7 +98,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         return self._tallies[target.key]
 
     def note_unanswered(self, target: Target) -> None:
-        """Take note that `target` accepted a request and sent no response.
+        """Note that `target` accepted a request and sent no response.
 
         That may be the request's fault, so it takes no backend out: only a probe does, which no client has a part in.
         """

@@ -110,7 +110,7 @@ class Server(Wire):
     def on_no_encryption(self, reason: str) -> None:
         """Give the backend up: its identity or its answers cannot be trusted."""
         why = "there is no TLS with the backend"
-        if "certificate" in reason:
+        if self.tls is not None and self.tls.is_unverified:
             why = "the backend's certificate cannot be verified"
             reason += "; name its authority in backendTls.caFile, or do without with backendTls.verify: false"
         self._listener.failed(self.target, reason, is_silent=False)

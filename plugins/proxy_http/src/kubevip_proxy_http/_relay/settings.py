@@ -25,15 +25,15 @@ class AffinityCookie:
         self._name = name
         self._find = re.compile(rb"(?i:\r\ncookie:)[^\r\n]*?(?<=[ ;\t:])" + name + rb"=([0-9a-f]+)").search
 
-    def read_wish(self, request: Request) -> Callable[[str], bool] | None:
+    def read_backend(self, request: Request) -> Callable[[str], bool] | None:
         """Return a test for the key of the backend that the request's cookie stands for; None: it has no cookie."""
         found = self._find(request.fields.text)
         return None if found is None else lambda key: _token_of(key) == found[1]
 
     def field_for(self, request: Request, key: str) -> bytes:
         """Return the field that keeps a client at the backend `key`; empty if its request has that cookie already."""
-        is_wished = self.read_wish(request)
-        if is_wished is not None and is_wished(key):
+        is_named = self.read_backend(request)
+        if is_named is not None and is_named(key):
             return b""
         return b"\r\nSet-Cookie: %b=%b; Path=/; HttpOnly; SameSite=Lax" % (self._name, _token_of(key))
 

@@ -136,7 +136,7 @@ class Wire:
         raise NotImplementedError
 
     def on_body_end(self) -> None:
-        """Take note that the body has been passed on as a whole."""
+        """Note that the body has been passed on as a whole."""
         raise NotImplementedError
 
     def on_refused(self, error: Refused) -> None:
@@ -148,14 +148,14 @@ class Wire:
         raise NotImplementedError
 
     def on_lost(self) -> None:
-        """Take note that the connection is broken, while nothing is read from it."""
+        """Note that the connection is broken, while nothing is read from it."""
 
     def on_failure(self) -> None:
         """Deal with a socket that is of no use any more."""
         raise NotImplementedError
 
     def on_drained(self) -> None:
-        """Take note that everything was sent."""
+        """Note that everything was sent."""
         raise NotImplementedError
 
     # Events
@@ -283,7 +283,7 @@ class Wire:
             self.on_body_end()
 
     def cut_body(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Take note of what `data` has of the body, and return it as it goes on; the rest waits in `rest`.
+        """Record what `data` has of the body, and return it as it goes on; the rest waits in `rest`.
 
         :raises Refused: when a chunk is not well formed.
         """
@@ -333,7 +333,7 @@ class Wire:
         return True
 
     def _end_splice(self) -> bool:
-        """Take note that the pipe is empty; return whether the body has ended with it."""
+        """Note that the pipe is empty; return whether the body has ended with it."""
         if self._pipe is None or self.left:
             return False
         self._drop_pipe()

@@ -99,8 +99,8 @@ class Link:
             self._wake = Event()
             await self._wake.wait()
 
-    async def receive(self, take: Callable[[Message], None]) -> None:
-        """Give each message to `take`; return when the worker closed its end.
+    async def receive(self, on_message: Callable[[Message], None]) -> None:
+        """Give each message to `on_message`; return when the worker closed its end.
 
         :raises LinkError: when what comes is not messages.
         """
@@ -119,7 +119,7 @@ class Link:
             except ValueError as error:
                 raise LinkError(f"it speaks nonsense: {error}") from error
             for message in messages:
-                take(message)
+                on_message(message)
 
     def shut(self) -> None:
         """End `receive`, here and there."""

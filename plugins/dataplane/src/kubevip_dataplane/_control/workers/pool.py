@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-FEW_TENANTS = 10
+FEW_LISTENERS = 10
 
 #: How long a worker may take to end after its connection was closed, before it is killed.
 END_SECONDS = 1.0
@@ -43,7 +43,7 @@ GOOD_LIFE_SECONDS = 60.0
 CRASHES, STEADY_SECONDS = 3, 10.0
 
 
-class Tenant(Protocol):
+class HostedListener(Protocol):
     """A listener that lives in the workers."""
 
     @property
@@ -59,7 +59,7 @@ class Tenant(Protocol):
         """Deal with `message` from worker `index`."""
 
     def lost(self, index: int, reason: str) -> None:
-        """Take note that worker `index` ended, and every connection in it."""
+        """Note that worker `index` ended, and every connection in it."""
 
     def describe(self) -> Message | None:
         """Return what `Predecessors` needs to know of it; None if there is nothing to go on with."""
@@ -74,7 +74,7 @@ class Worker:
         self._process: WorkerProcess | None = None
         self._link: Link | None = None
         self._liveness = Liveness()
-        self._is_told = Event()  # something, since it was asked last
+        self._has_sent = Event()  # something, since it was asked last
         self._why_killed = ""
         self._first_end: Latest[str | None] = Latest(None)  # "" when the first process answered before it ended
 
@@ -85,7 +85,7 @@ class Worker:
 
     def send(self, message: Message, sockets: Sequence[socket.socket] = ()) -> None:
         """Send `message`, if there is a process that can take it; one that cannot is about to be `lost`."""
-        self._is_told.set()
+        self._has_sent.set()
         if self._link is not None:
             self._link.send(message, sockets)
 
@@ -145,8 +145,8 @@ class Worker:
         self._link = Link(self._process.channel)
         self._liveness, self._why_killed = Liveness(), ""
         logger.info("worker started index=%d pid=%d", self._index, self._process.pid)
-        for tenant in self._pool.tenants():
-            if (opening := tenant.opening(self._index)) is not None:
+        for hosted in self._pool.list_hosted():
+            if (opening := hosted.opening(self._index)) is not None:
                 self._link.send(opening[0], opening[1:])
         return ""
 
@@ -172,8 +172,8 @@ class Worker:
                 process.kill()
                 reason = reason or self._why_killed or show_status(await process.wait())
             self._process = None
-            for tenant in self._pool.tenants():
-                tenant.lost(self._index, reason)
+            for hosted in self._pool.list_hosted():
+                hosted.lost(self._index, reason)
         return reason
 
     async def _clear_failure_when_steady(self) -> None:
@@ -184,19 +184,19 @@ class Worker:
         """Ask the process whether it is well, until it gives no answer: it hangs, or somebody stopped it."""
         while self._liveness.ask(process.waited_seconds()):
             link.send({"do": "ping"})
-            self._is_told = Event()
+            self._has_sent = Event()
             await sleep(ASK_SECONDS)
-            if not self._pool.tenants():
+            if not self._pool.list_hosted():
                 with move_on_after(REST_SECONDS):
-                    await self._is_told.wait()
+                    await self._has_sent.wait()
         self.kill("it did not answer any more")
 
     def _handle_message(self, message: Message) -> None:
         self._liveness.record_answer()
         if self._first_end.value is None:
             self._first_end.set("")
-        if (tenant := self._pool.tenant(str(message.get("id")))) is not None:
-            tenant.handle_message(self._index, message)
+        if (hosted := self._pool.find_hosted(str(message.get("id")))) is not None:
+            hosted.handle_message(self._index, message)
 
 
 class WorkerPool:
@@ -211,7 +211,7 @@ class WorkerPool:
         self.predecessors = Predecessors(before)
         self.names, self.troubles = Names(), TroubleLog()
         self.workers = tuple(Worker(self, index) for index in range(count))
-        self._tenants: dict[str, Tenant] = {}
+        self._hosted: dict[str, HostedListener] = {}
         self._last_name = 0
         self._failures: dict[int, str] = {}
         self.failure = ""
@@ -232,29 +232,29 @@ class WorkerPool:
         self._last_name += 1
         return str(self._last_name)
 
-    def tenants(self) -> tuple[Tenant, ...]:
+    def list_hosted(self) -> tuple[HostedListener, ...]:
         """Return the listeners that are served, in the order they came."""
-        return tuple(self._tenants.values())
+        return tuple(self._hosted.values())
 
-    def tenant(self, name: str) -> Tenant | None:
+    def find_hosted(self, name: str) -> HostedListener | None:
         """Return the listener of that id."""
-        return self._tenants.get(name)
+        return self._hosted.get(name)
 
     @property
-    def has_many_tenants(self) -> bool:
+    def has_many_listeners(self) -> bool:
         """Whether one more listener is not worth a line in the log: hundreds may come with one takeover."""
-        return len(self._tenants) >= FEW_TENANTS
+        return len(self._hosted) >= FEW_LISTENERS
 
-    def admit(self, tenant: Tenant) -> None:
-        """Open `tenant` in all workers, those included that are still to be started."""
-        self._tenants[tenant.name] = tenant
+    def admit(self, hosted: HostedListener) -> None:
+        """Open `hosted` in all workers, those included that are still to be started."""
+        self._hosted[hosted.name] = hosted
         for index, worker in enumerate(self.workers):
-            if (opening := tenant.opening(index)) is not None:
+            if (opening := hosted.opening(index)) is not None:
                 worker.send(opening[0], opening[1:])
 
-    def forget(self, tenant: Tenant) -> None:
-        """Forget `tenant`, which was closed."""
-        self._tenants.pop(tenant.name, None)
+    def forget(self, hosted: HostedListener) -> None:
+        """Forget `hosted`, which was closed."""
+        self._hosted.pop(hosted.name, None)
 
     def hand_over(self) -> Handover:
         """Return what the next version of kubevip needs to have these workers end their work.
@@ -269,7 +269,7 @@ class WorkerPool:
             None if link is None else {"pid": pid, "channel": link.fileno(), "rest": link.rest.hex()}
             for pid, link in links
         ]
-        listeners += [described for tenant in self.tenants() if (described := tenant.describe()) is not None]
+        listeners += [described for hosted in self.list_hosted() if (described := hosted.describe()) is not None]
         sockets = [fd for listener in listeners for fd in listener["sockets"]]
         channels = [link.fileno() for _, link in links if link is not None]
         return Handover(state={"workers": workers, "listeners": listeners}, descriptors=(*channels, *sockets))

@@ -31,7 +31,7 @@ logger = logging.getLogger("kubevip.dataplane")
 #: After so long whatever nobody went on with is closed; and how long a worker that has done may take to end.
 ADOPTION_SECONDS, END_SECONDS = 30.0, 1.0
 
-Place = tuple[str | None, int]
+Endpoint = tuple[str | None, int]
 
 
 @define(eq=False)
@@ -61,7 +61,7 @@ class Predecessors:
 
     def __init__(self, before: Handover | None) -> None:
         self._workers: dict[int, _Worker] = {}
-        self._listeners: list[tuple[Place, _Listener]] = []
+        self._listeners: list[tuple[Endpoint, _Listener]] = []
         if before is None:
             return
         state: Message = dict(before.state)
@@ -98,7 +98,7 @@ class Predecessors:
         ]
         return [(it.pid, it.link) for it in self._workers.values()], listeners
 
-    def take_sockets(self, listener: Listener, count: int) -> tuple[socket.socket, ...]:
+    def adopt_sockets(self, listener: Listener, count: int) -> tuple[socket.socket, ...]:
         """Return the listening sockets of `listener`, if there are `count`; then nobody notices that others accept.
 
         With another number of workers the old ones stop listening, and the port is free.
@@ -112,7 +112,7 @@ class Predecessors:
                 self._close(old, old.drain_seconds)
         return ()
 
-    def relieve(self, listener: Listener, index: int) -> None:
+    def stop_accepting(self, listener: Listener, index: int) -> None:
         """Have old worker `index` accept nobody any more: a new one does. Its connections drain."""
         for old in self._of(listener):
             if index not in old.relieved:

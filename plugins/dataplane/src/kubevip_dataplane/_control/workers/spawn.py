@@ -131,6 +131,6 @@ class Liveness:
         return True
 
     def record_answer(self) -> None:
-        """Take note of an answer."""
+        """Record an answer."""
         self._unanswered = self._unanswered_waiting = 0
         self._most = MOST_UNANSWERED

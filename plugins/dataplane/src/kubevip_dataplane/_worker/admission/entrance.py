@@ -19,10 +19,10 @@ if TYPE_CHECKING:
 
 
 #: How long the header may take.
-GREETING_SECONDS = 5.0
+HEADER_SECONDS = 5.0
 
 
-class Entrance:
+class Admission:
     """Calls `admit` for each connection whose client is in `source_ranges`, and resets all others.
 
     :param proxies: connections from these networks begin with a PROXY header, which names the client.
@@ -38,22 +38,22 @@ class Entrance:
         self._loop, self._source_ranges, self._proxies, self._admit = loop, source_ranges, proxies, admit
         self.is_open = not source_ranges and not proxies
         """Whether every connection is admitted at once, so that `enter` can be skipped."""
-        self.greetings: set[Greeting] = set()
+        self.readers: set[HeaderReader] = set()
         """The connections whose header is still to come."""
 
     def enter(self, sock: Socket, host: str) -> None:
         """Admit or reset a connection from the address `host`, now or after its header."""
         if self._proxies and self._proxies.has(host):
-            self.greetings.add(Greeting(self._loop, sock, host, self._on_header))
+            self.readers.add(HeaderReader(self._loop, sock, host, self._on_header))
         else:
             self._judge(sock, host, None)
 
-    def _on_header(self, greeting: Greeting, origin: Origin | None) -> None:
-        self.greetings.discard(greeting)
+    def _on_header(self, reader: HeaderReader, origin: Origin | None) -> None:
+        self.readers.discard(reader)
         if origin is None:
-            greeting.sock.close()
+            reader.sock.close()
         else:
-            self._judge(greeting.sock, greeting.host if origin.source is None else origin.source[0], origin)
+            self._judge(reader.sock, reader.host if origin.source is None else origin.source[0], origin)
 
     def _judge(self, sock: Socket, host: str, origin: Origin | None) -> None:
         if self._source_ranges.has(host):
@@ -64,19 +64,21 @@ class Entrance:
 
     def close(self) -> None:
         """Close the connections whose header is still to come."""
-        for greeting in tuple(self.greetings):
-            greeting.close()
+        for reader in tuple(self.readers):
+            reader.close()
 
 
-class Greeting:
+class HeaderReader:
     """Reads the header, and nothing behind it; then `done` gets it, or None for a wrong header."""
 
-    def __init__(self, loop: Loop, sock: Socket, host: str, done: Callable[[Greeting, Origin | None], None]) -> None:
+    def __init__(
+        self, loop: Loop, sock: Socket, host: str, done: Callable[[HeaderReader, Origin | None], None]
+    ) -> None:
         self.sock, self.host = sock, host
         self._loop, self._fd, self._done = loop, sock.fileno(), done
         self._is_over = False
         loop.add(self._fd, self, select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET)
-        loop.call_at(loop.now + GREETING_SECONDS, lambda: self._end(None))
+        loop.call_at(loop.now + HEADER_SECONDS, lambda: self._end(None))
 
     def on_events(self, events: int) -> None:
         """Read on."""

@@ -32,11 +32,11 @@ class BackendQueue:
     """Lets clients wait while all backends that could serve them have as many as they may.
 
     :param wire: `waiting`, how many may wait, and `seconds`, for how long, as `BackendLimit.wire` has them.
-    :param tell: called when the number of those that wait has changed.
+    :param changed: called when the number of those that wait has changed.
     """
 
-    def __init__(self, loop: Loop, wire: Message, tell: Callable[[], None]) -> None:
-        self._loop, self._tell = loop, tell
+    def __init__(self, loop: Loop, wire: Message, changed: Callable[[], None]) -> None:
+        self._loop, self._changed = loop, changed
         self._most, self._seconds = int(wire["waiting"]), float(wire["seconds"])
         self._lines: defaultdict[Hashable, OrderedDict[Seeker, float]] = defaultdict(OrderedDict)  # and their deadlines
         self._is_awake = self._is_timed = False
@@ -53,7 +53,7 @@ class BackendQueue:
             seeker.turn_away(f"all backends are busy, and {self._most or 'no'} clients may wait")
             return
         line[seeker] = self._loop.now + self._seconds
-        self._tell()
+        self._changed()
         self.wake()  # a backend that was down may be due to be tried again
         if not self._is_timed:
             self._is_timed = True
@@ -63,7 +63,7 @@ class BackendQueue:
         """Forget `seeker`, if it waits: it has left."""
         for line in self._lines.values():
             if line.pop(seeker, None) is not None:
-                self._tell()
+                self._changed()
 
     def wake(self) -> None:
         """Have those that wait look again after the events in hand: there may be room."""
@@ -80,7 +80,7 @@ class BackendQueue:
                     line[seeker] = deadline
                     line.move_to_end(seeker, last=False)
                     break
-                self._tell()
+                self._changed()
 
     def _expire(self) -> None:
         """Turn those away that have waited for too long."""
@@ -88,7 +88,7 @@ class BackendQueue:
         for line in tuple(self._lines.values()):
             while line and next(iter(line.values())) <= now:
                 line.popitem(last=False)[0].turn_away(f"no backend had room within {self._seconds:g} s")
-                self._tell()
+                self._changed()
         if deadlines := [next(iter(line.values())) for line in self._lines.values() if line]:
             self._is_timed = True
             self._loop.call_at(min(deadlines), self._expire)

@@ -52,7 +52,7 @@ def choose_part_size(groups: int) -> int:
     return min(max(math.ceil(groups / MOST_SMALL_PARTS), SMALLEST_PART), GROUPS_PER_PART)
 
 
-class Parts:
+class PartLimit:
     """Lets a number of decisions pass in each part. A part begins with its first decision, so a few never wait."""
 
     def __init__(self) -> None:
@@ -73,7 +73,7 @@ class Parts:
 
 
 @frozen(kw_only=True)
-class Stand:
+class LiveMember:
     """One member that is there: which process, and by group what it stands for."""
 
     process: Process
@@ -84,7 +84,7 @@ class Stand:
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
 
     @classmethod
-    def of(cls, process: Process, offers: Offers) -> Stand:
+    def of(cls, process: Process, offers: Offers) -> LiveMember:
         """Return what `process` stands for."""
         return cls(
             process=process,
@@ -118,10 +118,10 @@ class Placer:
     #: when the next part of the postponed groups moves; afterwards, when the last part did
     next_part_at: float = -math.inf
     _postponed: list[str] = field(factory=list[str])  # the groups that wait for a later part
-    _moves: Parts = field(factory=Parts)
-    _firsts: Parts = field(factory=Parts)
+    _moves: PartLimit = field(factory=PartLimit)
+    _firsts: PartLimit = field(factory=PartLimit)
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
-    _stands: Mapping[str, Stand] = field(factory=dict[str, Stand])  # that were looked at last
+    _live: Mapping[str, LiveMember] = field(factory=dict[str, LiveMember])  # that were looked at last
     _offered_at: dict[str, float] = field(factory=dict[str, float])
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
@@ -137,29 +137,27 @@ class Placer:
         for group in self._unplaced.keys() & placed.keys():
             del self._unplaced[group]
 
-    def decide(self, stands: Mapping[str, Stand], gone: Gone, now: float) -> tuple[Placed, ...]:
+    def decide(self, live: Mapping[str, LiveMember], gone: Gone, now: float) -> tuple[Placed, ...]:
         """Return what has to change, or the first part of it; nothing when all is well.
 
         `look_at` says when to go on.
 
-        :param stands: by name, every member that is there and said what it stands for.
+        :param live: by name, every member that is there and said what it stands for.
         :param gone: says of a process why it is not there.
         """
         self.look_at = math.inf
-        self._note_who_is_there(stands, now)
-        self._note_offers(stands)
-        dark, served = self._find_groups_to_move(stands, gone)
+        self._note_who_is_there(live, now)
+        self._note_offers(live)
+        dark, served = self._find_groups_to_move(live, gone)
         self._postponed = []
         if not (dark or served or self._unplaced):
             return ()
-        load = dict(self.load(stands))
-        most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(stands), FEW_MEMBERS), 1)
-        urgent = tuple(islice(self._decide_each(dark.items(), stands, load, now), most))
+        load = dict(self.load(live))
+        most = max(MOST_AT_ONCE * FEW_MEMBERS // max(len(live), FEW_MEMBERS), 1)
+        urgent = tuple(islice(self._decide_each(dark.items(), live, load, now), most))
         waiting, new = iter(served.items()), ((group, "first") for group in self._unplaced)
-        moves = self._moves.admit(
-            self._decide_each(waiting, stands, load, now), choose_part_size(len(self.wanted)), now
-        )
-        firsts = self._firsts.admit(self._decide_each(new, stands, load, now), NEW_GROUPS_PER_PART, now)
+        moves = self._moves.admit(self._decide_each(waiting, live, load, now), choose_part_size(len(self.wanted)), now)
+        firsts = self._firsts.admit(self._decide_each(new, live, load, now), NEW_GROUPS_PER_PART, now)
         self._postponed = [group for group, _ in waiting]  # the part had no room for these
         if self._postponed:
             self.next_part_at = self._moves.next_at
@@ -168,23 +166,23 @@ class Placer:
 
     def count_kept(self, name: str) -> int:
         """Return how many groups stay with a leaving member after the last part, because nobody else takes them."""
-        takers = [stand for stand in self._stands.values() if not stand.is_leaving]
+        takers = [member for member in self._live.values() if not member.is_leaving]
         postponed = [group for group in self._postponed if self.wanted[group].process.name == name]
         return self.held[name] - sum(any(group in taker.offers for taker in takers) for group in postponed)
 
-    def _find_groups_to_move(self, stands: Mapping[str, Stand], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
+    def _find_groups_to_move(self, live: Mapping[str, LiveMember], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
         """Return the groups that are dark and move at once, and those that may be served and move in parts.
 
         Each comes with the reason to move it; "" where it moves only if another member is better than its holder.
         """
         dark, served = dict[str, str](), dict[str, str]()
         for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
-            stand, stopped = stands.get(placement.process.name), f"{placement.process.name} stopped"
-            if stand is None or stand.process != placement.process:
+            member, stopped = live.get(placement.process.name), f"{placement.process.name} stopped"
+            if member is None or member.process != placement.process:
                 if why := gone(placement.process):  # else it may well be there
                     dark |= dict.fromkeys(groups, why)
                 continue
-            offers, is_leaving, has_hung_disk = stand.offers, stand.is_leaving, stand.has_hung_disk
+            offers, is_leaving, has_hung_disk = member.offers, member.is_leaving, member.has_hung_disk
             for group in groups:
                 offer = offers.get(group)
                 if offer is None or (offer.spent is not None and placement.grant <= offer.spent):
@@ -196,39 +194,39 @@ class Placer:
         return dark, served
 
     def _decide_each(
-        self, groups: Iterable[tuple[str, str]], stands: Mapping[str, Stand], load: dict[str, int], now: float
+        self, groups: Iterable[tuple[str, str]], live: Mapping[str, LiveMember], load: dict[str, int], now: float
     ) -> Iterator[Placed]:
         """Yield the moves of these groups, and keep `load` up to date; look no further than the caller reads."""
-        takers = sorted([stand for stand in stands.values() if not stand.is_leaving], key=self._precedence)
+        takers = sorted([member for member in live.values() if not member.is_leaving], key=self._precedence)
         for group, why in groups:
-            if (placed := self._decide_one(group, why, stands, takers, load, now)) is not None:
-                weight = self._weight(stands, group)
+            if (placed := self._decide_one(group, why, live, takers, load, now)) is not None:
+                weight = self._weight(live, group)
                 if (before := self.wanted.get(group)) is not None:
                     load[before.process.name] -= weight
                 if placed.process is not None:
                     load[placed.process.name] = load.get(placed.process.name, 0) + weight
                 yield placed
 
-    def load(self, stands: Mapping[str, Stand]) -> Counter[str]:
+    def load(self, live: Mapping[str, LiveMember]) -> Counter[str]:
         """Return how much each member is to hold."""
         load = Counter[str]()
         for placement, groups in groupby(self.wanted, self.wanted.__getitem__):
             name = placement.process.name
-            offers = (stands.get(name) or Stand(process=placement.process)).offers
-            load[name] += sum([offers[it].weight if it in offers else self._weight(stands, it) for it in groups])
+            offers = (live.get(name) or LiveMember(process=placement.process)).offers
+            load[name] += sum([offers[it].weight if it in offers else self._weight(live, it) for it in groups])
         return load
 
-    def refusal(self, group: str, to: str, stands: Mapping[str, Stand]) -> str:
+    def refusal(self, group: str, to: str, live: Mapping[str, LiveMember]) -> str:
         """Say why `group` cannot be moved to the member `to`, which is there; "" if it can."""
-        stand = stands[to]
-        if group not in stand.offers:
-            return f"{to} is no candidate for any group" if not stand.offers else f"{to} is no candidate for {group}"
-        if stand.is_leaving:
+        member = live[to]
+        if group not in member.offers:
+            return f"{to} is no candidate for any group" if not member.offers else f"{to} is no candidate for {group}"
+        if member.is_leaving:
             return f"{to} is stopping"
-        if stand.has_hung_disk:
+        if member.has_hung_disk:
             return f"{to} cannot write to its disk"
-        best = max(_grade(other, group) for other in stands.values() if group in other.offers)
-        if (grade := _grade(stand, group)) < best:
+        best = max(_grade(other, group) for other in live.values() if group in other.offers)
+        if (grade := _grade(member, group)) < best:
             what = f"cannot hold all of {group}" if grade else f"is unfit for {group}, or drained"
             return f"{to} {what}, and would give it away again"
         return ""
@@ -236,24 +234,24 @@ class Placer:
     # One group
 
     def _decide_one(
-        self, group: str, why: str, stands: Mapping[str, Stand], takers: Sequence[Stand], load: Load, now: float
+        self, group: str, why: str, live: Mapping[str, LiveMember], takers: Sequence[LiveMember], load: Load, now: float
     ) -> Placed | None:
         placement = self.wanted.get(group)
-        if placement is None and not self._is_settled(group, _standing_for(group, stands.values()), now):
+        if placement is None and not self._is_settled(group, _offering(group, live.values()), now):
             return None
         if placement is not None and not why:
-            return self._better(group, stands[placement.process.name], _standing_for(group, takers), load, now)
+            return self._better(group, live[placement.process.name], _offering(group, takers), load, now)
         if (best := _choose(group, takers, load)) is not None:
             return Placed(group=group, process=best.process, why=why)
-        if placement is not None and placement.process.name in stands and not _standing_for(group, stands.values()):
+        if placement is not None and placement.process.name in live and not _offering(group, live.values()):
             return Placed(group=group, process=None, why=f"nobody stands for {group}")
         return None
 
-    def _is_settled(self, group: str, candidates: Sequence[Stand], now: float) -> bool:
+    def _is_settled(self, group: str, candidates: Sequence[LiveMember], now: float) -> bool:
         """Return whether it is known by now who stands for a group that nobody is to hold yet."""
         if len(candidates) == len(self.order):
             return True
-        is_missed = any(self._is_missed(group, stand, candidates) for stand in candidates)
+        is_missed = any(self._is_missed(group, member, candidates) for member in candidates)
         wait = self.prefer_seconds if is_missed else self.settle_seconds
         if len(self._unplaced) > FEW_NEW_GROUPS:
             wait += SETTLE_SECONDS_PER_GROUP * len(self._unplaced)
@@ -262,19 +260,21 @@ class Placer:
             self.look_at = min(self.look_at, due)
         return now >= due
 
-    def _is_missed(self, group: str, stand: Stand, candidates: Sequence[Stand]) -> bool:
-        """Return whether `stand` would rather have a group at a member that is none of the candidates."""
-        wish = stand.offers[group]
-        if not wish.prefer:
+    def _is_missed(self, group: str, member: LiveMember, candidates: Sequence[LiveMember]) -> bool:
+        """Return whether `member` would rather have a group at a member that is none of the candidates."""
+        held_offer = member.offers[group]
+        if not held_offer.prefer:
             return False
-        best = min(_rank(other, wish) for other in candidates)
-        return any(name in self.order for name in wish.prefer[:best])
+        best = min(_rank(other, held_offer) for other in candidates)
+        return any(name in self.order for name in held_offer.prefer[:best])
 
-    def _better(self, group: str, holder: Stand, candidates: Sequence[Stand], load: Load, now: float) -> Placed | None:
+    def _better(
+        self, group: str, holder: LiveMember, candidates: Sequence[LiveMember], load: Load, now: float
+    ) -> Placed | None:
         """Return where a group goes although its holder is there and stands for it."""
-        others = [stand for stand in candidates if stand is not holder]
+        others = [member for member in candidates if member is not holder]
         mine = _grade(holder, group)
-        fit = [stand for stand in others if _grade(stand, group) > mine]
+        fit = [member for member in others if _grade(member, group) > mine]
         if (best := _choose(group, fit, load)) is not None:
             due = self._moved_unfit_at.get(group, -math.inf) + UNFIT_MOVE_SECONDS
             if now < due:
@@ -284,88 +284,88 @@ class Placer:
             why = "cannot hold all of it" if mine else "is unfit"
             return Placed(group=group, process=best.process, why=f"{holder.process.name} {why}")
         # Skip overloaded members: the holder serves as much as they could.
-        wish = holder.offers[group]
-        able = [stand for stand in others if not stand.is_overloaded]
+        held_offer = holder.offers[group]
+        able = [member for member in others if not member.is_overloaded]
         if holder.has_hung_disk:
-            as_fit = [stand for stand in able if 0 < stand.offers[group].fitness >= wish.fitness]
+            as_fit = [member for member in able if 0 < member.offers[group].fitness >= held_offer.fitness]
             if (best := _choose(group, as_fit, load)) is not None:
                 return Placed(group=group, process=best.process, why=f"{holder.process.name} cannot write to its disk")
-        if not wish.prefer or wish.fail_back_seconds is None:
+        if not held_offer.prefer or held_offer.fail_back_seconds is None:
             return None
         ranked = [
-            stand
-            for stand in able
-            if _rank(stand, wish) < _rank(holder, wish)
-            and 0 < _grade(stand, group) >= mine
-            and stand.offers[group].prefer == wish.prefer  # by another list it might pass the group on, or back
+            member
+            for member in able
+            if _rank(member, held_offer) < _rank(holder, held_offer)
+            and 0 < _grade(member, group) >= mine
+            and member.offers[group].prefer == held_offer.prefer  # by another list it might pass the group on, or back
         ]
-        for stand in sorted(ranked, key=lambda stand: _rank(stand, wish)):
-            due = self._there_since[stand.process.name, group] + wish.fail_back_seconds
+        for member in sorted(ranked, key=lambda member: _rank(member, held_offer)):
+            due = self._there_since[member.process.name, group] + held_offer.fail_back_seconds
             if now >= due:
-                return Placed(group=group, process=stand.process, why="preferred")
+                return Placed(group=group, process=member.process, why="preferred")
             self.look_at = min(self.look_at, due)
         return None
 
-    def _precedence(self, stand: Stand) -> tuple[bool, int]:
+    def _precedence(self, member: LiveMember) -> tuple[bool, int]:
         """Return the order of members that are equally good: the leader first, then as configured."""
-        name = stand.process.name
+        name = member.process.name
         return name != self.own, self.order.index(name) if name in self.order else len(self.order)
 
     @staticmethod
-    def _weight(stands: Mapping[str, Stand], group: str) -> int:
-        for stand in stands.values():
-            if (offer := stand.offers.get(group)) is not None:
+    def _weight(live: Mapping[str, LiveMember], group: str) -> int:
+        for member in live.values():
+            if (offer := member.offers.get(group)) is not None:
                 return offer.weight
         return 1
 
-    def _note_offers(self, stands: Mapping[str, Stand]) -> None:
-        """Take note of the groups that are new in what members stand for; most of it was looked at before."""
-        offers = {name: stand.offers for name, stand in stands.items()}
-        known = {name: stand.offers for name, stand in self._stands.items()}
+    def _note_offers(self, live: Mapping[str, LiveMember]) -> None:
+        """Record the groups that are new in what members stand for; most of it was looked at before."""
+        offers = {name: member.offers for name, member in live.items()}
+        known = {name: member.offers for name, member in self._live.items()}
         new = [offered for name, offered in offers.items() if known.get(name) is not offered]
         if new or len(offers) != len(known):
             offered_now = offers.values()
             self._unplaced = {group: None for group in self._unplaced if any(group in them for them in offered_now)}
             for offered in new:
                 self._unplaced |= dict.fromkeys([group for group in offered if group not in self.wanted])
-        self._stands = stands
+        self._live = live
 
-    def _note_who_is_there(self, stands: Mapping[str, Stand], now: float) -> None:
+    def _note_who_is_there(self, live: Mapping[str, LiveMember], now: float) -> None:
         there = {
             (name, offer.group)
-            for name, stand in stands.items()
-            if not (stand.is_leaving or stand.is_overloaded)
-            for offer in stand.preferring
+            for name, member in live.items()
+            if not (member.is_leaving or member.is_overloaded)
+            for offer in member.preferring
             if offer.fitness > 0
         }
         self._there_since = {key: self._there_since.get(key, now) for key in there}
 
 
-def _standing_for(group: str, stands: Iterable[Stand]) -> list[Stand]:
-    return [stand for stand in stands if group in stand.offers]
+def _offering(group: str, live: Iterable[LiveMember]) -> list[LiveMember]:
+    return [member for member in live if group in member.offers]
 
 
-def _choose(group: str, stands: Iterable[Stand], load: Load) -> Stand | None:
+def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | None:
     """Return the best place for a group, the first of equally good ones; None if nobody stands for it."""
     best, lowest = None, None
-    for stand in stands:
-        if (offer := stand.offers.get(group)) is not None:
-            rank = _rank(stand, offer) if offer.prefer else 0
-            cost = -_grade(stand, group), stand.is_overloaded, rank, load.get(stand.process.name, 0)
+    for member in live:
+        if (offer := member.offers.get(group)) is not None:
+            rank = _rank(member, offer) if offer.prefer else 0
+            cost = -_grade(member, group), member.is_overloaded, rank, load.get(member.process.name, 0)
             if lowest is None or cost < lowest:
-                best, lowest = stand, cost
+                best, lowest = member, cost
     return best
 
 
-def _grade(stand: Stand, group: str) -> int:
+def _grade(member: LiveMember, group: str) -> int:
     """Return how much of a group can be held: 0 for nothing, 1 for a part, 2 for all."""
-    fitness = stand.offers[group].fitness
+    fitness = member.offers[group].fitness
     return (fitness > 0) + (fitness >= WHOLE_FITNESS)
 
 
-def _rank(stand: Stand, wish: Offer) -> int:
-    name = stand.process.name
-    return wish.prefer.index(name) if name in wish.prefer else len(wish.prefer)
+def _rank(member: LiveMember, held_offer: Offer) -> int:
+    name = member.process.name
+    return held_offer.prefer.index(name) if name in held_offer.prefer else len(held_offer.prefer)
 
 
 def split(placed: Sequence[Placed]) -> list[tuple[Placed, ...]]:

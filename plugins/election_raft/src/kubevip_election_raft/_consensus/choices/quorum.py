@@ -25,7 +25,7 @@ FEW = 3
 
 
 @frozen(kw_only=True)
-class Patience:
+class Delays:
     """How long the group waits before it changes who votes.
 
     `lost_seconds`: a voter that was not heard for so long is replaced: longer than a restart of the daemon takes.
@@ -39,7 +39,7 @@ class Patience:
     review_seconds: float = 1.0
 
 
-PATIENCE = Patience()
+DELAYS = Delays()
 
 
 @frozen(kw_only=True)
@@ -64,7 +64,7 @@ class Change:
     votes: bool
 
 
-def next_change(members: Sequence[Member], most: int, patience: Patience = PATIENCE) -> Change | None:
+def next_change(members: Sequence[Member], most: int, delays: Delays = DELAYS) -> Change | None:
     """Return the next change; None when the right members vote.
 
     :param members: all of them, in an order that does not change, the leader included.
@@ -72,16 +72,16 @@ def next_change(members: Sequence[Member], most: int, patience: Patience = PATIE
     """
     voters = [member for member in members if member.votes]
     deleted = {voter.name for voter in voters if voter.is_deleted}
-    silent = {voter.name for voter in voters if voter.away_seconds >= patience.ready_seconds}
-    lost = {voter.name for voter in voters if voter.away_seconds >= patience.lost_seconds} | (deleted & silent)
-    ready = [member for member in members if not member.votes and member.here_seconds >= patience.ready_seconds]
+    silent = {voter.name for voter in voters if voter.away_seconds >= delays.ready_seconds}
+    lost = {voter.name for voter in voters if voter.away_seconds >= delays.lost_seconds} | (deleted & silent)
+    ready = [member for member in members if not member.votes and member.here_seconds >= delays.ready_seconds]
     ready = [guest for guest in ready if not guest.is_stopping and not guest.is_deleted]
     going = lost | deleted | {voter.name for voter in voters if voter.is_stopping and len(voters) < FEW}
     size = _size(len(ready) + len(voters) - len(going), len(voters) - len(deleted), most)
     if len(voters) > size:
         ready = []
     elif len(voters) == size and not going:
-        ready = [guest for guest in ready if guest.here_seconds >= patience.settled_seconds]
+        ready = [guest for guest in ready if guest.here_seconds >= delays.settled_seconds]
     places = {member.name: place for place, member in enumerate(members)}
     # Fewer voters bear fewer failures, so those that are silent now must not be the ones that stay.
     doubts = {name: (len(voters) > size and name in silent, name in lost, name in going) for name in places}

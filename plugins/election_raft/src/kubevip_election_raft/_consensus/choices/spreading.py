@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 from attrs import define, field
 
-from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, Placer, Stand
+from kubevip_election_raft._consensus.choices.placement import WHOLE_FITNESS, LiveMember, Placer
 from kubevip_election_raft._consensus.values.entries import Placed, Process
 from kubevip_election_raft._consensus.values.sizes import GROUPS_PER_PART, MOST_LOOKS, PART_SECONDS, PAUSE_SECONDS
 
@@ -30,21 +30,21 @@ class Spreader:
     _had_turn: set[str] = field(factory=set[str])  # the members that were looked at since all of them were
     _unfinished: str = ""  # the member that has got only a part of its share
 
-    def decide(self, placer: Placer, stands: Mapping[str, Stand], now: float) -> tuple[Placed, ...]:
+    def decide(self, placer: Placer, live: Mapping[str, LiveMember], now: float) -> tuple[Placed, ...]:
         """Return what the next members get that hold little; nothing if it is no time, or nobody does."""
         if now < self.look_at:
             return ()
         self.look_at = now + PAUSE_SECONDS
-        able = {name: stand for name, stand in stands.items() if stand.offers and not stand.is_leaving}
-        self._here_since = {stand.process: self._here_since.get(stand.process, now) for stand in able.values()}
-        load = placer.load(stands)
+        able = {name: member for name, member in live.items() if member.offers and not member.is_leaving}
+        self._here_since = {member.process: self._here_since.get(member.process, now) for member in able.values()}
+        load = placer.load(live)
         average = sum(load.values()) / max(len(able), 1)
         needy = [
             name
-            for name, stand in able.items()
+            for name, member in able.items()
             if (load[name] < average / 2 or name == self._unfinished)
-            and not stand.is_overloaded
-            and self._is_settled(stand, now)
+            and not member.is_overloaded
+            and self._is_settled(member, now)
         ]
         left, share, looks = [name for name in needy if name not in self._had_turn], dict[str, Placed](), 0
         if needy and not left:  # they cannot hold more: those that others hold are none of theirs
@@ -54,7 +54,7 @@ class Spreader:
         for name in left:
             if looks >= MOST_LOOKS:
                 break
-            _add_share(share, able[name], stands, placer, load, average)
+            _add_share(share, able[name], live, placer, load, average)
             if len(share) == GROUPS_PER_PART:
                 self._unfinished, self.look_at = name, now + PART_SECONDS
                 break
@@ -62,21 +62,21 @@ class Spreader:
             looks += len(able[name].offers)
         return tuple(share.values())
 
-    def _is_settled(self, stand: Stand, now: float) -> bool:
-        return now >= self._here_since[stand.process] + SETTLED_SECONDS
+    def _is_settled(self, member: LiveMember, now: float) -> bool:
+        return now >= self._here_since[member.process] + SETTLED_SECONDS
 
 
 def _add_share(
     moves: dict[str, Placed],
-    stand: Stand,
-    stands: Mapping[str, Stand],
+    member: LiveMember,
+    live: Mapping[str, LiveMember],
     placer: Placer,
     load: Counter[str],
     average: float,
 ) -> None:
     """Add to `moves`, by group, what a member gets from those that hold more than the average."""
-    name = stand.process.name
-    for group, offer in stand.offers.items():
+    name = member.process.name
+    for group, offer in member.offers.items():
         placement = placer.wanted.get(group)
         if placement is None or group in moves or offer.prefer or offer.fitness < WHOLE_FITNESS:
             continue
@@ -85,11 +85,11 @@ def _add_share(
             continue
         if load[name] + offer.weight >= load[holder]:
             continue  # nothing would be gained
-        held = stands[holder].offers.get(group, offer) if holder in stands else offer
+        held = live[holder].offers.get(group, offer) if holder in live else offer
         if held.prefer or held.weight != offer.weight:
             continue  # the holder's file says otherwise, so the group might come back
         load[holder] -= offer.weight
         load[name] += offer.weight
-        moves[group] = Placed(group=group, process=stand.process, why=f"{name} held less than others")
+        moves[group] = Placed(group=group, process=member.process, why=f"{name} held less than others")
         if len(moves) == GROUPS_PER_PART:
             return

@@ -9,7 +9,7 @@ from itertools import groupby
 from attrs import define, evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.messages import Claim, Grant
-from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
+from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeover
 
 
 @define(kw_only=True, eq=False)
@@ -25,7 +25,7 @@ class Lot:
 
     claims: dict[str, Claim]  # by group
     grant: Grant
-    rise: Rise
+    takeover: Takeover
     is_committed: bool
     first_round: float
     promised: dict[str, float] = field(factory=dict[str, float])
@@ -92,9 +92,9 @@ def describe_holdings(
     :param lease: the one that it shares with others; None: it has its own, until `until`.
     """
     before = shown.get(next(iter(lot.claims)))
-    if before is not None and (lot.grant, lot.tenure, lot.rise) == (before.grant, before.tenure, before.rise):
+    if before is not None and (lot.grant, lot.tenure, lot.takeover) == (before.grant, before.tenure, before.takeover):
         is_same = before.until == until and not before.lease.is_shared if lease is None else before.lease is lease
         if is_same:
             return {}
-    holding = Holding(grant=lot.grant, lease=lease or Lease(until=until), tenure=lot.tenure, rise=lot.rise)
+    holding = Holding(grant=lot.grant, lease=lease or Lease(until=until), tenure=lot.tenure, takeover=lot.takeover)
     return dict.fromkeys(lot.claims, holding)

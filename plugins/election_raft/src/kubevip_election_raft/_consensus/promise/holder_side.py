@@ -27,7 +27,7 @@ from attrs import evolve
 from kubevip_election_raft._consensus.promise.claimed import Answer, Lot, Lots, describe_holdings
 from kubevip_election_raft._consensus.values.entries import Grant, Process
 from kubevip_election_raft._consensus.values.messages import Claim, PromiseRequest, PromiseResponse
-from kubevip_election_raft._consensus.values.ready import Holding, Lease, Rise
+from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeover
 from kubevip_election_raft._consensus.values.sizes import FEW_REFUSALS
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO, LONGEST_PROMISE_SECONDS, Timing
 
@@ -88,7 +88,9 @@ class Holder:
             for voter, response in ahead.items():
                 self.answer(voter, response, now)
 
-    def place(self, groups: Collection[str], grant: Grant, rise: Rise, *, is_committed: bool, now: float) -> None:
+    def place(
+        self, groups: Collection[str], grant: Grant, takeover: Takeover, *, is_committed: bool, now: float
+    ) -> None:
         """Ask for `groups` from now on. They are held only when the decision is committed, which may come later."""
         runs = groupby(groups, self.released.get)
         groups = [group for released, run in runs if released is None or released < grant for group in run]
@@ -97,11 +99,16 @@ class Holder:
                 lot.is_committed = True
             elif not lot.is_leaving:  # else the addresses have to go first; the decision is looked at again then
                 lot.promised, lot.first_round = self._promised(lot), self.round + 1  # to the same process: it goes on
-                lot.claims, lot.grant, lot.rise, lot.is_committed = _claim_all(lot.claims, grant), grant, rise, True
+                lot.claims, lot.grant, lot.takeover, lot.is_committed = (
+                    _claim_all(lot.claims, grant),
+                    grant,
+                    takeover,
+                    True,
+                )
                 self._lots.apart[lot], self._claims, self.beat_at = None, None, now
         if new := _claim_all([group for group in groups if group not in self._lots.by_group], grant):
             self._lots.add(
-                Lot(claims=new, grant=grant, rise=rise, is_committed=is_committed, first_round=self.round + 1)
+                Lot(claims=new, grant=grant, takeover=takeover, is_committed=is_committed, first_round=self.round + 1)
             )
             self._claims, self.beat_at = None, now
         self._update_holdings(now)
@@ -162,7 +169,7 @@ class Holder:
     def note_all_held(self) -> None:
         """Note that something may be up under every claim: the version before may have held it."""
         for lot in self._lots.list_all():
-            lot.was_held, lot.rise = True, evolve(lot.rise, why="upgraded")
+            lot.was_held, lot.takeover = True, evolve(lot.takeover, why="upgraded")
 
     def set_timing(self, timing: Timing) -> None:
         """Ask for promises of another length from now on; earlier promises run on."""
@@ -198,7 +205,7 @@ class Holder:
         """Note that the holder before let go of `groups` now; for people."""
         for lot in self._lots.select(groups):
             if lot.tenure == 0:
-                lot.rise = evolve(lot.rise, silent_since=now)
+                lot.takeover = evolve(lot.takeover, silent_since=now)
 
     # Asking
 
@@ -362,7 +369,10 @@ class Holder:
             elif until <= now or not lot.is_committed:
                 if lot.tenure:  # it ran out, and what comes next is another tenure
                     ended = until if until > -math.inf else now
-                    lot.tenure, lot.rise = 0, Rise(why="its lease had run out", silent_since=ended, stood_at=ended)
+                    lot.tenure, lot.takeover = (
+                        0,
+                        Takeover(why="its lease had run out", silent_since=ended, stood_at=ended),
+                    )
                 _discard(holdings, lot.claims)
                 apart[lot] = None
             else:

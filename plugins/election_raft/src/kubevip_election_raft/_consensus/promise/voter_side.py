@@ -12,7 +12,7 @@ Nothing else is needed for safety: terms, votes, and the log are about who shoul
 A process asks for everything again with each heartbeat. One `Period` is prolonged for all that was promised to it
 before, and only its other claims are judged: that costs the same for one group and for thousands.
 
-A request of which something was refused is parked, the newest of each process. When what stood in its way is over, it
+A request of which something was refused is deferred, the newest of each process. When what stood in its way is over, it
 is answered again without being asked: its promise counts from then, and the process counts from when it asked.
 """  # noqa: D205 -- the first sentence needs two lines
 
@@ -63,7 +63,7 @@ class _Granted:
 
 
 @frozen(kw_only=True)
-class _Parked:
+class _Deferred:
     """A request of which something was refused, when something of it may be free, and when to answer it next."""
 
     process: Process
@@ -86,20 +86,20 @@ class Promises:
         self._most_records = FEW_RECORDS
         self._granted: dict[str, _Granted] = {}  # by member
         self._newest: dict[str, tuple[int, int]] = {}  # by member, incarnation and round of its newest request
-        self._waiting: dict[str, _Parked] = {}
+        self._waiting: dict[str, _Deferred] = {}
         self._dead: dict[str, int] = {}  # by member, the incarnation that its keeper said goodbye for
 
     @property
     def free_at(self) -> float:
-        """When `answer_due_requests` may have something to answer; infinity when nothing is parked."""
+        """When `answer_due_requests` may have something to answer; infinity when nothing is deferred."""
         if not self._waiting:
             return math.inf
-        return min(parked.free_at for parked in self._waiting.values())
+        return min(deferred.free_at for deferred in self._waiting.values())
 
     @property
-    def longest_parked_seconds(self) -> float:
+    def longest_deferred_seconds(self) -> float:
         """For how long a promise may be that is given without being asked for again."""
-        return max((parked.request.seconds for parked in self._waiting.values()), default=0.0)
+        return max((deferred.request.seconds for deferred in self._waiting.values()), default=0.0)
 
     def longest_left(self, now: float) -> float:
         """Return for how long the last of all promises runs on; 0 where none does."""
@@ -156,7 +156,7 @@ class Promises:
             many = len(refused) if len(refused) > FEW_RECORDS else 0
             answer_at = now + many * ANSWER_SECONDS_PER_CLAIM
             free_at = max(now + min(waits), answer_at)
-            self._waiting[process.name] = _Parked(
+            self._waiting[process.name] = _Deferred(
                 process=process, request=request, free_at=free_at, answer_at=answer_at
             )
         if len(refused) == len(request.claims) > FEW_RECORDS:
@@ -219,7 +219,7 @@ class Promises:
     ) -> list[Answer]:
         """Forget what was promised to `process` under these grants or older ones, for good; anybody else's stays.
 
-        Returns answers to parked requests that can be promised now.
+        Returns answers to deferred requests that can be promised now.
         """
         is_any, released = False, Period(-math.inf)
         self._forget_waiting(process, claims)
@@ -232,26 +232,26 @@ class Promises:
                 is_any |= is_running
             ended = Promise(to=process, grant=grant, period=released)
             self._given |= {claim.group: ended for claim in run}
-        return self._answer_parked(agreed, now) if is_any else []
+        return self._answer_deferred(agreed, now) if is_any else []
 
     def end_promises_to(self, process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
         """Forget what was promised to `process`, which is dead, and take nothing of it any more.
 
-        Returns answers to parked requests that can be promised now.
+        Returns answers to deferred requests that can be promised now.
         """
         self._dead[process.name] = max(process.incarnation, self._dead.get(process.name, -1))
-        parked = self._waiting.get(process.name)
-        if parked is not None and self.is_dead(parked.process):
+        deferred = self._waiting.get(process.name)
+        if deferred is not None and self.is_dead(deferred.process):
             del self._waiting[process.name]
         self._granted.pop(process.name, None)
         released = Period(-math.inf)
         ended = {it: evolve(it, period=released) for it in {*self._given.values()} if it.to == process}
         self._given |= {group: ended[promise] for group, promise in self._given.items() if promise in ended}
-        return self._answer_parked(agreed, now)
+        return self._answer_deferred(agreed, now)
 
     def answer_due_requests(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
-        """Return answers to parked requests whose time has come."""
-        return self._answer_parked(agreed, now) if self.free_at <= now else []
+        """Return answers to deferred requests whose time has come."""
+        return self._answer_deferred(agreed, now) if self.free_at <= now else []
 
     def _judge(
         self, granted: _Granted, claims: Sequence[Claim], agreed: Mapping[str, Placement], now: float
@@ -296,24 +296,24 @@ class Promises:
         is_released = before.until == -math.inf and grant <= before.grant
         return 0.0 if is_older or is_released else None
 
-    def _answer_parked(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
+    def _answer_deferred(self, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
         answers: list[Answer] = []
-        for parked in tuple(self._waiting.values()):
-            if now < parked.answer_at:
-                self._waiting[parked.process.name] = evolve(parked, free_at=parked.answer_at)
+        for deferred in tuple(self._waiting.values()):
+            if now < deferred.answer_at:
+                self._waiting[deferred.process.name] = evolve(deferred, free_at=deferred.answer_at)
                 continue
-            response = self.ask(parked.process, parked.request, agreed, now)
-            if response is not None and len(response.refused) < len(parked.request.claims):
-                answers.append((parked.process, response))
+            response = self.ask(deferred.process, deferred.request, agreed, now)
+            if response is not None and len(response.refused) < len(deferred.request.claims):
+                answers.append((deferred.process, response))
         return answers
 
     def _forget_waiting(self, process: Process, claims: Collection[Claim]) -> None:
         """Forget that `process` waits for `claims`."""
-        parked = self._waiting.get(process.name)
-        if parked is not None and parked.process == process:
+        deferred = self._waiting.get(process.name)
+        if deferred is not None and deferred.process == process:
             released = {claim.group: claim for claim in claims}
-            left = tuple([it for it in parked.request.claims if it.group not in released or it != released[it.group]])
-            self._waiting[process.name] = evolve(parked, request=evolve(parked.request, claims=left))
+            left = tuple([it for it in deferred.request.claims if it.group not in released or it != released[it.group]])
+            self._waiting[process.name] = evolve(deferred, request=evolve(deferred.request, claims=left))
 
     def _forget_old(self, now: float) -> None:
         if over := {promise for promise in {*self._given.values()} if promise.until <= now}:

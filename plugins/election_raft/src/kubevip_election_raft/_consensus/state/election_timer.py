@@ -1,7 +1,7 @@
 """Decides when this member stands for leader.
 
-The leader names its heirs in every heartbeat. Each stands a little later than the one before it, so that there is one
-candidate at a time and no split vote; random times are for the rounds after one that failed (Raft thesis 3.4).
+The leader names its successors in every heartbeat. Each stands a little later than the one before it, so that there is
+one candidate at a time and no split vote; random times are for the rounds after one that failed (Raft thesis 3.4).
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable, Sequence
 from random import Random
 
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, PreVoteRequest
+from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, PreVoteRequest
 from kubevip_election_raft._consensus.values.timing import Timing
 
 Claim = tuple[bool, int, int]
@@ -30,7 +30,7 @@ class ElectionTimer:
 
     def __init__(self, name: str, timing: Timing, rng: Random) -> None:
         self._name, self.position, self.timing, self._rng = name, 0, timing, rng
-        self.fitness = NOT_STANDING
+        self.fitness = NO_CANDIDATE
         self.is_voter = True
         self.rank = 0
         self.at = math.inf
@@ -40,7 +40,7 @@ class ElectionTimer:
     @property
     def is_candidate(self) -> bool:
         """Whether it stands for a group, and so for leader as soon as its turn comes."""
-        return self.fitness != NOT_STANDING
+        return self.fitness != NO_CANDIDATE
 
     @property
     def due(self) -> float:
@@ -59,20 +59,24 @@ class ElectionTimer:
         self.rank = 0 if stands_first else self.position + 1
         self.wait(moment)
 
-    def follow(self, heirs: Sequence[str], moment: float) -> None:
-        """Stand after `moment` as one of `heirs`, which the leader named."""
-        self._successors, self.rank = tuple(heirs), rank_of(self._name, heirs)
+    def follow(self, successors: Sequence[str], moment: float) -> None:
+        """Stand after `moment` as one of `successors`, which the leader named."""
+        self._successors, self.rank = tuple(successors), rank_of(self._name, successors)
         self._has_deferred = False
         self.wait(moment)
 
     def lead(self) -> None:
-        """Note that this member leads: the previous leader's list of heirs is out of date."""
+        """Note that this member leads: the previous leader's list of successors is out of date."""
         self._successors = ()
 
-    def succeed(self, heir: str | None, now: float) -> None:
-        """The leader went and named `heir`, who stands now; the others stand after it."""
-        heirs = self._successors if heir is None else (heir, *(name for name in self._successors if name != heir))
-        self.wait(now, rank_of(self._name, heirs))
+    def succeed(self, successor: str | None, now: float) -> None:
+        """The leader went and named `successor`, who stands now; the others stand after it."""
+        successors = (
+            self._successors
+            if successor is None
+            else (successor, *(name for name in self._successors if name != successor))
+        )
+        self.wait(now, rank_of(self._name, successors))
 
     def wait(self, moment: float, rank: int | None = None) -> None:
         """Stand after `moment`, later by its own rank or `rank`, and by a little chance."""
@@ -84,7 +88,7 @@ class ElectionTimer:
         self.at = now + self._rng.uniform(self.timing.rank_seconds, self.timing.promise_seconds)
 
     def hint(self, now: float, free_at: float) -> None:
-        """The leader may have died. The first heir asks at once, to learn when the voters will be free.
+        """The leader may have died. The first successor asks at once, to learn when the voters will be free.
 
         The others stand as soon as they are free themselves, in their order.
         """
@@ -94,8 +98,8 @@ class ElectionTimer:
     def defers(self, now: float) -> bool:
         """Return whether it lets the fit go first, being unfit; once, so that somebody stands if nobody is fit.
 
-        The leader has named the fit before the unfit, so among its heirs that is so already: were another one fit, its
-        turn would have come before.
+        The leader has named the fit before the unfit, so among its successors that is so already: were another one fit,
+        its turn would have come before.
         """
         if self.fitness > 0 or self._has_deferred or self._name in self._successors:
             return False
@@ -108,9 +112,9 @@ class ElectionTimer:
         return claim(rival.fitness, rival.rank, position) < claim(self.fitness, self.rank, self.position)
 
 
-def rank_of(name: str, heirs: Sequence[str]) -> int:
-    """Return the place of `name` in the order of succession: 0 = first heir; one who is not named comes last."""
-    return heirs.index(name) if name in heirs else len(heirs)
+def rank_of(name: str, successors: Sequence[str]) -> int:
+    """Return the place of `name` in the order of succession: 0 = first successor; one who is not named comes last."""
+    return successors.index(name) if name in successors else len(successors)
 
 
 def claim(fitness: int, rank: int, position: int) -> Claim:

@@ -4,7 +4,7 @@ A member without state, a newcomer, may have lost its disk, and with it a vote: 
 no group exists that it was part of. It asks every member that its configuration lists.
 
 1. One has state: a group exists. The newcomer votes when the log of that group names the disk that it has now (its
-   birth), which others see to: it is written down when it is heard for the first time, or added, or replaced.
+   disk id), which others see to: it is written down when it is heard for the first time, or added, or replaced.
 2. A majority, itself included, has no state either, and lists the same members: they found the group. A member
    of an earlier group cannot be among them, as long as most members of every group that lives still have their disks.
 
@@ -46,7 +46,7 @@ class Membership(enum.Enum):
 
 
 @frozen(kw_only=True)
-class Met:
+class Greeter:
     """The newest introduction of a member, or of somebody who wants to be one.
 
     `source`: the address that it came from; empty when the name was proven, or the address is that of a member.
@@ -68,9 +68,9 @@ class Introductions:
         self.own_record = record or next((it for it in self.listed if it.name == own.name), None)
         self.known: Collection[str] = ()  # the members, whose introductions are not forgotten for those of strangers
         self.count, self._noted_at = 0, -math.inf  # how many were noted, and when the last one was
-        self._met: dict[str, Met] = {}
+        self._met: dict[str, Greeter] = {}
 
-    def record_introduction(self, met: Met) -> None:
+    def record_introduction(self, met: Greeter) -> None:
         """Take the newest introduction of somebody."""
         name = met.process.name
         self.count, self._noted_at = self.count + 1, met.at
@@ -87,11 +87,11 @@ class Introductions:
             self._met.pop(name, None)
 
     def disk_id_of(self, record: MemberRecord, now: float) -> int:
-        """Return the birth of whoever can be taken for `record`; 0 when nobody came who can."""
+        """Return the disk id of whoever can be taken for `record`; 0 when nobody came who can."""
         met = self._met.get(record.name)
         if met is None or now > met.at + ASKING_SECONDS or met.source not in ("", record.address):
             return 0
-        return met.process.birth
+        return met.process.disk_id
 
     def is_proven(self, record: MemberRecord) -> bool:
         """Return whether `record` has proven its name, or came from where it is known to listen."""
@@ -112,14 +112,14 @@ class Introductions:
         itself = next((it for it in said if it.name == record.name), record)
         if itself is record or not itself.has_address:
             return record
-        new = evolve(itself, is_witness=record.is_witness, birth=record.birth)
+        new = evolve(itself, is_witness=record.is_witness, disk_id=record.disk_id)
         return record if new == record else new
 
     def have_stayed(self, now: float) -> bool:
         """Return whether all that were met have stayed for long enough that `located` believes them."""
         return now >= self._noted_at + STAYING_SECONDS
 
-    def newest(self, now: float) -> Iterator[Met]:
+    def newest(self, now: float) -> Iterator[Greeter]:
         """Return who came in the last seconds."""
         return (met for met in self._met.values() if now <= met.at + ASKING_SECONDS)
 
@@ -128,9 +128,9 @@ class Introductions:
         met = self._met.get(name)
         return met.introduction.guests is not None if met is not None else None
 
-    def with_another_disk(self, births: Mapping[str, int]) -> Iterator[str]:
-        """Return those that came last with another birth than the one that is known of them (0: none)."""
-        return (name for name, met in self._met.items() if births.get(name, 0) not in (0, met.process.birth))
+    def with_another_disk(self, disk_ids: Mapping[str, int]) -> Iterator[str]:
+        """Return those that came last with another disk id than the one that is known of them (0: none)."""
+        return (name for name, met in self._met.items() if disk_ids.get(name, 0) not in (0, met.process.disk_id))
 
     # Of newcomers
 
@@ -141,7 +141,7 @@ class Introductions:
         names = {record.name for met in told for record in met.introduction.members}
         told += [met for name, met in self._met.items() if name in names and met.introduction.has_state]
 
-        def value(met: Met) -> tuple[int, bool, float]:
+        def value(met: Greeter) -> tuple[int, bool, float]:
             # The last word counts: an earlier one may list members that were appended and never agreed on.
             return met.introduction.members_index, met.introduction.names(self._own), met.at
 
@@ -149,16 +149,16 @@ class Introductions:
 
     @property
     def founders(self) -> tuple[MemberRecord, ...] | None:
-        """The members of the group that can be founded now, with the births that are known; None when none can."""
-        births = {self._own.name: self._own.birth}
+        """The members of the group that can be founded now, with the disk ids that are known; None when none can."""
+        disk_ids = {self._own.name: self._own.disk_id}
         for name, met in self._listed_met.items():
             if met.introduction.has_state:
                 return None
             if _as_set(met.introduction.members) == _as_set(self.listed):
-                births[name] = met.process.birth
-        if len(births) <= len(self.listed) // 2 or self._own.name not in {record.name for record in self.listed}:
+                disk_ids[name] = met.process.disk_id
+        if len(disk_ids) <= len(self.listed) // 2 or self._own.name not in {record.name for record in self.listed}:
             return None
-        return tuple(evolve(record, birth=births.get(record.name, 0)) for record in self.listed)
+        return tuple(evolve(record, disk_id=disk_ids.get(record.name, 0)) for record in self.listed)
 
     @property
     def is_complete(self) -> bool:
@@ -175,11 +175,11 @@ class Introductions:
         }
 
     @property
-    def _listed_met(self) -> Mapping[str, Met]:
+    def _listed_met(self) -> Mapping[str, Greeter]:
         names = {record.name for record in self.listed} - {self._own.name}
         return {name: met for name, met in self._met.items() if name in names}
 
 
 def _as_set(records: Sequence[MemberRecord]) -> frozenset[MemberRecord]:
     """Return what matters of a list: not its order."""
-    return frozenset(evolve(record, birth=0) for record in records)
+    return frozenset(evolve(record, disk_id=0) for record in records)

@@ -194,7 +194,9 @@ class Leader:
             follower = self.followers[name]
             previous, last = follower.next_index - 1, self._last_for(name)
             if previous < snapshot.index:
-                install = InstallSnapshot(term=term, round=round_, seconds=seconds, snapshot=snapshot, heirs=successors)
+                install = InstallSnapshot(
+                    term=term, round=round_, seconds=seconds, snapshot=snapshot, successors=successors
+                )
                 self._outbox.send((name,), install)
                 follower.next_index = snapshot.index + 1
                 continue
@@ -209,7 +211,7 @@ class Leader:
                     commit=log.commit,
                     seconds=seconds,
                     entries=_first_of(log.between(previous, min(previous + ENTRIES_PER_MESSAGE, last))),
-                    heirs=successors,
+                    successors=successors,
                     unknown=unknown,
                 )
             self._outbox.send((name,), message)

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from attrs import define
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Offers
+from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Offers
 
 
 @define(kw_only=True)
@@ -33,8 +33,8 @@ class Peer:
     process: Process | None = None
     offers: Offers | None = None
     offers_version: int = 0
-    fitness: int = NOT_STANDING
-    fitness_among_guests: int = NOT_STANDING
+    fitness: int = NO_CANDIDATE
+    fitness_among_guests: int = NO_CANDIDATE
     _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
 
     def record_contact(self, process: Process, now: float) -> bool:
@@ -45,7 +45,7 @@ class Peer:
         self._earlier_run = self.process, heard_before
         self.process, self.alive_at = process, now
         self.offers, self.offers_version = None, 0
-        self.fitness = self.fitness_among_guests = NOT_STANDING
+        self.fitness = self.fitness_among_guests = NO_CANDIDATE
         return True
 
     def find_last_contact(self, process: Process) -> float | None:
@@ -69,9 +69,9 @@ def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
         hold, and is unfit only when it could hold nothing of what it stands for.
     """
     if offers is None or offers.is_leaving:
-        return NOT_STANDING
+        return NO_CANDIDATE
     fitness = [offer.fitness for offer in offers.offers]
-    return max(fitness, default=100) if for_others else min(fitness, default=NOT_STANDING)
+    return max(fitness, default=100) if for_others else min(fitness, default=NO_CANDIDATE)
 
 
 class Peers(dict[str, Peer]):
@@ -91,11 +91,11 @@ class Peers(dict[str, Peer]):
 
         Skip members that have not answered since then, and non-candidates unless they lead `for_others`.
         """
-        heirs = list[tuple[bool, bool, int, int, str]]()
+        successors = list[tuple[bool, bool, int, int, str]]()
         for place, name in enumerate(names):
             peer = self[name]
             fitness = peer.fitness_among_guests if for_others else peer.fitness
             if fitness >= 0 and min(peer.heard_at, peer.alive_at) >= heard_since:
                 is_overloaded = peer.offers is not None and peer.offers.is_overloaded
-                heirs.append((fitness == 0, is_overloaded, -fitness, place, name))
-        return tuple([heir[-1] for heir in sorted(heirs)])
+                successors.append((fitness == 0, is_overloaded, -fitness, place, name))
+        return tuple([successor[-1] for successor in sorted(successors)])

@@ -11,11 +11,11 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.state.introductions import Introductions, Membership, Met
+from kubevip_election_raft._consensus.state.introductions import Greeter, Introductions, Membership
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
-from kubevip_election_raft._consensus.values.messages import NOT_STANDING, Introduction, Offers
+from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Introduction, Offers
 
 
 class Roster:
@@ -44,7 +44,7 @@ class Roster:
         self.introductions = Introductions(process, seeds, own)
         self.deleted: frozenset[str] = frozenset()
         self.removed_by: str | None = None
-        self._is_founder = any(it.name == process.name and it.birth == process.birth for it in log.agreed.members)
+        self._is_founder = any(it.name == process.name and it.disk_id == process.disk_id for it in log.agreed.members)
         self._is_named = False  # as a voter, with this very disk, by the log of a member that may know more
         self._newer: Introduction | None = None  # names newer members than the log of this member does
         self._newer_index = 0
@@ -62,7 +62,7 @@ class Roster:
         self.introductions.known = names = {*self.members, *self.guests}
         if not self.is_new:
             self.introductions.forget(before - names)
-        self._disk_ids = {record.name: record.birth for record in self.records}
+        self._disk_ids = {record.name: record.disk_id for record in self.records}
         if self.guests:  # a guest that lost its disk lost no vote; an outdated voter would lose guests from the log
             outdated = [name for name in self.members if self.introductions.knows_guests(name) is False]
             self._disk_ids |= dict.fromkeys(self.guests, 0) | dict.fromkeys(outdated, -1)
@@ -121,9 +121,9 @@ class Roster:
             return Membership.ASKS
         if own is None:
             return Membership.STRANGER
-        if own.birth == self.process.birth or (own.birth == 0 and self._is_founder):
+        if own.disk_id == self.process.disk_id or (own.disk_id == 0 and self._is_founder):
             return Membership.MEMBER
-        return Membership.REPLACED if own.birth else Membership.DISK_UNKNOWN
+        return Membership.REPLACED if own.disk_id else Membership.DISK_UNKNOWN
 
     @property
     def may_vote(self) -> bool:
@@ -141,7 +141,7 @@ class Roster:
     def own_fitness(self) -> int:
         """The fitness of this member to lead and to hold. A witness has none, whatever its own file says."""
         is_able = self.is_member and self.process.name not in self.witnesses
-        return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NOT_STANDING
+        return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
 
     # Other members
 
@@ -151,7 +151,7 @@ class Roster:
         return self._log.agreed.members or self._seeds
 
     @property
-    def has_standing_peer(self) -> bool:
+    def has_candidate_peer(self) -> bool:
         """Whether another voter would lead, by its last offers."""
         return bool(self.peers.order_successors(self.possible_successors, -math.inf, for_others=self.leads_for_others))
 
@@ -161,16 +161,16 @@ class Roster:
 
     def is_known(self, sender: Process) -> bool:
         """Return whether `sender` is the member of its name, and not one that lost its disk (or another machine)."""
-        return self._disk_ids.get(sender.name) in (0, sender.birth)
+        return self._disk_ids.get(sender.name) in (0, sender.disk_id)
 
     def has_known_disk(self, sender: Process) -> bool:
         """Return whether the log names this very `sender`, so that the entries on its disk count."""
-        return self._disk_ids.get(sender.name) == sender.birth
+        return self._disk_ids.get(sender.name) == sender.disk_id
 
     def is_agreed_voter(self, sender: Process) -> bool:
         """Return whether the committed list names `sender`, which has proven its name."""
         records = [it for it in self.agreed_voters if it.name == sender.name]
-        return any(it.birth in (0, sender.birth) and self.introductions.is_proven(it) for it in records)
+        return any(it.disk_id in (0, sender.disk_id) and self.introductions.is_proven(it) for it in records)
 
     # Introductions
 
@@ -203,7 +203,7 @@ class Roster:
     def adopt_seeds(self, members: tuple[MemberRecord, ...]) -> bool:
         """Hear the members of an existing group, as a new member; return whether they are other ones than before."""
         # Others may have been replaced since, so they are heard whatever their disk.
-        seeds = tuple(it if it.name == self.process.name else evolve(it, birth=0) for it in members)
+        seeds = tuple(it if it.name == self.process.name else evolve(it, disk_id=0) for it in members)
         before, self._seeds = self._seeds, seeds
         return seeds != before
 
@@ -219,7 +219,7 @@ class Roster:
             return False
         return True
 
-    def learn_removal(self, met: Met) -> bool:
+    def learn_removal(self, met: Greeter) -> bool:
         """Note if a known peer has a newer list without this member; return whether that is new."""
         is_removed = self._is_later(met) and not self._is_listed_by(met) and self.is_member
         if self.removed_by is not None or not is_removed or not self.is_known(met.process):
@@ -227,7 +227,7 @@ class Roster:
         self.removed_by = met.process.name
         return True
 
-    def adopt_newer_members(self, met: Met) -> bool:
+    def adopt_newer_members(self, met: Greeter) -> bool:
         """Hear the members that `met` names, until a leader has updated the log; return whether they are new.
 
         Thesis 4.1: a member follows a leader that its own list does not have. Here nobody is heard that no list has, so
@@ -244,8 +244,8 @@ class Roster:
         self._newer, self._newer_index = newer, newer.members_index
         return True
 
-    def _is_later(self, met: Met) -> bool:
+    def _is_later(self, met: Greeter) -> bool:
         return met.introduction.has_state and met.introduction.members_index > self._log.members()[0]
 
-    def _is_listed_by(self, met: Met) -> bool:
+    def _is_listed_by(self, met: Greeter) -> bool:
         return any(record.name == self.process.name for record in met.introduction.records)

@@ -86,7 +86,7 @@ class Voter:
             return
         self._long_ones = {seconds: until for seconds, until in self._long_ones.items() if until > now}
         self.settles_at = min(self._long_ones.values(), default=math.inf)
-        longest = max(self._promise_seconds, self.promises.longest_parked_seconds, *self._long_ones)
+        longest = max(self._promise_seconds, self.promises.longest_deferred_seconds, *self._long_ones)
         if self.hard_state.promise_seconds <= longest:
             return
         if (left := self.promises.longest_left(now)) > longest:

@@ -45,12 +45,13 @@ OPENINGS_PER_PROCESS = 1_000_000
 class Process:
     """One run of one member: `incarnation` differs between any two runs of it, and a later run has a larger one.
 
-    `birth` is the number that its state file was made with; 0: none. Another birth is another member of the same name.
+    `disk_id` is the number that its state file was made with; 0: none. Another disk id is another member of the same
+    name.
     """
 
     name: str
     incarnation: int = field(validator=COUNT)
-    birth: int = field(default=0, validator=COUNT)
+    disk_id: int = field(default=0, validator=COUNT)
 
     def __str__(self) -> str:
         """Show as "n1/17"."""
@@ -95,7 +96,7 @@ class Place:
 
 @frozen(kw_only=True)
 class MemberRecord:
-    """A member as the log knows it; `birth` 0: it was not heard yet, and whoever has the name may be it.
+    """A member as the log knows it; `disk_id` 0: it was not heard yet, and whoever has the name may be it.
 
     `address` and `port` are where it listens; empty and 0 where only names matter. `zone` and `is_control_plane` say
     what kind of machine it is, which decides who votes where the group decides that itself (see `quorum`).
@@ -105,7 +106,7 @@ class MemberRecord:
     address: str = ""
     port: int = field(default=0, validator=within(0, 65535))
     is_witness: bool = False
-    birth: int = field(default=0, validator=COUNT)
+    disk_id: int = field(default=0, validator=COUNT)
     zone: str = field(default="", metadata=LEFT_OUT_WHEN_EMPTY)
     is_control_plane: bool = field(default=False, metadata=LEFT_OUT_WHEN_EMPTY)
 
@@ -225,13 +226,13 @@ class HardState:
     """Term and vote. They are on disk before a message leaves that depends on them (Raft thesis 3.8).
 
     `promise_seconds` is the longest promise that this member may have given; for so long it keeps silent after a start.
-    `birth` is drawn when the file is made. `epoch` grows when the group is recovered after the loss of a majority.
+    `disk_id` is drawn when the file is made. `epoch` grows when the group is recovered after the loss of a majority.
     """
 
     term: int = field(default=0, validator=COUNT)
     vote: str | None = None
     promise_seconds: float = field(default=0.0, validator=SECONDS)
-    birth: int = field(default=0, validator=COUNT)
+    disk_id: int = field(default=0, validator=COUNT)
     epoch: int = field(default=0, validator=COUNT)
 
 

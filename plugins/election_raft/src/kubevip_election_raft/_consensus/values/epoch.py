@@ -55,8 +55,8 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
     if unknown := sorted(set(keep) - set(names)):
         raise ValueError(f"{', '.join(unknown)}: no member (members: {', '.join(names)})")
     # The state on a guest's disk counts from now on, whatever the log knows of that disk.
-    birth = next((record.birth for record in before.members if record.name == own), saved.hard_state.birth)
-    kept = tuple(evolve(it, birth=birth if it.name == own else 0) for it in records if it.name in keep)
+    disk_id = next((record.disk_id for record in before.members if record.name == own), saved.hard_state.disk_id)
+    kept = tuple(evolve(it, disk_id=disk_id if it.name == own else 0) for it in records if it.name in keep)
     guests = tuple(record for record in before.guests if record.name not in keep)
     last_index = saved.entries[-1].index if saved.entries else saved.snapshot.index
     last_term = saved.entries[-1].term if saved.entries else saved.snapshot.term
@@ -78,7 +78,7 @@ def joining(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecor
     waiting = HardState(promise_seconds=saved.hard_state.promise_seconds, epoch=epoch)
     if not members_of(saved):
         return Saved(hard_state=waiting)
-    others = tuple(evolve(record, birth=0) for record in known if record.name != own)
+    others = tuple(evolve(record, disk_id=0) for record in known if record.name != own)
     return Saved(
         hard_state=waiting,
         snapshot=Snapshot(state=evolve(saved.snapshot.state, placements={}, members=others, members_index=0)),

@@ -27,9 +27,9 @@ from kubevip_election_raft._consensus.values.entries import (
 __all__ = ["Entry", "Grant", "HardState", "Process", "Snapshot"]
 
 #: Fitness of a member that has no candidate: it votes, and leads only when nobody else does.
-NOT_STANDING = -1
+NO_CANDIDATE = -1
 
-_FITNESS = within(NOT_STANDING, 100)
+_FITNESS = within(NO_CANDIDATE, 100)
 
 
 # Joining
@@ -58,7 +58,7 @@ class Introduction:
     def names(self, process: Process) -> bool:
         """Return whether the group has `process` as a member, with the very disk that it has."""
         return self.has_state and any(
-            record.name == process.name and record.birth == process.birth for record in self.members
+            record.name == process.name and record.disk_id == process.disk_id for record in self.members
         )
 
 
@@ -282,13 +282,13 @@ class VoteResponse:
 
 @frozen(kw_only=True)
 class TimeoutNow:
-    """The leader of `term` leads no more; `heir` stands at once (Raft thesis 3.10), the others after it.
+    """The leader of `term` leads no more; `successor` stands at once (Raft thesis 3.10), the others after it.
 
     It holds what it holds: leading is something else. `why` is a few words for people.
     """
 
     term: int = field(validator=COUNT)
-    heir: str | None = None
+    successor: str | None = None
     why: str = ""
 
 
@@ -300,8 +300,8 @@ class AppendEntries:
     """The leader of `term` lives: appends `entries` after the one that it names, and says what is committed (3.5).
 
     It is the heartbeat as well. `round` counts up within a leadership and is repeated by the answer; for `seconds` from
-    receipt the receiver votes for nobody else. `heirs` are named in order. `unknown` are the members whose offers the
-    leader does not know.
+    receipt the receiver votes for nobody else. `successors` are named in order. `unknown` are the members whose offers
+    the leader does not know.
     """
 
     term: int = field(validator=COUNT)
@@ -311,7 +311,7 @@ class AppendEntries:
     commit: int = field(validator=COUNT)
     seconds: float = field(validator=SECONDS)
     entries: tuple[Entry, ...] = ()
-    heirs: tuple[str, ...] = ()
+    successors: tuple[str, ...] = ()
     unknown: tuple[str, ...] = ()
 
 
@@ -319,14 +319,14 @@ class AppendEntries:
 class InstallSnapshot:
     """The leader of `term` lives, and its log does not reach back to where the receiver's ends: the state itself (5.3).
 
-    `round`, `seconds` and `heirs` as in AppendEntries.
+    `round`, `seconds` and `successors` as in AppendEntries.
     """
 
     term: int = field(validator=COUNT)
     round: int = field(validator=COUNT)
     seconds: float = field(validator=SECONDS)
     snapshot: Snapshot
-    heirs: tuple[str, ...] = ()
+    successors: tuple[str, ...] = ()
 
 
 @frozen(kw_only=True)

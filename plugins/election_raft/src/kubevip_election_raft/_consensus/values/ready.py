@@ -26,7 +26,7 @@ class Role(enum.Enum):
 
 
 @frozen(kw_only=True)
-class Rise:
+class Takeover:
     """Explains to people how a process came to hold a group.
 
     `silent_since`: when the holder before was last heard, or let go; None if there was none or it is not known.
@@ -53,7 +53,7 @@ class Holding:
     grant: Grant
     lease: Lease
     tenure: int
-    rise: Rise
+    takeover: Takeover
 
     @property
     def until(self) -> float:

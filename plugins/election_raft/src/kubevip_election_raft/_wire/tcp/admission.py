@@ -46,7 +46,7 @@ class Admission:
         self.refused_count = 0
 
     def expect(self, addresses: Iterable[str]) -> None:
-        """Take note that members come from these addresses."""
+        """Note that members come from these addresses."""
         self._addresses = set(addresses)
 
     def admit(self, address: str) -> str | None:

@@ -13,7 +13,7 @@ logger = logging.getLogger("kubevip.raft")
 MISSING_SECONDS = 3.0
 
 
-class RollCall:
+class MissingMembers:
     """Knows which members were missing when it looked last; it begins at `now`."""
 
     def __init__(self, now: float) -> None:

@@ -23,7 +23,7 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.epoch import members_of
 from kubevip_election_raft._consensus.values.ready import Ready
 from kubevip_election_raft._disk.storage import Storage
-from kubevip_election_raft._membership.meeting import Meeting
+from kubevip_election_raft._membership.discovery import Discovery
 from kubevip_election_raft._membership.own_address import own_address
 from kubevip_election_raft._membership.own_keys import OwnKeys, RefusedError
 from kubevip_election_raft._membership.search import search_group
@@ -31,7 +31,7 @@ from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, NoAddressError
 
 #: The size of the number that a member draws when its state file is made; large enough that no two are alike.
-BIRTH_BITS = 48
+DISK_ID_BITS = 48
 
 #: By state folder, how often a member was opened by this process: peers must not take the next one for the one before,
 #: whose rounds and versions are ahead of its own.
@@ -42,7 +42,7 @@ TOGETHER_SECONDS = 15.0
 
 
 @frozen(kw_only=True)
-class Beginning:
+class StartState:
     """A member before it takes part. `listed` are those that it hears until its log says who the members are."""
 
     identity: Identity
@@ -68,14 +68,14 @@ def own_member(config: RaftConfig, name: str) -> MemberRecord | None:
 async def begin(
     config: RaftConfig,
     host: Host,
-    meeting: Meeting | None,
+    discovery: Discovery | None,
     keys: OwnKeys,
     storage: Storage,
     *,
     rng: Random,
     clock: Callable[[], float],
     before: Process | None = None,
-) -> Beginning:
+) -> StartState:
     """Read the state of this machine, which has locked its `storage`, and find its group.
 
     :param before: as what the version of kubevip before this one took part, to go on as the same.
@@ -87,38 +87,38 @@ async def begin(
     if keys.cluster != config.cluster:  # or else a human named it, and has to say what becomes of the state
         await to_thread.run_sync(storage.set_aside_of_others)
     saved = await to_thread.run_sync(storage.open)
-    birth = saved.hard_state.birth or rng.getrandbits(BIRTH_BITS) or 1
-    if not saved.hard_state.birth:  # on the disk before anybody hears of it
-        saved = await _save(storage, saved, evolve(saved.hard_state, birth=birth))
-    own = own_member(config, host.node_name) if meeting is None else _find_oneself(config, host, meeting, saved)
+    disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
+    if not saved.hard_state.disk_id:  # on the disk before anybody hears of it
+        saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
+    own = own_member(config, host.node_name) if discovery is None else _find_oneself(config, host, discovery, saved)
     assert own is not None  # it was looked before
     identity = Identity(
-        process=Process(name=own.name, incarnation=_next_incarnation(host, before), birth=birth),
+        process=Process(name=own.name, incarnation=_next_incarnation(host, before), disk_id=disk_id),
         cluster=keys.cluster,
         own=endpoint_of(own),
         software=__version__,
         epoch=saved.hard_state.epoch,
     )
-    if meeting is None:
-        return Beginning(identity=identity, own=own, saved=saved, listed=config.records)
+    if discovery is None:
+        return StartState(identity=identity, own=own, saved=saved, listed=config.records)
     if known := members_of(saved):
         others = tuple(record for record in known if record.name != own.name)
-        return Beginning(identity=identity, own=own, saved=saved, listed=(*others, own))
-    at = meeting.endpoints(config.port)
+        return StartState(identity=identity, own=own, saved=saved, listed=(*others, own))
+    at = discovery.endpoints(config.port)
     is_in_cluster = config.group_file is not None
     found = await search_group(
         at,
         identity,
         keys.keyring,
         own,
-        is_first=meeting.is_first,
+        is_first=discovery.is_first,
         clock=clock,
-        patience_seconds=TOGETHER_SECONDS if is_in_cluster else 0.0,
+        wait_seconds=TOGETHER_SECONDS if is_in_cluster else 0.0,
         waits_for_other_keys=is_in_cluster,
     )
     if found.epoch != identity.epoch:
         saved = await _save(storage, saved, evolve(saved.hard_state, epoch=found.epoch))
-    return Beginning(identity=evolve(identity, epoch=found.epoch), own=own, saved=saved, listed=found.members)
+    return StartState(identity=evolve(identity, epoch=found.epoch), own=own, saved=saved, listed=found.members)
 
 
 def endpoint_of(record: MemberRecord) -> Endpoint:
@@ -126,23 +126,23 @@ def endpoint_of(record: MemberRecord) -> Endpoint:
     return Endpoint(address=ip_address(record.address), port=Port(record.port))
 
 
-def _find_oneself(config: RaftConfig, host: Host, meeting: Meeting, saved: Saved) -> MemberRecord:
+def _find_oneself(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:
     """Return this machine, which no configuration lists.
 
     :raises NoAddressError: when it has no address on the network of the virtual IP yet.
     """
     before = next((record.address for record in members_of(saved) if record.name == host.node_name), "")
-    address = meeting.address or own_address(host.machine(), meeting.at[0], before)
+    address = discovery.address or own_address(host.machine(), discovery.at[0], before)
     if address is None:
         raise NoAddressError(
-            f"this machine has no address on the network of {meeting.at[0]} yet; set `address` where it never has one"
+            f"this machine has no address on the network of {discovery.at[0]} yet; set `address` where it never has one"
         )
     return MemberRecord(
         name=host.node_name,
         address=str(address),
         port=config.port,
-        zone=meeting.zone,
-        is_control_plane=meeting.is_control_plane,
+        zone=discovery.zone,
+        is_control_plane=discovery.is_control_plane,
     )
 
 

@@ -59,14 +59,14 @@ class HandOver:
 Decision = Stay | Join | Leave | HandOver
 
 
-class Contender:
+class Participant:
     """The known state of a group, and this node's aim for it. Times are readings of one clock, given by the caller.
 
-    `key` is this node's, and changes with its lease; `wish` is the node that the group is asked to move to.
+    `key` is this node's, and changes with its lease; `move_to` is the node that the group is asked to move to.
     """
 
     def __init__(self, node: str) -> None:
-        self.line, self.wish = Line(), ""
+        self.line, self.move_to = Line(), ""
         self.key, self.fitness = b"", WHOLE
         self.node = node
         self._placement: Placement | None = None
@@ -162,7 +162,7 @@ class Contender:
             self._next, self._next_since = state, now
         if following is None or following.node == self.node:
             return Stay()
-        if self.wish == following.node and following.grade:
+        if self.move_to == following.node and following.grade:
             return HandOver(why="moved")
         if following.grade > mine.grade:
             if now < (due := self._gave_away_at + UNFIT_MOVE_SECONDS):
@@ -177,8 +177,8 @@ class Contender:
 
     def _rank(self, candidate: Candidate) -> tuple[bool, int, int]:
         """Return how good a place is for the group; the smallest is the best."""
-        is_wished = candidate.node == self.wish and candidate.grade > 0
-        return not is_wished, -candidate.grade, self._preference(candidate.node)
+        is_move_target = candidate.node == self.move_to and candidate.grade > 0
+        return not is_move_target, -candidate.grade, self._preference(candidate.node)
 
     def _preference(self, node: str) -> int:
         prefer = self._placement.prefer if self._placement is not None else ()

@@ -6,18 +6,18 @@ import math
 
 from kubevip import Placement
 from kubevip_election_etcd._client.values import Deleted, KeyValue, Written
-from kubevip_election_etcd._election.contender import (
+from kubevip_election_etcd._election.keys import Keys
+from kubevip_election_etcd._election.participant import (
     GO_BACK_SECONDS,
     PREFERENCE_SECONDS,
     UNFIT_MOVE_SECONDS,
-    Contender,
     HandOver,
     Join,
     Leave,
+    Participant,
     Stay,
 )
-from kubevip_election_etcd._election.keys import Keys
-from kubevip_election_etcd._election.roll import Roll
+from kubevip_election_etcd._election.table import GroupTable
 
 KEYS = Keys(prefix="/kubevip")
 LEASES = {f"n{number}": number for number in range(1, 10)}
@@ -27,27 +27,27 @@ class Store:
     """The line of the group "api", and what node n1 makes of it."""
 
     def __init__(self, placement: Placement | None = None, *, fitness: int = 100) -> None:
-        self.roll, self.revision = Roll("n1", KEYS), 0
-        self.roll.set_lease(LEASES["n1"])
+        self.table, self.revision = GroupTable("n1", KEYS), 0
+        self.table.set_lease(LEASES["n1"])
         self.mine.stand(placement or Placement(), fitness, 0.0)
 
     @property
-    def mine(self) -> Contender:
-        return self.roll["api"]
+    def mine(self) -> Participant:
+        return self.table["api"]
 
     def join(self, node: str, said: str = "") -> int:
         self.revision += 1
         key = KEYS.candidate("api", LEASES[node])
         found = KeyValue(key=key, value=(said or node).encode(), created=self.revision, lease=LEASES[node])
-        assert self.roll.change(Written(key=found)) == "api"
+        assert self.table.change(Written(key=found)) == "api"
         return self.revision
 
     def leave(self, node: str) -> None:
-        assert self.roll.change(Deleted(key=KEYS.candidate("api", LEASES[node]))) == "api"
+        assert self.table.change(Deleted(key=KEYS.candidate("api", LEASES[node]))) == "api"
 
     def ask_for(self, node: str) -> None:
-        key = KeyValue(key=KEYS.wish("api"), value=node.encode(), created=1, lease=LEASES["n9"])
-        assert self.roll.change(Written(key=key)) == "api"
+        key = KeyValue(key=KEYS.move("api"), value=node.encode(), created=1, lease=LEASES["n9"])
+        assert self.table.change(Written(key=key)) == "api"
 
 
 def test_node_holds_when_all_before_it_have_left() -> None:
@@ -122,7 +122,7 @@ def test_unfit_holder_gives_the_group_to_a_fitter_one_at_times() -> None:
     store.join("n2", "n2 0")
     store.mine.decide(0)
     store.mine.fitness = 0
-    store.roll.change(Written(key=KeyValue(key=KEYS.candidate("api", 1), value=b"n1 0", created=mine, lease=1)))
+    store.table.change(Written(key=KeyValue(key=KEYS.candidate("api", 1), value=b"n1 0", created=mine, lease=1)))
     assert store.mine.decide(1) == Stay()  # nobody is any better
     store.join("n3")
     assert store.mine.decide(1) == Stay()  # n2 is next, and has to go back first

@@ -8,19 +8,19 @@ from collections.abc import Callable, MutableMapping
 from anyio import current_time, sleep
 
 from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
-from kubevip_election_etcd._election.contender import Contender
+from kubevip_election_etcd._election.participant import Participant
 
 
-class Stand:
+class Reporter:
     """Reports to the core what the line and the lease amount to."""
 
-    def __init__(self, candidacy: Candidacy, contender: Contender, last_terms: MutableMapping[str, int]) -> None:
+    def __init__(self, candidacy: Candidacy, participant: Participant, last_terms: MutableMapping[str, int]) -> None:
         """Prepare.
 
         :param last_terms: by group, the last term that this process has reported.
         """
         self.shares_lease = candidacy.shares_lease
-        self._candidacy, self._contender, self._last_terms = candidacy, contender, last_terms
+        self._candidacy, self._participant, self._last_terms = candidacy, participant, last_terms
         self._why = Latest("")  # it is to give the group away
         self._lease: Lease | None = None  # the lease of the tenure that is reported now
         self._term, self._cause = 0, Cause(why="")
@@ -37,7 +37,7 @@ class Stand:
             return
         if self._lease is not None and (self._lease is not lease or lease.remaining_seconds <= 0):
             self._follow(None)
-        created, first = self._contender.created, self._contender.line.first
+        created, first = self._participant.created, self._participant.line.first
         if created and lease.remaining_seconds > 0 and (self._lease is not None or not is_waiting_for_store):
             if self._lease is None:
                 self._begin(lease, created)
@@ -47,7 +47,7 @@ class Stand:
             now = Leading(term=self._term, valid_until=lease.valid_until, cause=self._cause, lease=shared, rank=created)
             self._candidacy.report(now)
             return
-        leader = first.node if first is not None and first != self._contender.mine else None
+        leader = first.node if first is not None and first != self._participant.mine else None
         if self._lease is not None or leader != self._leader:
             self._follow(leader)
 
@@ -70,10 +70,10 @@ class Stand:
 
     def _begin(self, lease: Lease, created: int) -> None:
         """Begin a tenure. The revision of the key grows with every one of a group, on whatever node."""
-        group, contender = self._candidacy.group, self._contender
+        group, participant = self._candidacy.group, self._participant
         self._lease = lease
         self._term = self._last_terms[group] = max(self._last_terms.get(group, 0) + 1, created)
-        kind = "moved" if contender.wish == contender.node else "lost" if self._before else "first"
+        kind = "moved" if participant.move_to == participant.node else "lost" if self._before else "first"
         self._cause = Cause(
             why=f"{self._before} is gone" if kind == "lost" else kind, kind=kind, stood_at=current_time()
         )

@@ -35,12 +35,12 @@ def is_founded_anew(voters: Sequence[MemberRecord], process: Process, introducti
     """Return whether the only one of `voters` is there as `process`, with another disk, and has a group again."""
     if len(voters) != 1 or voters[0].name != process.name or not introduction.has_state:
         return False
-    return voters[0].birth not in (0, process.birth)
+    return voters[0].disk_id not in (0, process.disk_id)
 
 
 def is_obsolete(own: Process, introduction: Introduction) -> bool:
     """Return whether `introduction` is of a group that can decide nothing without a disk which `own` has lost."""
-    if not any(record.name == own.name and record.birth not in (0, own.birth) for record in introduction.members):
+    if not any(record.name == own.name and record.disk_id not in (0, own.disk_id) for record in introduction.members):
         return False
     return introduction.has_state and len(introduction.members) - 1 <= len(introduction.members) // 2
 
@@ -50,29 +50,29 @@ def is_needless(node: Node, others: Sequence[MemberRecord]) -> bool:
     own = node.process
     if node.members != (own.name,) or node.guests:
         return False
-    if any(record.name == own.name and record.birth in (0, own.birth) for record in others):
+    if any(record.name == own.name and record.disk_id in (0, own.disk_id) for record in others):
         return False  # it is the same group
     without_own = [record for record in others if record.name != own.name]
     return len(without_own) > len(others) // 2
 
 
-class Departure:
+class Rejoin:
     """The end of this member's part in its group, once it is known."""
 
     def __init__(self) -> None:
         self._epoch, self._why, self._is_known = 0, "", Event()
 
     def note_epoch(self, peer: str, epoch: int) -> None:
-        """Take note that `peer` is of `epoch`, which is later than the one of here."""
+        """Note that `peer` is of `epoch`, which is later than the one of here."""
         self._epoch = max(self._epoch, epoch)
         self._record_reason(f"the group was recovered without this member, as {peer} reports")
 
     def note_founder(self, name: str) -> None:
-        """Take note that `name`, the only voter, has founded the group anew."""
+        """Note that `name`, the only voter, has founded the group anew."""
         self._record_reason(f"{name}, whose vote alone counted, has lost its disk and founded the group anew")
 
     def note_group(self, name: str) -> None:
-        """Take note that `name` is of another group, which has more of a right to go on."""
+        """Note that `name` is of another group, which has more of a right to go on."""
         self._record_reason(f"{name} is of another group; this member founded one, too, and is alone in it")
 
     def _record_reason(self, why: str) -> None:

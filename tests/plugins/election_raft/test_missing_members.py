@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 import math
 
-from kubevip_election_raft._report.roll_call import MISSING_SECONDS, RollCall
+from kubevip_election_raft._report.missing_members import MISSING_SECONDS, MissingMembers
 
 
 def test_missing_member_is_told_of_once_and_its_return() -> None:
-    roll = RollCall(0.0)
+    roll = MissingMembers(0.0)
     assert list(roll.find_changes({"n2": 0.9, "n3": 0.9}, 1.0)) == []
     assert list(roll.find_changes({"n2": 9.9, "n3": 0.9}, 10.0)) == [
         (logging.WARNING, "n3 is not heard: 2 of 3 members are heard, 2 are needed")
@@ -21,7 +21,7 @@ def test_missing_member_is_told_of_once_and_its_return() -> None:
 
 
 def test_member_that_was_never_heard_has_time_to_start() -> None:
-    roll = RollCall(100.0)
+    roll = MissingMembers(100.0)
     never = {"n2": -math.inf, "n3": -math.inf}
     assert list(roll.find_changes(never, 100.0 + MISSING_SECONDS)) == []
     assert list(roll.find_changes(never, 101.0 + MISSING_SECONDS)) == [
@@ -30,6 +30,6 @@ def test_member_that_was_never_heard_has_time_to_start() -> None:
 
 
 def test_removed_member_is_not_missing() -> None:
-    roll = RollCall(0.0)
+    roll = MissingMembers(0.0)
     list(roll.find_changes({"n2": 9.9, "n3": 0.0}, 10.0))
     assert list(roll.find_changes({"n2": 10.9}, 11.0)) == []

@@ -25,7 +25,7 @@ class AwaitedFileError(Awaited, ElectionError):
 
 
 @frozen(kw_only=True)
-class Meeting:
+class Discovery:
     """How a machine finds its group: members are asked `at` these addresses.
 
     `is_first`: it founds the group if no member answers. `address` is its own, None: the one beside those. `ca_key` is
@@ -71,36 +71,36 @@ def read_deleted(file: Path) -> frozenset[str]:
         return frozenset()
 
 
-async def await_meeting(config: RaftConfig) -> Meeting | None:
+async def await_discovery(config: RaftConfig) -> Discovery | None:
     """Return how to find the group; a file that is not there yet is awaited for some time.
 
     :raises AwaitedFileError: when it does not come.
-    :raises ElectionError: as `meeting_of`.
+    :raises ElectionError: as `discovery_of`.
     """
     end = current_time() + FILE_SECONDS
     while True:
         try:
-            return await to_thread.run_sync(meeting_of, config)
+            return await to_thread.run_sync(discovery_of, config)
         except AwaitedFileError:
             if current_time() >= end:
                 raise
         await sleep(LOOK_SECONDS)
 
 
-def meeting_of(config: RaftConfig) -> Meeting | None:
+def discovery_of(config: RaftConfig) -> Discovery | None:
     """Return how to find the group; None where the configuration lists its members. May block.
 
     :raises AwaitedFileError: when the file is not there yet.
     :raises ElectionError: when it cannot be read.
     """
     if config.join is not None:
-        return Meeting(at=(config.join,), is_first=config.first, address=config.address, ca_key=config.ca_key)
+        return Discovery(at=(config.join,), is_first=config.first, address=config.address, ca_key=config.ca_key)
     if config.group_file is None:
         return None
     try:
         data: Any = json.loads(config.group_file.read_text())  # of another program
         found = parse(_GroupFile, data)
-        return Meeting(
+        return Discovery(
             at=tuple(ip_address(text) for text in found.join),
             is_first=found.first,
             address=ip_address(found.address),

@@ -1,0 +1,73 @@
+"""All groups that are in the store: the candidates for each, and this node's next step."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+
+from kubevip_election_etcd._client.values import Change, Deleted, KeyValue, Written
+from kubevip_election_etcd._election.keys import Keys
+from kubevip_election_etcd._election.line import Candidate
+from kubevip_election_etcd._election.participant import Participant
+
+
+class GroupTable:
+    """Keeps one participant a group. `lease` is this node's, 0 while it has none.
+
+    `move_keys` are the keys that ask for a group to be moved, by group.
+    """
+
+    def __init__(self, node: str, keys: Keys) -> None:
+        self.lease, self.keys = 0, keys
+        self.move_keys: dict[str, KeyValue] = {}
+        self._node = node
+        self._participants: dict[str, Participant] = {}
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(tuple(self._participants))
+
+    def __getitem__(self, group: str) -> Participant:
+        """Return the participant of a group, whether anybody stands for it or not."""
+        if (found := self._participants.get(group)) is None:
+            found = self._participants[group] = Participant(self._node)
+            found.key = self.keys.candidate(group, self.lease)
+        return found
+
+    def set_lease(self, lease: int) -> None:
+        """Stand with keys of another lease from now on."""
+        self.lease = lease
+        for group, participant in self._participants.items():
+            participant.key = self.keys.candidate(group, lease)
+
+    def list(self, found: Iterable[KeyValue]) -> None:
+        """Record all keys there are."""
+        for participant in self._participants.values():
+            participant.line.clear()
+            participant.move_to = ""
+        self.move_keys.clear()
+        for key in found:
+            self.change(Written(key=key))
+
+    def change(self, change: Change) -> str | None:
+        """Record a key that was written or deleted; return the group that it is about, if any."""
+        name = change.key if isinstance(change, Deleted) else change.key.key
+        if (place := self.keys.place(name)) is None:
+            return None
+        participant = self[place.group]
+        match change:
+            case Written(key=found) if place.is_move:
+                participant.move_to = found.value.decode(errors="replace")
+                self.move_keys[place.group] = found
+            case Written(key=found):
+                participant.line.put(Candidate.of(found))
+            case Deleted() if place.is_move:
+                participant.move_to = ""
+                self.move_keys.pop(place.group, None)
+            case Deleted():
+                participant.line.remove(name)
+        return place.group
+
+    def forget(self, group: str) -> None:
+        """Let go of a group for which nobody stands, neither here nor elsewhere."""
+        participant = self._participants.get(group)
+        if participant is not None and participant.is_idle and not participant.line and not participant.move_to:
+            del self._participants[group]
