@@ -1,4 +1,4 @@
-"""Describes what a proxy would do, for `kubevip check` and `kubevip plan`."""
+"""Describes a proxy's load balancers, for `kubevip check` and `kubevip plan`."""
 
 from __future__ import annotations
 

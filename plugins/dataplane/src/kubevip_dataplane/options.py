@@ -61,7 +61,7 @@ class BackendLimit:
             raise ValueError("; ".join(problems))
 
     def wire(self, workers: int) -> Message:
-        """Return what each of `workers` processes is told."""
+        """Return the share of each of `workers` processes, as they read it."""
         return {
             "connections": -(-self.connections // workers),
             "waiting": -(-self.waiting // workers),

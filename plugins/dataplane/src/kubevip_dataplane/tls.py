@@ -91,11 +91,11 @@ class TlsSocket:
             return size
 
     def has_waiting(self) -> bool:
-        """Whether something was received that is still to be read: to ask costs a tenth of a read in vain."""
+        """Whether received bytes are still to be read: to ask costs a tenth of a read in vain."""
         return self._tls.pending() > 0 or ioctl(self.fileno(), FIONREAD, _NONE) != _NONE
 
     def send(self, data: bytes | memoryview) -> int:
-        """Send what goes of `data`; return how much that was."""
+        """Send as much of `data` as the socket takes; return how much that was."""
         sent = 0
         try:
             sent = self._tls.write(data)
@@ -147,7 +147,7 @@ class Handshake:
         self._sock, self._whose = sock, whose
 
     def on_events(self, events: int) -> None:
-        """Go on."""
+        """Go on with the handshake."""
         try:
             self._sock.shake()
         except BlockingIOError:
@@ -170,7 +170,7 @@ def start_handshake(
     *,
     is_watched: bool = True,
 ) -> TlsSocket:
-    """Encrypt `sock`, and return what takes its place; `whose` gets its events once the handshake is done.
+    """Encrypt `sock`, and return the socket that takes its place; `whose` gets its events once the handshake is done.
 
     :param name: of the server, on the client's side.
     :param is_watched: whether the loop watches the socket already.

@@ -116,7 +116,7 @@ def settle(parent: int) -> None:
 
 
 def _die_with(parent: int) -> None:
-    """Have the kernel kill this process when its parent ends, should the connection not say so."""
+    """Ask the kernel to kill this process when its parent ends, should the connection not say so."""
     with contextlib.suppress(ImportError, OSError, AttributeError):
         import ctypes
 

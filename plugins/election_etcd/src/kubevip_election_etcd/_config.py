@@ -32,7 +32,10 @@ def _check_prefix(_: object, __: object, value: str) -> None:
 
 @frozen(kw_only=True)
 class EtcdConfig:
-    """An etcd that decides who holds what. Nodes that name the same cluster and prefix elect one of themselves."""
+    """An etcd that elects the holder of each group.
+
+    Nodes that name the same cluster and prefix elect one of themselves.
+    """
 
     endpoints: tuple[str, ...] | str = field(validator=_check_endpoints)
     """URLs of the members of the cluster, https://192.168.0.81:2379; one may stand without a list. The first that works

@@ -1,4 +1,4 @@
-"""Describes what the election would do here, for `kubevip check` and `kubevip plan`."""
+"""Describes the election on this machine, for `kubevip check` and `kubevip plan`."""
 
 from __future__ import annotations
 

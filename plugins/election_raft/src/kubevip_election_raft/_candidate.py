@@ -29,7 +29,7 @@ _PHRASES = {
 
 @define(kw_only=True, eq=False)
 class Candidate:
-    """A candidacy, and what it was told last.
+    """A candidacy, and the last report to it.
 
     `own` is the name of this member. The terms of the candidacy lie above `term`, the last one that the group had
     before, in this process. They are the indices of the decisions in the log, but for a group that is held anew under
@@ -47,7 +47,7 @@ class Candidate:
 
     @property
     def is_leading(self) -> bool:
-        """Whether it was told that it leads, by a lease that may still run."""
+        """Whether the last report said that this node leads, by a lease that may still run."""
         return self._tenure != 0
 
     def report_leadership(
@@ -59,7 +59,7 @@ class Candidate:
         *,
         is_in_touch: bool,
     ) -> None:
-        """Report what is so for the group: each change of the holder, and each renewal that `lease` does not say.
+        """Report the state of the group: each change of the holder, and each renewal that `lease` does not say.
 
         :param holding: this node's holding of the group, if that has not run out.
         :param offset: by how much the event loop's time is ahead of the node's.
@@ -98,12 +98,12 @@ class Candidate:
             self.candidacy.report(leading(valid_until=end))
 
     def renew_term(self) -> None:
-        """Have the next report begin a new term, if the last one named a lease: that is over."""
+        """Let the next report begin a new term, if the last one named a lease: that is over."""
         if self.candidacy.shares_lease:
             self._tenure = 0
 
     def offer(self) -> Offer:
-        """Return what this member would do for the group; the same object as long as it is the same."""
+        """Return this member's offer for the group; the same object as long as it is the same."""
         placement, fitness = self.candidacy.placement, min(max(self.candidacy.fitness.value, 0), 100)
         if self._offer is None or self._offer.fitness != fitness:
             self._offer = Offer(
@@ -125,7 +125,7 @@ class Candidate:
 
 @lru_cache(maxsize=1)  # groups that rise together have the same
 def _cause_of(takeover: Takeover, offset: float) -> Cause:
-    """Return the same in the time of the event loop, which is `offset` ahead of the node's clock."""
+    """Return the cause of a takeover in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if takeover.silent_since is None else takeover.silent_since + offset
     kind = next((kind for kind, phrases in _PHRASES.items() if takeover.why.endswith(phrases)), "other")
     return Cause(why=takeover.why, kind=kind, silent_since=silent_since, stood_at=takeover.stood_at + offset)

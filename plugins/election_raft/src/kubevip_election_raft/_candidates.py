@@ -22,7 +22,7 @@ NEWS_AT_ONCE, PAUSE_SECONDS, TAKEOVER_SECONDS = 50, 0.01, 0.2
 
 
 class Candidates:
-    """Tells the candidacies of the member `own` what becomes of their groups, and renews the lease that they share.
+    """Reports to the candidacies of the member `own` who holds their groups, and renews the lease that they share.
 
     :param last_terms: by group, the last terms of this process; kept up to date.
     :param claim: called with each group before its candidacy is told that it leads.
@@ -38,7 +38,7 @@ class Candidates:
         self._is_in_touch = False
 
     async def run(self) -> None:
-        """Tell those that had to wait, until cancelled."""
+        """Send the reports that had to wait, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self._backlog.tell_rising)
             tg.start_soon(self._backlog.tell_others)
@@ -64,26 +64,26 @@ class Candidates:
                 self._last_terms[group] = candidate.term
 
     def report_renewal(self, state: SoftState) -> None:
-        """Take a state in which only the end of the lease has changed."""
+        """Pass on a state in which only the end of the lease has changed."""
         self._state = state
         self._renew(state)
         if self._renewed_by_report:
             self._notify_candidates(self._renewed_by_report.values(), state)
 
     def report_change(self, state: SoftState) -> None:
-        """Take a state in which anything may have changed."""
+        """Pass on a state in which any group may have changed."""
         before, self._state = self._state, state
         self._renew(state)
         self._notify_candidates(self._affected(before, state), state)
 
     def set_contact(self, *, is_there: bool) -> None:
-        """Tell all whether this member is in touch with its group, and so knows who holds theirs."""
+        """Report to all candidacies whether this member is in touch with its group, and so knows their holders."""
         self._is_in_touch = is_there
         if self._state is not None:
             self._notify_candidates(tuple(self.by_group.values()), self._state)
 
     def _affected(self, before: SoftState | None, state: SoftState) -> Sequence[Candidate]:
-        """Return the candidacies for which something is different now, but for the end of their leases."""
+        """Return the candidacies whose groups have changed, but for the end of their leases."""
         if before is None:
             return tuple(self.by_group.values())
         pairs = (
@@ -132,7 +132,7 @@ class Candidates:
 
 
 class Backlog:
-    """Tells many candidacies of a decision, some at a time: a thousand at once would take longer than a lease.
+    """Reports a decision to many candidacies, some at a time: a thousand at once would take longer than a lease.
 
     It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
 
@@ -146,7 +146,7 @@ class Backlog:
         self._has_rising, self._has_others = Event(), Event()
 
     def notify_candidates(self, candidates: Collection[Candidate], held: Container[str]) -> None:
-        """Tell these candidacies, now or soon; first those whose groups are `held` here."""
+        """Report to these candidacies, now or soon; first those whose groups are `held` here."""
         if len(candidates) <= NEWS_AT_ONCE:
             self._tell(candidates)
             return
@@ -158,7 +158,7 @@ class Backlog:
         self._has_others.set()
 
     async def tell_rising(self) -> None:
-        """Tell those that lead now, until cancelled."""
+        """Report to the candidacies that lead now, until cancelled."""
         while True:
             await self._has_rising.wait()
             self._has_rising = Event()
@@ -169,7 +169,7 @@ class Backlog:
                 await sleep(min(max(seconds, SHORTEST_PAUSE_SECONDS), LONGEST_PAUSE_SECONDS))
 
     async def tell_others(self) -> None:
-        """Tell the rest while no candidacy waits to lead, until cancelled."""
+        """Report to the other candidacies while none waits to lead, until cancelled."""
         while True:
             await self._has_others.wait()
             self._has_others = Event()

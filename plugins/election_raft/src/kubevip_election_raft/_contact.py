@@ -19,7 +19,7 @@ class Contact:
     def __init__(
         self, state: Latest[SoftState | None], promise_seconds: Callable[[], float], changed: Callable[[], None]
     ) -> None:
-        """Prepare.
+        """Begin out of touch.
 
         :param promise_seconds: for how long members promise.
         :param changed: called whenever `is_there` has changed.

@@ -81,7 +81,7 @@ class RaftElection:
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: PreviousMember | None = None,
     ) -> None:
-        """Prepare.
+        """Put the parts together; the node comes with `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
         :param is_witness: vote only: nothing is held here, whatever stands. The agreed role overrides this.
@@ -149,7 +149,7 @@ class RaftElection:
             self._offers_changed.set()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
-        """Have what is held here promised for so long; see `kubevip.abc.SupportsHandover`."""
+        """Get promises of so many seconds for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
         if self._driver is None:
             raise ElectionError("the election is not open yet")
         refuse_if_needed(self._driver.node, self._silent())
@@ -179,7 +179,7 @@ class RaftElection:
             raise
 
     async def relieve(self) -> None:
-        """Have everything that is held here placed elsewhere; return when nothing is held here any more.
+        """Ask the leader to place all groups of this member elsewhere; return when nothing is held here any more.
 
         Returns early when nobody can take it, else within 1.1 s (3 s with 3,000 groups). From now on this member stands
         for nothing that others can take. The only voter also passes its vote to a guest, within `VOTE_SECONDS` more.
@@ -242,7 +242,7 @@ class RaftElection:
         await self._leader_requests.move(group, to)
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows of the members."""
+        """Return the election's fields for `kubevip status`."""
         return {**self._describe(), "renewals": self._renewals.status()}
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
@@ -285,7 +285,7 @@ class RaftElection:
     # Reports from the node
 
     def changed(self, state: SoftState) -> None:
-        """Take what the node is now, after everything that happened to it."""
+        """Pass on the node's new state to candidacies and releases."""
         before = self._state.value
         if before is not None and state.until > before.until and self._driver is not None:
             asked_at = self._driver.node.leases.holder.find_request_time(state.until)
@@ -305,7 +305,7 @@ class RaftElection:
         self._releases.withdraw(state.leaving)
 
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
-        """Take what a peer said in one breath."""
+        """Handle a batch of messages from a peer."""
         assert self._driver is not None  # the transport runs within `run`
         for message in messages:
             if isinstance(message, Answer):
@@ -313,12 +313,12 @@ class RaftElection:
         self._driver.receive_messages(sender, messages)
 
     def met(self, sender: Process, introduction: Introduction, source: str) -> None:
-        """Take how a member, or somebody who wants to be one, introduced itself."""
+        """Pass the introduction of a member, or of a machine that wants to be one, to the node."""
         assert self._driver is not None  # as above
         self._driver.do(lambda node, now: node.meet(sender, introduction, now, source))
 
     def lost(self, peer: str) -> None:
-        """Take the hint that a connection from or to a peer ended."""
+        """Pass the node the hint that a connection from or to a peer ended."""
         assert self._driver is not None  # as above
         self._driver.do(lambda node, now: node.disconnected(peer, now))
 
@@ -368,7 +368,7 @@ class RaftElection:
             stop_following()
 
     async def _send_offers(self) -> None:
-        """Tell the node what this member stands for; once for all that changes in the same moment, or soon after."""
+        """Give the node this member's offers; once for all that changes in the same moment, or soon after."""
         known = 0
         while True:
             await self._offers_changed.wait()
@@ -420,7 +420,7 @@ class RaftElection:
 
 
 def _alone(left: Sequence[str]) -> str:
-    """Return what is to be said when only `left` are members."""
+    """Return the warning for a group in which only `left` are members."""
     if len(left) != 2:
         return ""
     return f". {' and '.join(left)} are left, and two cannot fail over: add a third member, or a witness"

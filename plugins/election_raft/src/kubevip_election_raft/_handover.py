@@ -38,7 +38,7 @@ class PreviousMember:
 
     @classmethod
     def read(cls, left: Handover | None) -> PreviousMember | None:
-        """Return what `handing_over` yielded in the version before; None where there was none."""
+        """Return the member that `handing_over` described in the previous version; None where there was none."""
         if left is None:
             return None
         state: Mapping[str, Any] = left.state
@@ -72,14 +72,14 @@ async def handing_over(
     seconds: float,
     ask_for: Callable[[float], float],
 ) -> AsyncGenerator[Callable[[], Handover]]:
-    """Have everything that is held go on for `seconds` without this process, while the body runs.
+    """Keep the held groups for `seconds` without this process, while the body runs.
 
     :param ask_for: notes how long promises are to be for the handover; returns how long they are to be, all in all.
     :raises ElectionError: when the voters do not promise that in time.
     """
 
     def lasts(state: SoftState | None) -> bool:
-        """Return whether nothing is on its way to another member, and nobody else can hold what is held here."""
+        """Return whether no group is on its way to another member, and nobody else can hold the groups of this one."""
         return state is not None and not state.leaving and (not state.holdings or state.until >= clock.now() + seconds)
 
     def describe() -> Handover:
@@ -123,7 +123,7 @@ class PreviousHoldings:
         return self._promise_seconds if self._is_valid else 0.0
 
     def complete(self, offers: Iterable[Offer]) -> tuple[Offer, ...]:
-        """Return what this member stands for, given what there are candidacies for."""
+        """Return the offers of the candidacies, completed by those of the previous version."""
         offers = tuple(offers)
         if not self._is_valid:
             return offers

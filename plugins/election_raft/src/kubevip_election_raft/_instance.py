@@ -156,7 +156,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             return node.records is known[0] and node.guests is known[1]
 
         def follow_members() -> None:
-            """Speak with those that the log names last.
+            """Connect to the members that the log names last.
 
             A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
             """
@@ -189,7 +189,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         wanted, is_listening = Latest(config), False
 
         def listen() -> None:
-            """Open the port once there is somebody to hear: removed members must be told, added ones may come."""
+            """Open the port once there is a peer to hear: removed members must be told, added ones may come."""
             nonlocal is_listening
             if is_listening or not (finds_itself or len(wanted.value.members) > 1 or peers):
                 return

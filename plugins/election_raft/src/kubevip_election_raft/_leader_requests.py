@@ -51,7 +51,7 @@ class LeaderRequests:
     """The requests of one member that wait for an answer. `driver` is set while the node runs."""
 
     def __init__(self, own: str, state: Latest[SoftState | None], *, clock: Clock, rng: Random) -> None:
-        """Prepare.
+        """Begin without requests.
 
         :param state: the node's state, kept up to date.
         :param rng: numbers the requests, so that an answer to an earlier run is taken for nothing.
@@ -62,7 +62,7 @@ class LeaderRequests:
 
     @contextmanager
     def asked(self, on_answer: Callable[[Answer], None]) -> Generator[int]:
-        """Have `on_answer` called with the answer to the question that bears this number, while the body runs."""
+        """Yield a number for a request, and call `on_answer` with its answer while the body runs."""
         number = self._rng.getrandbits(32) or 1
         self._outstanding[number] = on_answer
         try:
@@ -71,7 +71,7 @@ class LeaderRequests:
             self._outstanding.pop(number, None)
 
     def handle_answer(self, answer: Answer) -> None:
-        """Take an answer; one that nobody waits for is dropped."""
+        """Pass an answer to the request that waits for it; one that nobody waits for is dropped."""
         on_answer = self._outstanding.pop(answer.request, None)
         if on_answer is not None:
             on_answer(answer)
@@ -120,7 +120,7 @@ class LeaderRequests:
     # Members
 
     async def change(self, member: MemberRecord, *, is_removal: bool, may_be_so: bool = False) -> None:
-        """Have the leader add or remove a member; return when that is agreed on.
+        """Ask the leader to add or remove a member; return when that is agreed on.
 
         Asks again while that has to wait, when no answer comes, and when what a leader accepted is lost with it.
 
@@ -153,7 +153,7 @@ class LeaderRequests:
         raise ElectionError(refusal)
 
     async def replace(self, name: str) -> None:
-        """Have whoever has the name and the keys of a member taken for it: it is removed, and added anew.
+        """Let a machine with the name and the keys of a member take its place: it is removed, and added anew.
 
         Asked for again, here or elsewhere, it goes on where it was interrupted.
 
@@ -178,7 +178,7 @@ class LeaderRequests:
             ) from None
 
     async def _is_agreed(self, name: str, *, is_removal: bool) -> bool:
-        """Wait until it is agreed on here that somebody is a member, or is none; return whether it was in time."""
+        """Wait until the addition or removal of `name` is committed here; return whether it was in time."""
 
         def is_so(state: SoftState | None) -> bool:
             if state is None or (name == self._own and self._membership in _LEFT_OUT):
@@ -205,7 +205,7 @@ class LeaderRequests:
     # Asking
 
     async def _leader(self) -> str | None:
-        """Return who leads, as soon as somebody does; None when nobody did for a moment."""
+        """Return the leader, as soon as there is one; None when nobody did for a moment."""
         with move_on_after(LEADERLESS_SECONDS):
             state = await self._state.wait_until(lambda state: state is not None and state.leader is not None)
             return state.leader if state is not None else None

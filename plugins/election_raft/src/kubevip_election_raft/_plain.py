@@ -258,7 +258,7 @@ def _write_kind(value: object, *, packs: bool) -> str:
 
 @cache
 def _key_of(cls: type[Any]) -> str:
-    """Return the name of the field that tells the items of a run apart; "" if `cls` has none."""
+    """Return the name of the field in which the items of a run differ; "" if `cls` has none."""
     fields = attrs.fields(cls) if attrs.has(cls) else ()
     return next((field.name for field in fields if "key" in field.metadata), "")
 

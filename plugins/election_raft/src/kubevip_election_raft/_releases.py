@@ -21,7 +21,7 @@ class Releases:
     """The groups that this member gives back, each as soon as nothing of it is up here."""
 
     def __init__(self, wait_until_withdrawn: Callable[[str], Awaitable[None]]) -> None:
-        """Prepare.
+        """Begin without groups.
 
         :param wait_until_withdrawn: returns when nothing of a group is up any more.
         """
@@ -34,7 +34,7 @@ class Releases:
         self._unwanted: tuple[list[str], Event] | None = None  # groups, and when they were released
 
     async def run(self, driver: Driver) -> None:
-        """Give back what `withdraw` named, until cancelled."""
+        """Give back the groups that `withdraw` names, until cancelled."""
         self._driver = driver
         async with create_task_group() as tg:
             tg.start_soon(self._keep_releasing, driver)

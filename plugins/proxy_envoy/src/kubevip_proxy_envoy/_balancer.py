@@ -70,7 +70,7 @@ class Balancer:
         self._update()
 
     def leave(self) -> None:
-        """Stop following them."""
+        """Stop following the backends."""
         self._watch.leave()
 
     # Envoy's configuration
@@ -96,7 +96,7 @@ class Balancer:
         return (self.name, f"{self.name}-http3") if self._options.http3 else (self.name,)
 
     def find_refusal(self, refusals: Mapping[str, str]) -> str:
-        """Return why Envoy did not take what it was told of this load balancer; "" if it did."""
+        """Return why Envoy refused the configuration of this load balancer; "" if it did."""
         if problem := refusals.get(self.name):
             return problem
         problem = refusals.get(self.listeners[-1], "")
@@ -159,7 +159,7 @@ class Balancer:
         return () if self._port is None else (Backend(address="127.0.0.1", port=self._port),)
 
     def hear_envoy(self, port: int | None, down: Collection[str], problem: str) -> None:
-        """Record what Envoy, or its end, says of it; `port`: where it serves, if it does."""
+        """Record Envoy's report on this load balancer, or Envoy's end; `port`: where it serves, if it does."""
         if port is not None and port != self._port:
             self._port = port
             self.is_ready.set()
@@ -172,7 +172,7 @@ class Balancer:
         self._report_health()
 
     def hear_front(self, health: ListenerHealth) -> None:
-        """Record what the workers say: their one backend is Envoy."""
+        """Record the workers' report: their one backend is Envoy."""
         self._front = health
         self._report_health()
 

@@ -70,11 +70,11 @@ class Engine:
         self.changed()
 
     def changed(self) -> None:
-        """Tell Envoy what is wanted now, as soon as possible."""
+        """Give Envoy the new configuration as soon as possible."""
         self._has_changed.set()
 
     async def run(self) -> None:
-        """Keep it running until cancelled; it has ended when this returns."""
+        """Keep Envoy running until cancelled; it has ended when this returns."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             reason, has_served = await self._live()
@@ -87,7 +87,7 @@ class Engine:
             await sleep(pause)
 
     async def _live(self) -> tuple[str, bool]:
-        """Start it and stay with it until it ends; return why it did, and whether it ever answered."""
+        """Start Envoy and stay with it until it ends; return why it did, and whether it ever answered."""
         try:
             process = WorkerProcess(("-P", "-m", "kubevip_proxy_envoy._launch", *self._command, *_ARGUMENTS))
         except OSError as error:
@@ -112,13 +112,13 @@ class Engine:
         return show_status(status), self._has_answered
 
     async def _watch(self, pid: int) -> None:
-        """Tell it what is wanted, and hear how it does."""
+        """Keep Envoy's configuration up to date, and read its state."""
         while True:
             self._has_changed = Event()
             balancers = tuple(self._balancers.values())
             try:
                 ports, down, refusals = await to_thread.run_sync(
-                    self._tell_and_ask, balancers, abandon_on_cancel=True, limiter=self._limiter
+                    self._update_and_read, balancers, abandon_on_cancel=True, limiter=self._limiter
                 )
             except OSError as error:
                 logger.debug("envoy does not answer reason=%r", str(error))
@@ -148,10 +148,10 @@ class Engine:
                     error.strerror,
                 )
 
-    def _tell_and_ask(
+    def _update_and_read(
         self, balancers: Collection[Balancer]
     ) -> tuple[Mapping[str, int], Mapping[str, Sequence[str]], Mapping[str, str]]:
-        """Return the ports of load balancers, the backends that are down, and what was refused; blocks for a moment."""
+        """Return the ports of load balancers, the backends that are down, and the refusals; blocks for a moment."""
         self._files.write_all(balancers)
         down = self._admin.down()  # of those whose backends were asked for the first time; before that, all are down
         listening = self._admin.ports()

@@ -1,4 +1,4 @@
-"""The files that Envoy watches, and those of users whose content is in them. All of it blocks: for a thread."""
+"""The files that Envoy watches, and the users' files whose content is in them. All of it blocks: for a thread."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def own_folder(state_dir: Path) -> Generator[Path]:
 
 
 class Files:
-    """Writes the files in `folder`, each in one piece, when something about them has changed."""
+    """Writes the files in `folder`, each in one piece, when their content has changed."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder

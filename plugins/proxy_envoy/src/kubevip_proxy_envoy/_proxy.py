@@ -50,14 +50,14 @@ class EnvoyProxy:
                 yield _Standby(balancer, standby)
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows."""
+        """Return the proxy's fields for `kubevip status`."""
         return {**self._pool.status(), "envoy": self._engine.pid}
 
     @asynccontextmanager
     async def _balanced(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AsyncGenerator[tuple[Balancer, Listener, Message]]:
-        """Have Envoy balance for `listener`; yield that, the listener before Envoy, and the options of that one."""
+        """Let Envoy balance for `listener`; yield that, the listener before Envoy, and the options of that one."""
         options = listener.options if listener.options is not None else EnvoyOptions()
         if not isinstance(options, EnvoyOptions):
             raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
@@ -102,7 +102,7 @@ class _Standby(_Serving):
         self._standby.listen(tenure)
 
     def relay(self) -> None:
-        """Have the workers serve it."""
+        """Pass the listener to the workers."""
         self._standby.relay()
 
     async def close(self) -> None:
@@ -111,7 +111,7 @@ class _Standby(_Serving):
 
 
 def _wire_options(options: EnvoyOptions, workers: int) -> Message:
-    """Return what each of `workers` processes is told; see `kubevip_dataplane.tcp.TcpSettings`."""
+    """Return the options for each of `workers` processes; see `kubevip_dataplane.tcp.TcpSettings`."""
     return {
         "connectSeconds": 1.0,
         "tries": 1,

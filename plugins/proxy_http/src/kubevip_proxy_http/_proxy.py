@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def wire_options(options: HttpOptions, workers: int) -> Message:
-    """Return what each of `workers` processes is told; they share the connections evenly."""
+    """Return the options for each of `workers` processes; they share the connections evenly."""
     return {
         "connectSeconds": options.connect_timeout,
         "tries": options.tries,

@@ -25,7 +25,7 @@ class HttpRelay:
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
     ) -> HttpListener:
-        """Relay what comes in on `listening`."""
+        """Relay the connections that come in on `listening`."""
         return HttpListener(self._shop, listening, targets, HttpSettings(options), notices)
 
 

@@ -103,7 +103,7 @@ class TcpOptions:
 
 
 def wire_options(options: TcpOptions, workers: int) -> Message:
-    """Return what each of `workers` processes is told; they share the connections evenly."""
+    """Return the options for each of `workers` processes; they share the connections evenly."""
     return {
         "connectSeconds": options.connect_timeout,
         "tries": options.tries,

@@ -28,7 +28,7 @@ STEPS = 50
 
 
 class Target:
-    """One backend, with what was last seen of it. Compared by identity; `key` tells which backend it is."""
+    """One backend, with its last known health. Compared by identity; `key` tells which backend it is."""
 
     __slots__ = (
         "accepted",
@@ -84,7 +84,7 @@ class Target:
 
     @classmethod
     def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
-        """Make one of what a message holds."""
+        """Make a target from its form in a message."""
         target = cls(
             str(wire["key"]),
             str(wire["host"]),
@@ -242,7 +242,7 @@ class Backends:
         return target
 
     def _usable(self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None) -> list[int]:
-        """Return those that are up; else backups; else those that refused."""
+        """Return the backends that are up; else backups; else those that refused."""
         open_ = self._open(self._all, tried, among)
         usable = [index for index in open_ if self._is_usable(self._targets[index], now)]
         if not usable:
@@ -253,7 +253,7 @@ class Backends:
     def _open(
         self, indexes: Iterable[int], tried: Collection[Target], among: Callable[[str], bool] | None
     ) -> list[int]:
-        """Return those that were not tried and may be chosen."""
+        """Return the backends that were not tried and may be chosen."""
         left = [index for index in indexes if self._targets[index] not in tried]
         return left if among is None else [index for index in left if among(self._targets[index].key)]
 
@@ -276,7 +276,7 @@ class Backends:
             self._growing[index], self._grow_at = None, 0.0
 
     def _grow(self, now: float) -> None:
-        """Give those that came up lately the share that is due by now."""
+        """Give the backends that came up lately the share that is due by now."""
         self._grow_at = now + self._slow_seconds / STEPS
         for index, since in tuple(self._growing.items()):
             if since is None:
@@ -307,7 +307,7 @@ class Backends:
         target.down_until = now + RETRY_SECONDS
 
     def spared(self, target: Target) -> None:
-        """Note that a connection to `target` was given up before anybody knew how it would go."""
+        """Note that a connection to `target` was given up before its outcome was known."""
         target.is_asked = False
 
     def _count(self, target: Target, step: int) -> None:

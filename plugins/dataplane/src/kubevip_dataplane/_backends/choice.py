@@ -51,7 +51,7 @@ class Rendezvous:
         self._weights = tuple(weights)
 
     def choose(self, candidates: Iterable[int], client: str) -> int | None:
-        """Return the one of `client` among `candidates`; None when there are none."""
+        """Return the candidate that belongs to `client`; None when there are none."""
         start = blake2b(client.encode() + b" ", digest_size=8)
         best, most = None, -math.inf
         for index in candidates:

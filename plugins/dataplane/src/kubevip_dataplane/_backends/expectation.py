@@ -19,11 +19,11 @@ class Expectation(NamedTuple):
 
     @property
     def needs_answer(self) -> bool:
-        """Whether the backend has to send anything."""
+        """Whether the backend has to send an answer."""
         return self.is_http or bool(self.text)
 
     def judge(self, answer: bytes, *, is_complete: bool) -> str | None:
-        """Return "" for a good answer, else what is wrong with it; None when that depends on bytes still to come."""
+        """Return "" for a good answer, else its fault; None when that depends on bytes still to come."""
         if not answer:
             return "it ended the connection without an answer" if is_complete else None
         if self.is_http:

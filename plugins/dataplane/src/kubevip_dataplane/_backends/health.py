@@ -1,4 +1,4 @@
-"""How a listener does, as the core and the log are told: whenever it changes."""
+"""Reports a listener's health to the core and to the log: whenever it changes."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NO_REQUESTS = RequestCounts()
 
 
 def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequence[int]]]) -> dict[str, Traffic]:
-    """Return the sums of what each worker has counted, by `str(backend)`."""
+    """Return the sums of the workers' counts, by `str(backend)`."""
     sums = dict.fromkeys(map(str, backends), _UNUSED)
     for key in {key for report in reports for key in report}:
         connections, accepted, transferred = map(sum, zip(*(it[key] for it in reports if key in it), strict=True))
@@ -42,7 +42,7 @@ def add_traffic(backends: Sequence[Backend], reports: Sequence[Mapping[str, Sequ
 
 
 def read_requests(by_class: Sequence[int], by_latency: Sequence[int], sum_seconds: float) -> RequestCounts:
-    """Return the value for what `Tally.wire` returns."""
+    """Return the counts that `Tally.wire` has encoded."""
     return RequestCounts(by_class=tuple(by_class), by_latency=tuple(by_latency), sum_seconds=sum_seconds)
 
 
@@ -57,7 +57,7 @@ def add_requests(counts: Iterable[RequestCounts]) -> RequestCounts:
 
 
 class HealthTeller:
-    """Tells how the listener `name` does, and remembers since when each backend has been down.
+    """Reports the health of the listener `name`, and remembers since when each backend has been down.
 
     :param needs_backends: False for a listener that answers by itself, so that having no backend is no problem.
     """

@@ -75,7 +75,7 @@ async def reserve_port(listener: Listener, count: int = 1) -> tuple[socket.socke
 
 
 async def listen(listener: Listener, sockets: Sequence[socket.socket]) -> None:
-    """Have `sockets` listen.
+    """Let `sockets` listen.
 
     :raises ProxyError: naming the place and what to do; also when the tenure of a bound listener is over.
     """
@@ -86,7 +86,7 @@ async def listen(listener: Listener, sockets: Sequence[socket.socket]) -> None:
 
 
 def listen_now(listener: Listener, sockets: Sequence[socket.socket]) -> None:
-    """Have `sockets` listen.
+    """Let `sockets` listen.
 
     :raises ProxyError: when the tenure of a bound listener is over.
     :raises OSError: when the machine refuses.

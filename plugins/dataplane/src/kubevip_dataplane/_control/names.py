@@ -58,7 +58,7 @@ class Resolved(NamedTuple):
 
 
 class Names:
-    """The addresses of names, kept fresh while anybody follows them. When a lookup fails, the last answer stays."""
+    """The addresses of names, kept fresh while a listener follows them. When a lookup fails, the last answer stays."""
 
     def __init__(self) -> None:
         self._followers: dict[object, tuple[frozenset[str], Callable[[], None]]] = {}
@@ -82,7 +82,10 @@ class Names:
         self._followers.pop(owner, None)
 
     def resolve(self, backends: Sequence[Backend]) -> Resolved:
-        """Return `backends` with what is known of their names. Where several have one address, the heaviest counts."""
+        """Return `backends` with the known addresses of their names.
+
+        Where several have one address, the heaviest counts.
+        """
         if all(is_literal(backend.address) for backend in backends):
             return Resolved(tuple(backends), {}, {})
         found: dict[str, Backend] = {}

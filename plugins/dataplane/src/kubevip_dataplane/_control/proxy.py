@@ -48,7 +48,7 @@ class WorkerProxy(Generic[OptionsT]):
         yield self._pool.hand_over
 
     def status(self) -> Mapping[str, object]:
-        """Return what `kubevip status` shows."""
+        """Return the proxy's fields for `kubevip status`."""
         return self._pool.status()
 
     def _options_of(self, listener: Listener) -> Message:

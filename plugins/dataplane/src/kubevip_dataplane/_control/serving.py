@@ -92,7 +92,7 @@ class ServedListener:
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
-        """Return what opens this listener in worker `index`; None while it is leaving."""
+        """Return the message and the socket that open this listener in worker `index`; None while it is leaving."""
         if self._is_leaving:
             return None
         self._open_in.add(index)
@@ -105,7 +105,7 @@ class ServedListener:
         return message, self._sockets[index]
 
     def handle_message(self, index: int, message: Message) -> None:
-        """Deal with what worker `index` says."""
+        """Handle a message from worker `index`."""
         match message["do"]:
             case "closed":
                 self._closed_in(index)
@@ -141,7 +141,7 @@ class ServedListener:
         self._report()
 
     def describe(self) -> Message | None:
-        """Return what the next version of kubevip needs to go on with this listener."""
+        """Return the state that the next version of kubevip needs to go on with this listener."""
         address = self._listener.address
         return {
             "id": self.name,
@@ -169,7 +169,7 @@ class ServedListener:
     # Health
 
     def _report(self) -> None:
-        """Tell the core how things are, if that changed."""
+        """Report the listener's health to the core, if it has changed."""
         if self._is_leaving:
             return
         down = {key: reason for report in self._reports.values() for key, reason in report.down.items()}
@@ -191,7 +191,7 @@ class ServedListener:
             self._pool.troubles.follow(self._title, health.problem)
 
     def _requests(self) -> dict[str, RequestCounts]:
-        """Return the sums of what the workers have counted, by backend."""
+        """Return the sums of the workers' request counts, by backend."""
         counted = [report.requests for report in self._reports.values()]
         if len(counted) == 1:
             return dict(counted[0])
@@ -201,7 +201,7 @@ class ServedListener:
     # Coming and going
 
     def enter(self) -> None:
-        """Have the workers serve it."""
+        """Pass the listener to the workers."""
         if self._listener.is_bound and self._pool.has_many_listeners:
             self._log_level = logging.DEBUG
         self._resolved = self._pool.names.resolve(self._written)
@@ -267,7 +267,7 @@ class ServedListener:
 
 
 def wire_backends(resolved: Resolved, ill: Mapping[str, str]) -> list[Message]:
-    """Return what a worker is told of the backends whose addresses are known; `ill`: why some fail their checks."""
+    """Encode, for a worker, the backends whose addresses are known; `ill`: why some fail their checks."""
     return [
         {
             "key": key,
@@ -287,7 +287,7 @@ def wire_backends(resolved: Resolved, ill: Mapping[str, str]) -> list[Message]:
 
 
 def wire_check(check: BackendCheck) -> Message:
-    """Return what a worker is told of `check`."""
+    """Encode `check` for a worker."""
     return {
         "type": check.type,
         "port": check.port,

@@ -76,7 +76,7 @@ class StandbyListener:
         self._served.set_drain(self._drain_seconds)
 
     def relay(self) -> None:
-        """Have the workers serve it."""
+        """Pass the listener to the workers."""
         if self._served is not None:
             self._served.enter()
 

@@ -1,4 +1,4 @@
-"""Tells people, in the log, which listeners make their clients wait or turn them away, and when that is over.
+"""Logs which listeners make their clients wait or turn them away, and when that is over.
 
 A listener at its limit takes a client for each one that leaves, so it has a trouble every other moment: it is over when
 it has been away for a while. Listeners that have the same trouble at the same time share one line.
@@ -43,13 +43,13 @@ class _Trouble:
 
 
 class Troubles:
-    """The troubles of listeners, by what these are called in the log. Decides what to say; does not read the clock."""
+    """The troubles of listeners, by their names in the log. Decides what to say; does not read the clock."""
 
     def __init__(self) -> None:
         self._known: dict[str, _Trouble] = {}
 
     def follow(self, listener: str, problem: str, now: float) -> bool:
-        """Record what ails `listener`, "": nothing; return whether there is something to tell later."""
+        """Record the problem of `listener`, "": nothing; return whether there is something to tell later."""
         known = self._known.get(listener)
         if not problem:
             if known is None or known.away_since is not None:
@@ -66,7 +66,7 @@ class Troubles:
         self._known.pop(listener, None)
 
     def due(self, now: float) -> Iterator[tuple[int, str]]:
-        """Yield level and text of what is to be told now."""
+        """Yield level and text of the log lines that are due."""
         begun: defaultdict[str, list[str]] = defaultdict(list)
         over: defaultdict[int, list[str]] = defaultdict(list)
         for listener, trouble in tuple(self._known.items()):
@@ -84,7 +84,7 @@ class Troubles:
             yield logging.INFO, f"{_named(listeners)}: clients are served again, after {seconds} s"
 
     def next_at(self) -> float | None:
-        """Return when there is something to tell next, None if there is nothing."""
+        """Return when the next log line is due, None if there is none."""
         return min((at for it in self._known.values() if (at := it.due_at) is not None), default=None)
 
 
@@ -102,7 +102,7 @@ class TroubleLog:
     _changed: Event = field(factory=Event, init=False)
 
     def follow(self, listener: str, problem: str) -> None:
-        """Record what ails `listener`, "": nothing."""
+        """Record the problem of `listener`, "": nothing."""
         if self._troubles.follow(listener, problem, current_time()):
             self._changed.set()
 

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class BackendWatch:
-    """Looks up the names of `backends`, and has a worker ask them what `check` says, between `enter` and `leave`.
+    """Looks up the names of `backends`, and lets a worker run `check` on them, between `enter` and `leave`.
 
     :param check: None: nobody is asked, and only those whose names are unknown are down.
     :param changed: called when `down` or `backends` return something else.
@@ -38,13 +38,13 @@ class BackendWatch:
     # Calls from its owner
 
     def enter(self) -> None:
-        """Begin."""
+        """Begin the lookups and the checks."""
         self._pool.names.follow(self, self._written, self._on_names_changed)
         if self._check is not None:
             self._pool.admit(self)
 
     def leave(self) -> None:
-        """End; nothing is said any more."""
+        """End the lookups and the checks; nothing is said any more."""
         self._changed = _ignore
         self._pool.names.forget(self)
         self._pool.forget(self)
@@ -73,21 +73,21 @@ class BackendWatch:
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message] | None:
-        """Return what has worker 0 ask."""
+        """Return the message that starts the checks in worker 0."""
         if index or self._check is None:
             return None
         backends, check = wire_backends(self._resolved, self._ill), wire_check(self._check)
         return ({"do": "watch", "id": self.name, "backends": backends, "check": check},)
 
     def handle_message(self, index: int, message: Message) -> None:
-        """Deal with what the worker says."""
+        """Handle a message from the worker."""
         if message["do"] == "checked":
             self._ill = {str(key): str(reason) for key, reason in message["down"].items()}
             self.problem = str(message["problem"])
             self._changed()
 
     def lost(self, index: int, reason: str) -> None:
-        """Go on with what is known: another worker is about to ask."""
+        """Keep the last results: another worker is about to ask."""
 
     def describe(self) -> Message | None:
         """Return nothing: the next version checks the backends anew."""
@@ -105,4 +105,4 @@ class BackendWatch:
 
 
 def _ignore() -> None:
-    """Nobody is to be told any more."""
+    """Ignore a change: the watch has ended."""

@@ -118,7 +118,7 @@ class Connection:
         return True
 
     def on_connecting(self, end: End, events: int) -> None:
-        """Deal with events of either end before a backend has accepted."""
+        """Handle events of either end before a backend has accepted."""
         if end is self._client:
             if events & _FAILED:
                 self.reset()  # it gave up waiting; a FIN alone is no reason, its request may be complete
@@ -147,7 +147,7 @@ class Connection:
         self._listener.find_backend(self)
 
     def _abandon(self) -> Target:
-        """Close the attempt that is under way and return whom it was for."""
+        """Close the attempt that is under way, and return its backend."""
         assert self._server is not None
         assert self.target is not None
         self._listener.connecting.pop(self, None)
@@ -176,7 +176,7 @@ class Connection:
             client.send_first(first)
 
     def _header(self, version: Literal["v1", "v2"]) -> bytes:
-        """Return what tells the backend of the client."""
+        """Return the PROXY header that names the client to the backend."""
         if self.origin is not None and (header := self.origin.pass_on(version)):
             return header
         sock = cast("Socket", self._client.sock)
@@ -188,7 +188,7 @@ class Connection:
         return encode_header(version, (self._host, port), target)
 
     def check_time(self, now: float) -> None:
-        """Reset it if nothing has moved for too long; notice from now on when either side vanishes."""
+        """Reset the connection if no byte has moved for too long; notice from now on when either side vanishes."""
         if not self.is_up or self._server is None:
             return
         if self.active_at <= now - self._listener.options.idle_seconds:
@@ -202,11 +202,11 @@ class Connection:
         """Go on: a connection has no end that this proxy could see coming."""
 
     def close(self) -> None:
-        """End it: both directions have come to their end."""
+        """Close the connection: both directions have come to their end."""
         self._end(End.close)
 
     def reset(self) -> None:
-        """End it with a RST to both sides: undelivered bytes are lost, and they are told so."""
+        """End the connection with a RST to both sides: undelivered bytes are lost, and they are told so."""
         self._end(End.reset)
 
     def hang_up(self) -> None:

@@ -30,7 +30,7 @@ class TcpSettings(Settings):
 
 
 class TcpListener(BalancedListener[TcpSettings]):
-    """Relays what comes in on one listening socket."""
+    """Relays the connections that come in on one listening socket."""
 
     has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
 
@@ -55,5 +55,5 @@ class TcpRelay:
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
     ) -> TcpListener:
-        """Relay what comes in on `listening`."""
+        """Relay the connections that come in on `listening`."""
         return TcpListener(self._shop, listening, targets, TcpSettings(options), notices)

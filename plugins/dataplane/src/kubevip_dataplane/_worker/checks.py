@@ -44,7 +44,7 @@ class Verdict:
         """Why it is down; "": it is up."""
 
     def record_answer(self, reason: str) -> bool:
-        """Record an answer, "" for a good one, else what is wrong; return whether `reason` changed."""
+        """Record an answer, "" for a good one, else its fault; return whether `reason` changed."""
         if bool(reason) == bool(self.reason) and self._is_known:
             self._against = 0
             changed = reason != self.reason
@@ -68,7 +68,7 @@ class CheckSettings(ProbeSettings):
 
 
 class Pace:
-    """Calls what is to be called in its order, at a bounded rate; at once while that is kept."""
+    """Calls functions in their order, at a bounded rate; at once while that is kept."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -93,7 +93,7 @@ class Pace:
 
 
 class Checker:
-    """Asks `targets` until it is stopped, and calls `changed` whenever `down` returns something else.
+    """Checks `targets` until it is stopped, and calls `changed` whenever the result of `down` changes.
 
     :param pace: that of all who ask here.
     :param wire: the settings of the check, as `kubevip_dataplane.pool` sends them.
@@ -163,7 +163,7 @@ class _CheckedBackend:
         self._is_stopped = False
 
     def await_turn(self) -> None:
-        """Ask when it is its turn, and again after the interval."""
+        """Check the backend when its turn comes, and again after the interval."""
         if not self._is_stopped:
             self._pace.call(self._ask)
 

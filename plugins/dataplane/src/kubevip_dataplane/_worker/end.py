@@ -68,17 +68,17 @@ class Pair(Protocol):
         raise NotImplementedError
 
     def on_connecting(self, end: End, events: int) -> None:
-        """Deal with events of an end before both are connected."""
+        """Handle events of an end before both are connected."""
 
     def close(self) -> None:
-        """End it: both directions have come to their end."""
+        """Close the connection: both directions have come to their end."""
 
     def reset(self) -> None:
-        """End it with a RST to both sides."""
+        """End the connection with a RST to both sides."""
 
 
 class _Over:
-    """Takes the place of a connection that is over, so that nothing keeps that: not even its own ends."""
+    """Takes the place of a closed connection, so that no reference to that is left: not even its own ends."""
 
     active_at = 0.0
     is_up = is_over = True
@@ -87,10 +87,10 @@ class _Over:
         """Nothing comes any more."""
 
     def close(self) -> None:
-        """It is closed."""
+        """Do nothing: the connection is closed."""
 
     def reset(self) -> None:
-        """It is closed."""
+        """Do nothing: the connection is closed."""
 
 
 _OVER = _Over()
@@ -144,7 +144,7 @@ class End:
         self._is_queued = False
 
     def watch(self, mask: int) -> None:
-        """Have the loop watch the socket for `mask`; pending events are reported, too."""
+        """Let the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
             self._shop.loop.modify(self.fd, mask)
         else:
@@ -159,7 +159,7 @@ class End:
             self._hold(received)
 
     def send_first(self, data: bytes) -> None:
-        """Send `data` to the other end before anything that is received here."""
+        """Send `data` to the other end before any bytes that are received here."""
         assert self.other is not None
         self._hold(data)
         try:
@@ -171,12 +171,12 @@ class End:
         self._pending, self._is_holding = memoryview(data), True
 
     def begin(self) -> None:
-        """Relay what comes, and what was read already or waits in a buffer of TLS, of which no event tells."""
+        """Begin to relay, also the bytes that were read already or wait in a buffer of TLS, which cause no event."""
         self.watch(WATCH_ALL)
         self._queue()
 
     def on_events(self, events: int) -> None:
-        """Deal with what the loop saw."""
+        """Handle the events of the socket."""
         connection = self.connection
         if not connection.is_up:
             connection.on_connecting(self, events)
@@ -287,7 +287,7 @@ class End:
         self._queue()
 
     def _flush(self, other: End) -> bool:
-        """Send what waits; return whether all of it went."""
+        """Send the waiting bytes; return whether all of it went."""
         try:
             if self._pending is not None:
                 sent = other.sock.send(self._pending)
@@ -308,7 +308,7 @@ class End:
         return True
 
     def _want_out(self) -> None:
-        """Be told when the socket takes bytes again."""
+        """Ask the loop for an event when the socket takes bytes again."""
         if not self.mask & select.EPOLLOUT:
             self.watch(self.mask | select.EPOLLOUT)
 
@@ -338,7 +338,7 @@ class End:
             self._pipe, self._in_pipe = None, 0
 
     def close(self) -> None:
-        """Close the socket and let go of what waits; no events come any more. Harmless when it is closed."""
+        """Close the socket and drop the waiting bytes; no events come any more. Harmless when it is closed."""
         if self.connection is _OVER:
             return
         if self._pipe is not None:

@@ -120,7 +120,7 @@ class BalancedListener(Generic[SettingsT]):
         """Give a new connection the PROXY header that it came with, if it needs more of that than `host`."""
 
     def tidy(self, now: float) -> None:
-        """Let go of what was kept for too long, for other connections to use; called now and then."""
+        """Free the resources that were kept too long for other connections to use; called now and then."""
 
     def clear(self) -> None:
         """Let go of all that was kept: the listener closes."""
@@ -173,7 +173,7 @@ class BalancedListener(Generic[SettingsT]):
     # Backends
 
     def find_backend(self, seeker: Seeker) -> None:
-        """Have `seeker` begin with a backend, as soon as one has room."""
+        """Let `seeker` begin with a backend, as soon as one has room."""
         if self._queue is None:
             seeker.seek()
         else:
@@ -399,11 +399,11 @@ class BalancedListener(Generic[SettingsT]):
             self._notices.closed()
 
     def tell(self) -> None:
-        """Have the control process told: `health` returns something else now."""
+        """Send the control process a new report soon: `health` returns something else now."""
         self._notices.changed()
 
     def health(self) -> Message:
-        """Return what the control process is told about this listener."""
+        """Return this listener's report for the control process."""
         return {
             "connections": len(self._connections),
             "waiting": len(self._queue or ()),

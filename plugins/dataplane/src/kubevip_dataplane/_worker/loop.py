@@ -24,14 +24,14 @@ class Source(Protocol):
     """Something with a descriptor that the loop watches."""
 
     def on_events(self, events: int) -> None:
-        """Deal with `events`, a mask of `select.EPOLL...`; must not block."""
+        """Handle `events`, a mask of `select.EPOLL...`; must not block."""
 
 
 class Closable(Protocol):
     """A socket or another thing with a descriptor."""
 
     def close(self) -> None:
-        """Close it."""
+        """Close the descriptor."""
 
 
 class Loop:
@@ -87,7 +87,7 @@ class Loop:
         heappush(self._timers, (when, next(self._ticket), callback))
 
     def stop(self) -> None:
-        """Return from `run` after what is in hand."""
+        """Return from `run` after the current turn."""
         self._is_stopped = True
 
     def run(self) -> None:

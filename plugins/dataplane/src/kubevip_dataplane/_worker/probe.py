@@ -28,7 +28,7 @@ _WATCH = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
 
 
 class ProbeSettings:
-    """How to reach a backend, what to send, and what a good answer is.
+    """How to reach a backend, the request to send, and the expected answer.
 
     :param wire: as `wire_check` of the control process makes it; only `type` and `timeoutSeconds` are needed.
     """
@@ -82,7 +82,7 @@ class ProbeSettings:
         return self._backend_tls.get("serverName") or str(self._wire.get("host") or "").partition(":")[0] or target.name
 
     def request_for(self, target: Target) -> bytes:
-        """Return what is sent to `target`."""
+        """Return the request for `target`."""
         if not self._is_http:
             return self._send
         name = self.server_name_of(target) if self._is_encrypted(target) else target.name
@@ -155,7 +155,7 @@ class Probe:
             self._fail(error)
 
     def on_no_encryption(self, reason: str) -> None:
-        """Take that for the result."""
+        """End the probe with that reason as its result."""
         self.end(reason)
 
     def _send_request(self) -> None:

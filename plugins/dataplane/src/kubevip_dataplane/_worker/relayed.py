@@ -83,14 +83,14 @@ class Relayed(Seeker, Protocol):
 
     @property
     def is_up(self) -> bool:
-        """Whether that backend accepted."""
+        """Whether the backend accepted the connection."""
         raise NotImplementedError
 
     def start(self) -> None:
         """Begin; the listener knows it now."""
 
     def check_time(self, now: float) -> None:
-        """End it if it took too long for anything."""
+        """End the connection if one of its timeouts has passed."""
 
     def redirect(self) -> None:
         """Give up the backend that is tried, because it was removed, and try the next."""
@@ -102,4 +102,4 @@ class Relayed(Seeker, Protocol):
         """Reset the client's side; nothing is relayed any more. `reset` follows."""
 
     def reset(self) -> None:
-        """End it with a RST to both sides."""
+        """End the connection with a RST to both sides."""

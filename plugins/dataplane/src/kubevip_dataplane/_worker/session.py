@@ -37,15 +37,15 @@ class RelayListener(Protocol):
         """
 
     def health(self) -> Message:
-        """Return what the message `health` has, but for `id`."""
+        """Return the fields of the message `health`, but for `id`."""
         raise NotImplementedError
 
 
 class Notices(Protocol):
-    """How a listener tells what became of it."""
+    """The calls by which a listener reports its changes and its end."""
 
     def changed(self) -> None:
-        """Say that `health` returns something else now; cheap, may be called for every connection."""
+        """Note that the result of `health` has changed; cheap, may be called for every connection."""
 
     def closed(self) -> None:
         """Say that nothing listens and nothing is relayed any more."""
@@ -57,7 +57,9 @@ class Relay(Protocol):
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
     ) -> RelayListener:
-        """Relay what comes in on `listening`; `options` are the item's, as the proxy in the control process sent them.
+        """Relay the connections that come in on `listening`.
+
+        `options` are the item's, as the proxy in the control process sent them.
 
         The socket is shared with the control process: stop watching it before it is closed.
         """
@@ -65,7 +67,7 @@ class Relay(Protocol):
 
 
 class Session:
-    """Does what the control process says; ends the loop when that process is gone."""
+    """Carries out the orders of the control process; ends the loop when that process is gone."""
 
     def __init__(self, loop: Loop, channel: socket.socket, relay: Relay) -> None:
         self._loop, self._channel, self._relay = loop, channel, relay
@@ -136,7 +138,7 @@ class Session:
                 raise ValueError(f"unknown message {other!r}")
 
     def end(self) -> None:
-        """Reset everything and end: nobody is there any more who could say what is wanted."""
+        """Reset all connections and stop the loop: nobody is there any more who could say what is wanted."""
         for entry in tuple(self._listeners.values()):
             if entry.listener is not None:
                 entry.listener.close(0.0)

@@ -43,7 +43,7 @@ class Stream(Protocol):
         raise NotImplementedError
 
     def send(self, data: bytes | memoryview, /) -> int:
-        """Send what goes of `data`; return how much that was."""
+        """Send as much of `data` as the socket takes; return how much that was."""
         raise NotImplementedError
 
     def shutdown(self, how: int, /) -> None:
@@ -57,7 +57,7 @@ class Stream(Protocol):
         raise NotImplementedError
 
     def close(self) -> None:
-        """Close it."""
+        """Close the socket."""
 
 
 def new_socket(family: int) -> Socket:

@@ -43,7 +43,7 @@ class Connection:
     """The calls that one etcd endpoint offers. `token` proves who asks, where etcd wants users; "" without."""
 
     def __init__(self, endpoint: Endpoint, channel: Channel, credentials: Credentials, timeout_seconds: float) -> None:
-        """Prepare; `timeout_seconds` is how long each answer may take."""
+        """Wrap an open channel; `timeout_seconds` is how long each answer may take."""
         self.endpoint, self.token = endpoint, ""
         self._channel, self._credentials, self._timeout_seconds = channel, credentials, timeout_seconds
 
@@ -53,7 +53,7 @@ class Connection:
         return bool(self._credentials.username)
 
     async def authenticate(self) -> None:
-        """Get a new token for everything that is asked from now on, if there is a user to prove."""
+        """Get a new token for all further requests, if a user is configured."""
         credentials = self._credentials
         if not credentials.username:
             return
@@ -78,7 +78,7 @@ class Connection:
 
     @asynccontextmanager
     async def renewing(self, lease: int) -> AsyncGenerator[Callable[[], Awaitable[Grant]]]:
-        """Give what renews a lease each time it is called.
+        """Yield a function that renews a lease each time it is called.
 
         It raises `LeaseNotFoundError` when the lease has ended.
         """
@@ -112,7 +112,7 @@ class Connection:
 
     @asynccontextmanager
     async def watching(self, prefix: bytes, revision: int) -> AsyncGenerator[Callable[[], Awaitable[Sequence[Change]]]]:
-        """Give what waits for the next changes of keys that begin with `prefix`, from `revision` on.
+        """Yield a function that waits for the next changes of keys that begin with `prefix`, from `revision` on.
 
         Changes of one moment come together. It raises `CompactedError` when etcd has forgotten that revision.
         """

@@ -17,7 +17,7 @@ from kubevip.errors import ElectionError
 
 
 class EtcdError(ElectionError):
-    """The endpoint did not do what it was asked for; another one, or the same one later, may."""
+    """The endpoint did not carry out a request; another one, or the same one later, may."""
 
 
 class LeaseNotFoundError(EtcdError):
@@ -33,7 +33,7 @@ class AuthenticationOffError(EtcdError):
 
 
 class BrokenOffError(EtcdError):
-    """The connection ended in the middle of something, without a word."""
+    """The connection ended in the middle of a call, without a reason."""
 
 
 class CompactedError(EtcdError):
@@ -42,7 +42,7 @@ class CompactedError(EtcdError):
 
 @contextmanager
 def translated(endpoint: str) -> Generator[None]:
-    """Raise what libraries raise as an `EtcdError` that names the endpoint and, where known, the remedy."""
+    """Turn the errors of libraries into an `EtcdError` that names the endpoint and, where known, the remedy."""
     try:
         with _cancellations_taken_back():
             yield

@@ -33,7 +33,7 @@ class Written:
 
 @frozen(kw_only=True)
 class Deleted:
-    """A key is gone, be it that somebody deleted it or that its lease ended."""
+    """A key is gone: a client deleted it, or its lease ended."""
 
     key: bytes
 

@@ -1,1 +1,1 @@
-"""Does what `_election` decides: keeps a connection, the lease and the view of the line."""
+"""Carries out the decisions of `_election`: keeps a connection, the lease and the view of the line."""

@@ -44,7 +44,7 @@ class EtcdElection:
         update_will: Callable[[int, Connection | None], None],
         drained: DrainedBackends,
     ) -> None:
-        """Prepare; nothing happens before `run`, nor before somebody stands.
+        """Store the arguments; nothing happens before `run`, nor before somebody stands.
 
         :param last_terms: by group, the last term that this process has reported.
         :param update_will: has the lease revoked, the way that a connection goes, should this process die.
@@ -74,7 +74,7 @@ class EtcdElection:
         return tuple(dict.fromkeys((own, *(lease_of(candidate.key) for candidate in self._table[group].line))))
 
     def why_nobody_leads(self, group: str) -> str:
-        """Say what is wrong with the connection to etcd, if something is."""
+        """Return the problem of the connection to etcd, if it has one."""
         return f"etcd cannot be used: {problem}" if (problem := self._link.problem) else ""
 
     async def run(self) -> None:
@@ -119,7 +119,7 @@ class EtcdElection:
                 await self._groups.leave(group)
 
     async def move(self, group: str, to: str) -> None:
-        """Have `group` held by node `to`; return when it is.
+        """Move `group` to node `to`; return when it is.
 
         :raises ElectionError: it does not stand for the group, is unfit for it, or has not got it in time.
         """
@@ -145,7 +145,7 @@ class EtcdElection:
             self._groups.review_groups((group,))
 
     def status(self) -> Mapping[str, object]:
-        """Return endpoint, lease, time left, and what is wrong; JSON-compatible."""
+        """Return endpoint, lease, time left, and problems; JSON-compatible."""
         keeper, now = self._keeper, clock.now()
         left = keeper.lease.remaining_seconds
         described: dict[str, object] = {
@@ -176,7 +176,7 @@ class EtcdElection:
         return described
 
     async def _use(self, connection: Connection) -> None:
-        """Do everything over one connection, until any of it fails."""
+        """Run lease, watch and writes over one connection, until one of them fails."""
         self._connection = connection
         try:
             async with create_task_group() as tg:

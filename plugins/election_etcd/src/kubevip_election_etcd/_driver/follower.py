@@ -20,7 +20,7 @@ class Follower:
     def __init__(
         self, table: GroupTable, groups: Groups, writer: Writer, ttl_seconds: float, listed: Callable[[], None]
     ) -> None:
-        """Prepare.
+        """Begin without any keys.
 
         :param ttl_seconds: how long somebody may hold on to what the store has lost.
         :param listed: called after each list.
@@ -33,7 +33,7 @@ class Follower:
         """The value of the key of drained backends; "" if there is none, None before the first list."""
 
     async def run(self, connection: Connection) -> None:
-        """Follow over one connection.
+        """Follow the keys over one connection.
 
         :raises EtcdError: it broke, or its endpoint has no leader.
         """

@@ -1,4 +1,4 @@
-"""Has carried out what every participant decides, and tells the reporters what has come of it."""
+"""Carries out the decisions of the participants, and passes the results to the reporters."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Groups:
                 self.review_groups(self._table)
 
     def review_groups(self, groups: Iterable[str]) -> None:
-        """Decide anew for some groups, and tell those who stand for them."""
+        """Decide anew for some groups, and report to their candidacies."""
         for group in groups:
             if self._keeper.id:
                 self._carry_out(group)
@@ -60,7 +60,7 @@ class Groups:
         await left.wait()
 
     def renew(self) -> None:
-        """Tell the reporters what has become of the lease that do not see it themselves: all, when it is another one."""
+        """Pass the state of the lease to the reporters that do not see it themselves: all, when it is another one."""
         lease, before = self._keeper.lease, self._reported_lease
         self._reported_lease = lease
         for group, reporter in self.reporters.items():

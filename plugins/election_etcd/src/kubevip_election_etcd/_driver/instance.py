@@ -25,7 +25,7 @@ _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
 def credentials_of(config: EtcdConfig) -> Credentials:
-    """Return what the endpoints are shown."""
+    """Return the credentials that the configuration names."""
     return Credentials(
         ca_file=config.ca_file,
         cert_file=config.cert_file,

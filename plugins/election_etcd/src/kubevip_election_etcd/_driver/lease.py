@@ -24,7 +24,7 @@ class LeaseKeeper:
     """
 
     def __init__(self, timing: Timing, changed: Callable[[], None], renewed: Callable[[], None]) -> None:
-        """Prepare.
+        """Begin without a lease.
 
         :param changed: called when `id` is another one.
         :param renewed: called after each renewal, the first one included.
@@ -35,7 +35,7 @@ class LeaseKeeper:
         self._timing, self._changed, self._renewed = timing, changed, renewed
 
     async def run(self, connection: Connection) -> None:
-        """Keep it over one connection.
+        """Keep the lease over one connection.
 
         :raises EtcdError: the endpoint does not renew it in time. The lease goes on: another endpoint may renew it.
         """
@@ -48,7 +48,7 @@ class LeaseKeeper:
                 self.lose()
 
     def lose(self) -> None:
-        """Note that it has ended, and every key with it."""
+        """Note that the lease has ended, and every key with it."""
         self.id, self.lease = 0, Lease(-math.inf)
         self._changed()
 

@@ -28,7 +28,10 @@ class Link:
     def __init__(
         self, endpoints: Sequence[Endpoint], credentials: Credentials, answer_seconds: float, rng: Random
     ) -> None:
-        """Prepare; an endpoint that takes longer than `answer_seconds` for an answer is given up."""
+        """Begin with the first endpoint.
+
+        An endpoint that takes longer than `answer_seconds` for an answer is given up.
+        """
         self.endpoints, self.endpoint, self.problems = tuple(endpoints), endpoints[0], dict[str, str]()
         self.is_up = False
         self._credentials, self._answer_seconds, self._rng = credentials, answer_seconds, rng
@@ -41,7 +44,7 @@ class Link:
         return "" if self.is_up else next(reversed(self.problems.values()), "not connected yet")
 
     async def run(self, use: Callable[[Connection], Awaitable[None]]) -> None:
-        """Have `use` work over one connection after the other, until cancelled; it raises `EtcdError` for the next."""
+        """Run `use` over one connection after the other, until cancelled; it raises `EtcdError` for the next."""
         for endpoint in cycle(self.endpoints):
             self.endpoint = endpoint
             try:
@@ -55,7 +58,7 @@ class Link:
                 await sleep(self._backoff.next(self._rng.random()))
 
     async def ask_once(self, use: Callable[[Connection], Awaitable[None]]) -> bool:
-        """Have `use` work over a connection of its own, to the endpoint that was in use last, else to another.
+        """Run `use` over a connection of its own, to the endpoint that was in use last, else to another.
 
         Return False when all of them fail.
         """
@@ -69,7 +72,7 @@ class Link:
         return False
 
     def works(self) -> None:
-        """Note that the endpoint does what it is for."""
+        """Note that the current endpoint works."""
         if not self.is_up:
             logger.info("endpoint=%s answers", self.endpoint.url)
         self.is_up, self._failures = True, 0
@@ -87,5 +90,5 @@ class Link:
 
 
 def _hint(endpoint: Endpoint) -> str:
-    """Say what is wrong, as a rule, with an endpoint that breaks off before anything worked."""
+    """Name the usual cause when an endpoint breaks off before its first answer."""
     return "; does it accept certFile?" if endpoint.is_secure else "; does it want https?"

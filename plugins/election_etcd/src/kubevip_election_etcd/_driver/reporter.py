@@ -12,10 +12,10 @@ from kubevip_election_etcd._election.participant import Participant
 
 
 class Reporter:
-    """Reports to the core what the line and the lease amount to."""
+    """Reports to the core who holds a group, by its line of candidates and the lease."""
 
     def __init__(self, candidacy: Candidacy, participant: Participant, last_terms: MutableMapping[str, int]) -> None:
-        """Prepare.
+        """Begin as a follower of nobody.
 
         :param last_terms: by group, the last term that this process has reported.
         """
@@ -28,7 +28,7 @@ class Reporter:
         self._before = ""  # the group's last holder
 
     def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
-        """Report what has changed.
+        """Report the group's leadership, if it has changed.
 
         :param lease: that of this node; another one than before when that ran out.
         :param is_waiting_for_store: begin nothing: a store that has lost what it knew does not say who holds.
@@ -52,11 +52,11 @@ class Reporter:
             self._follow(leader)
 
     def hand_over(self, why: str) -> None:
-        """Have the group given away."""
+        """Begin to give the group away."""
         self._why.set(why)
 
     async def give_away(self, let_go: Callable[[], None]) -> None:
-        """Whenever it is to be given away, withdraw everything, and call `let_go`; until cancelled."""
+        """Withdraw the addresses and call `let_go` whenever the group is to be given away; until cancelled."""
         while True:
             await self._why.wait_until(bool)
             until = self._lease.valid_until if self._lease is not None else current_time()

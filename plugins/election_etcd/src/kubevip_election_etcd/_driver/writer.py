@@ -1,4 +1,4 @@
-"""Carries out what is to be written, many keys at once, and each once as long as nothing is known of what became of it.
+"""Carries out writes, many keys at once, and each only once while its outcome is unknown.
 
 Whether it was carried out shows in the store; answers only say that it was refused.
 """
@@ -20,7 +20,7 @@ class Writer:
         self._has_work = Event()
 
     def ask(self, write: Write) -> None:
-        """Have something written, unless just that is under way."""
+        """Queue a write, unless the same one is under way."""
         if self._sent.get(write.key) != write:
             self._waiting[write.key] = write
             self._has_work.set()
@@ -30,12 +30,12 @@ class Writer:
         self._sent.pop(key, None)
 
     def forget(self) -> None:
-        """Forget everything: nobody knows what became of it, and what is still wanted is asked for again."""
+        """Forget all writes: nobody knows what became of it, and what is still wanted is asked for again."""
         self._waiting.clear()
         self._sent.clear()
 
     async def run(self, connection: Connection) -> None:
-        """Write over one connection until cancelled.
+        """Send the writes over one connection until cancelled.
 
         :raises EtcdError: something was refused, or not answered in time.
         """

@@ -1,1 +1,1 @@
-"""Decides who holds what, without input or output: candidates stand in line, and the first one holds."""
+"""Elects the holder of each group, without input or output: candidates stand in line, and the first one holds."""

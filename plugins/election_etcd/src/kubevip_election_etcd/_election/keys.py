@@ -45,7 +45,7 @@ class Keys:
         return f"{self.prefix}/:drained".encode()
 
     def election(self, group: str) -> str:
-        """Return what `etcdctl elect` calls the election of a group."""
+        """Return the name of a group's election for `etcdctl elect`."""
         return f"{self.prefix}/{quote(group, safe='')}"
 
     def candidate(self, group: str, lease: int) -> bytes:
@@ -57,7 +57,7 @@ class Keys:
         return f"{self.election(group)}{_MOVE}".encode()
 
     def place(self, key: bytes) -> Subject | None:
-        """Return what a key is about; None when it is none of an election."""
+        """Return the subject of a key; None when it is none of an election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:
             return Subject(group=unquote(name), is_move=False) if candidate else None

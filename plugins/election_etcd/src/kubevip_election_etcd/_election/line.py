@@ -30,7 +30,7 @@ class Candidate:
 
     @property
     def grade(self) -> int:
-        """How much of the group it can hold: 0 for nothing, 1 for a part, 2 for all."""
+        """How much of the group the candidate can hold: 0 for nothing, 1 for a part, 2 for all."""
         return (self.fitness > 0) + (self.fitness >= _HOLDS_ALL)
 
 
@@ -51,7 +51,7 @@ class Line:
         return len(self._candidates)
 
     def put(self, candidate: Candidate) -> None:
-        """Record a candidate that came, or said something new."""
+        """Record a new candidate, or the new value of one."""
         self._candidates[candidate.key] = candidate
 
     def remove(self, key: bytes) -> None:
@@ -78,6 +78,6 @@ class Line:
         return first is not None and any(it.fitness > 0 and it.node != first.node for it in self._candidates.values())
 
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:
-        """Return those that came after one of them, the next one first."""
+        """Return the candidates that came after `candidate`, the next one first."""
         everybody = tuple(self)
         return everybody[everybody.index(candidate) + 1 :]

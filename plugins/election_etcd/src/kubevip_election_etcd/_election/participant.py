@@ -1,4 +1,4 @@
-"""Decides what this node does about one group. No input or output, no clock, no chance.
+"""Decides this node's next step for one group. No input or output, no clock, no chance.
 
 Rules
 1. The first in line holds the group, while its lease is good. It need not ask anybody: nobody can come before it.
@@ -51,7 +51,7 @@ class Leave:
 
 @frozen(kw_only=True)
 class HandOver:
-    """Withdraw everything, then call `let_go`."""
+    """Withdraw the group's addresses, then call `let_go`."""
 
     why: str
 
@@ -79,7 +79,7 @@ class Participant:
 
     @property
     def is_idle(self) -> bool:
-        """Whether this node neither wants anything of the group nor has a key in its line."""
+        """Whether this node neither stands for the group nor has a key in its line."""
         return self._placement is None and self.line.find(self.key) is None
 
     @property
@@ -103,13 +103,13 @@ class Participant:
         self.let_go()
 
     def let_go(self) -> None:
-        """Hold the group no more, as everything is withdrawn. This node goes to the end of the line."""
+        """Hold the group no more, as its addresses are withdrawn. This node goes to the end of the line."""
         if (mine := self.mine) is not None:
             self._spent = mine.created
         self._held, self._handing_over = 0, None
 
     def decide(self, now: float) -> Decision:
-        """Return what to do at `now`; the same again until it shows in the line."""
+        """Return the next step at `now`; the same again until it shows in the line."""
         mine = self.mine
         if mine is None:
             self._held, self._handing_over = 0, None

@@ -11,7 +11,7 @@ from kubevip_election_etcd._election.participant import Participant
 
 
 class GroupTable:
-    """Keeps one participant a group. `lease` is this node's, 0 while it has none.
+    """Keeps one participant for each group. `lease` is this node's, 0 while it has none.
 
     `move_keys` are the keys that ask for a group to be moved, by group.
     """
@@ -26,7 +26,7 @@ class GroupTable:
         return iter(tuple(self._participants))
 
     def __getitem__(self, group: str) -> Participant:
-        """Return the participant of a group, whether anybody stands for it or not."""
+        """Return the participant of a group, also of one without candidates."""
         if (found := self._participants.get(group)) is None:
             found = self._participants[group] = Participant(self._node)
             found.key = self.keys.candidate(group, self.lease)

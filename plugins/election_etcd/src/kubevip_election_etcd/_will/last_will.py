@@ -27,7 +27,7 @@ class LastWill:
     """Keeps the will of one instance up to date."""
 
     def __init__(self, leave: Will, endpoints: Sequence[Endpoint], credentials: Credentials) -> None:
-        """Prepare; nothing is left yet."""
+        """Begin without a will; nothing is left yet."""
         self._leave, self._endpoints, self._credentials = leave, endpoints, credentials
         self._order = 0
 
@@ -43,7 +43,10 @@ class LastWill:
             self._leave(self._order, goodbye.FUNCTION, None)
 
     def set(self, lease: int, connection: Connection | None) -> None:
-        """Have `lease` revoked, by the endpoint of `connection` at first, and with its token; 0: nothing."""
+        """Leave a will that revokes `lease`, at first by the endpoint of `connection`, and with its token.
+
+        A lease of 0 withdraws the will.
+        """
         if not lease or connection is None:
             self._leave(self._order, goodbye.FUNCTION, None)
             return

@@ -26,7 +26,7 @@ class DrainedAnnotation:
         self._stored: Latest[str | None] = Latest(None)
 
     def apply_lease(self, name: str, lease: JsonObject | None) -> None:
-        """Take what the watch says of a Lease; None: it is gone."""
+        """Record the watch's state of a Lease; None: it is gone."""
         if lease is not None and name <= (self._carrier or name):
             self._carrier, text = name, str(annotations_of(lease).get(ANNOTATION, ""))
             if text != self._stored.value:

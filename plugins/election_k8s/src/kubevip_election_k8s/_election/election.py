@@ -60,7 +60,7 @@ class LeaseElection:
         last_terms: MutableMapping[str, int],
         drained: DrainedBackends,
     ) -> None:
-        """Prepare; nothing happens before `run`.
+        """Store the arguments; nothing happens before `run`.
 
         :param identity: this process's name in a Lease; no other process ever has it.
         :param last_terms: by group, the last term that this process has reported.
@@ -96,7 +96,7 @@ class LeaseElection:
         return (uid,) if seen is not None and seen.lease is not None and (uid := uid_of(seen.lease)) else ()
 
     def why_nobody_leads(self, group: str) -> str:
-        """Say what is wrong with the Lease of `group`, if something is."""
+        """Return the problem of the Lease of `group`, if it has one."""
         elector = self._electors.get(self._lease_of(group).name)
         return elector.problem if elector is not None else ""
 
@@ -174,7 +174,7 @@ class LeaseElection:
         await elector.move(to)
 
     def status(self) -> Mapping[str, object]:
-        """Return leader, term (as reported, from the Lease's transitions) and what is wrong, JSON-compatible.
+        """Return leader, term (as reported, from the Lease's transitions) and problems, JSON-compatible.
 
         With `scope: service` each group has its own leader: `leases` is how many are wanted, `held` how many this node
         has, and `bearable` how many the API bears of it.

@@ -1,4 +1,4 @@
-"""Candidacies for one Lease: sends the requests that its candidate decides on, and reports to the groups.
+"""Competes for one Lease: sends the requests that its candidate decides on, and reports to the groups.
 
 The candidate decides. There is one elector for a Lease, however many groups name it, so a thousand groups
 cost one renewal.
@@ -53,7 +53,7 @@ RIGHTS = "get, list, watch, create, update and patch"
 
 
 class Elector:
-    """Candidacies for one Lease while anybody wants it to."""
+    """Competes for one Lease while a group needs it."""
 
     def __init__(
         self,
@@ -70,7 +70,7 @@ class Elector:
         pace: Pace,
         is_alone: Callable[[Elector], bool],
     ) -> None:
-        """Prepare; nothing happens before `run`.
+        """Store the arguments; nothing happens before `run`.
 
         :param labels: the labels for every Lease that is written here, also for one that another elector created.
         :param last_terms: by group, the last term that this process has reported.
@@ -95,7 +95,7 @@ class Elector:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nobody wants anything of it, and nothing is held."""
+        """Whether no group needs the Lease, and it is not held."""
         return not self._candidacies and self._resting.value
 
     @property
@@ -128,14 +128,14 @@ class Elector:
                     await self._resting.wait_until(lambda rests: rests or bool(self._candidacies))
 
     def apply_lease(self, lease: JsonObject | None, version: str, absent_since: float) -> None:
-        """Record what a watch or a list said of the Lease, and since when it knew of none before."""
+        """Record the Lease as a watch or a list has it, and since when it was absent before."""
         now = self._clock.now()
         self.candidate.apply_lease(lease, version, now, absent_since)
         self._report(now)
         self._changes.set(object())
 
     async def run(self) -> None:
-        """Stand whenever somebody wants it, until cancelled. Releases only when nobody wants it any more."""
+        """Compete whenever a group needs the Lease, until cancelled. Releases only when nobody wants it any more."""
         while True:
             await self._count.wait_until(bool)
             self._campaign_scope = CancelScope()
@@ -148,7 +148,7 @@ class Elector:
                 self._resting.set(True)
 
     async def move(self, to: str) -> None:
-        """Have the Lease held by node `to`; return when it is.
+        """Move the Lease to node `to`; return when it is.
 
         :raises ElectionError: it did not come forward, or somebody else was faster.
         """
@@ -245,7 +245,7 @@ class Elector:
             self._leave_will(self.lease, decision.record.transitions)
 
     def _log_problem(self, problem: str) -> None:
-        """Log what is wrong, and when that is over; of many Leases only the first and the last one."""
+        """Log a problem, and its end; of many Leases only the first and the last one."""
         if problem != self.problem:
             level = logging.WARNING if problem else logging.INFO
             level = level if self._is_alone(self) else logging.DEBUG
@@ -253,7 +253,7 @@ class Elector:
             self.problem = problem
 
     async def _request(self, decision: Read | Write) -> str:
-        """Send a request, and take over what came of it; return what went wrong, "" for nothing."""
+        """Send a request, and pass its outcome to the candidate; return what went wrong, "" for nothing."""
         candidate, sent_at = self.candidate, self._clock.now()
         problem = ""
         try:
@@ -343,7 +343,7 @@ class Elector:
         self._cause = Cause(why=why, kind=kind, silent_since=in_loop_time(seen.since, self._clock), stood_at=stood_at)
 
     def _note_return(self, now: float) -> None:
-        """Note why it leads again who could not renew its Lease in time, and whose it still is."""
+        """Note the cause when this node leads again by a Lease that it renewed too late, and that is still its own."""
         until = self.candidate.valid_until
         if math.isfinite(until):
             silent_since, stood_at = in_loop_time(until, self._clock), in_loop_time(now, self._clock)

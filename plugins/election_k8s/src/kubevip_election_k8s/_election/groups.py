@@ -77,7 +77,7 @@ class Candidacies:
         return len(self._candidacies)
 
     def add(self, report: GroupReport, cause: Cause | None) -> None:
-        """Let a group stand, and tell it how things are."""
+        """Add a group's candidacy, and report the current holder to it."""
         self._candidacies.append(report)
         self._report_one(report, self._clock.now(), cause)
 
@@ -87,7 +87,7 @@ class Candidacies:
 
     @property
     def fitness(self) -> int:
-        """How fit the node is for the group that it is fittest for."""
+        """The node's highest fitness among the groups."""
         return max((report.candidacy.fitness.value for report in self._candidacies), default=0)
 
     @property
@@ -115,7 +115,7 @@ class Candidacies:
         return max(spans, default=None)
 
     def report_all(self, now: float, cause: Cause | None) -> None:
-        """Report to every group what has changed."""
+        """Report the holder to every group for which it has changed."""
         for report in tuple(self._candidacies):
             self._report_one(report, now, cause)
 

@@ -87,7 +87,7 @@ async def open_election(
 
 
 def identity_of(host: Host, rng: Random) -> str:
-    """Return what this process is called in a Lease: node, underscore, incarnation, and what nobody else draws.
+    """Return the identity of this process in a Lease: node, underscore, incarnation, and what nobody else draws.
 
     Two processes of a node must never renew for each other, nor one for its predecessor.
     """

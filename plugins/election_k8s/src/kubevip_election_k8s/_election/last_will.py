@@ -28,7 +28,7 @@ class LastWill:
     """Keeps the will of one instance up to date."""
 
     def __init__(self, leave: Will, identity: str, access: Callable[[], Mapping[str, object] | None]) -> None:
-        """Prepare; nothing is left yet.
+        """Begin without a will; nothing is left yet.
 
         :param access: how the API is reached now (see `goodbye.make`), None if a will cannot reach it.
         """
@@ -39,7 +39,10 @@ class LastWill:
 
     @contextmanager
     def left(self) -> Generator[None]:
-        """Have the Leases released while the body runs; a process that leaves it alive has released them itself."""
+        """Keep a will that releases the Leases while the body runs.
+
+        A process that leaves it alive has released them itself.
+        """
         self._order = next(order for order in count(goodbye.ORDER) if order not in _orders)
         _orders.add(self._order)
         try:
@@ -49,7 +52,7 @@ class LastWill:
             self._leave(self._order, goodbye.FUNCTION, None)
 
     def set(self, lease: LeaseName, transitions: int | None) -> None:
-        """Have `lease` released if it is ours and has changed hands so often; None: have it not released."""
+        """Let the will release `lease` if it is ours and has changed hands so often; None: have it not released."""
         patch = goodbye.patch(self._identity, transitions) if transitions is not None else None
         if patch == self._held.get(lease):
             return

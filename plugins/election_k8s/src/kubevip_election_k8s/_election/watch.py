@@ -37,7 +37,7 @@ OnLease = Callable[[str, JsonObject | None, str, float], None]
 
 
 class LeaseWatch:
-    """Tells what becomes of the Leases of a namespace that a selector picks."""
+    """Reports the changes of the Leases of a namespace that a selector picks."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class LeaseWatch:
         clock: Clock,
         rng: Random,
     ) -> None:
-        """Prepare; nothing happens before `run`.
+        """Store the arguments; nothing happens before `run`.
 
         :param selector: the query's `fieldSelector` or `labelSelector`.
         :param on_lease: called with the name, the Lease (None: deleted) and the version of each that was listed or
@@ -69,7 +69,7 @@ class LeaseWatch:
         return self._gone_at.get(name, self._listed_at)
 
     async def run(self) -> None:
-        """Follow them until cancelled."""
+        """Follow the Leases until cancelled."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, self._timing.retry_seconds)
         while True:
             try:

@@ -1,1 +1,1 @@
-"""Decides what to do about a Lease; no input or output."""
+"""Decides the next request for a Lease; no input or output."""

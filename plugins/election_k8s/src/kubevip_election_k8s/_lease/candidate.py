@@ -1,4 +1,4 @@
-"""Decides what one candidate for a Lease does next. No input or output, no clock, no chance.
+"""Decides the next step of one candidate for a Lease. No input or output, no clock, no chance.
 
 Rules
 1. Everything is a compare-and-swap: each write carries the version that the decision was made on.
@@ -96,7 +96,7 @@ class Candidate:
 
     @property
     def may_be_ours(self) -> bool:
-        """Whether it does, or a write is out of which nobody knows what became."""
+        """Whether the Lease bears our identity, or the outcome of a write is unknown."""
         return self.is_ours or self._may_hold
 
     @property
@@ -126,7 +126,7 @@ class Candidate:
     def apply_lease(
         self, lease: Mapping[str, object] | None, version: str, now: float, absent_since: float = math.inf
     ) -> None:
-        """Record what a watch or a list said: it may be late, and is no news then.
+        """Record the Lease as a watch or a list has it: it may be late, and is no news then.
 
         :param absent_since: since when a watch without a gap has known that there was none before this one.
         """
@@ -141,13 +141,13 @@ class Candidate:
             self._hold()
 
     def apply_read(self, lease: Mapping[str, object] | None, now: float) -> None:
-        """Record what `Read` found."""
+        """Record the result of a `Read`."""
         self._must_read, self._may_hold = False, False
         version = self.seen.version if self.seen is not None else ""
         self._observe(lease, version if lease is None else version_of(lease), now)
 
     def apply_written(self, lease: Mapping[str, object], sent_at: float, now: float) -> None:
-        """Record what `Write` made of the Lease, which was sent at `sent_at`."""
+        """Record the result of a `Write` that was sent at `sent_at`."""
         self._must_read, self._may_hold = False, False
         self._refusals = 0
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
@@ -159,7 +159,7 @@ class Candidate:
             self._hold()
 
     def apply_conflict(self, now: float, stretch: float) -> None:
-        """Note that somebody was faster: read, at once the first time."""
+        """Note that another writer was faster: read, at once the first time."""
         self._must_read = True
         if self._refusals:
             self._pause(now, stretch)
@@ -192,7 +192,7 @@ class Candidate:
         self.valid_until = self._renewed_at = -math.inf
 
     def decide(self, now: float, delay_seconds: float, stamp: str) -> Decision:
-        """Return what to do at `now`.
+        """Return the next step at `now`.
 
         :param delay_seconds: how long this candidate lets others go first once the Lease is free.
         :param stamp: the wall clock as a MicroTime, for people and for electors that compare records.
@@ -226,7 +226,7 @@ class Candidate:
         return Write(record=acquired, lease=seen.lease, acquires=True, holds=is_held, timeout_seconds=timeout)
 
     def decide_annotating(self, now: float, stamp: str, changes: Mapping[str, str | None]) -> Decision | None:
-        """Return what to do to change something beside the record, of whoever it is; None: nothing just now.
+        """Return the step that changes annotations of the Lease, whoever holds it; None: nothing just now.
 
         A Lease that is ours is renewed with it: others count from a record that is new to them, from nothing else.
         """
@@ -248,7 +248,9 @@ class Candidate:
         )
 
     def decide_release(self, now: float, stamp: str) -> Decision | None:
-        """Return what is left to do before nobody has to wait for this candidate; None when that is all.
+        """Return the next step of the release, after which nobody has to wait for this candidate.
+
+        Returns None when that is all.
 
         A pause goes on; timeouts are the caller's: it knows how long it may take.
         """

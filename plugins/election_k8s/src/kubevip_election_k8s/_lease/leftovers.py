@@ -28,7 +28,7 @@ class Leftover:
     since: float
 
     def delete_options(self) -> dict[str, object]:
-        """Return what deletes exactly this state of it."""
+        """Return the options that delete the Lease only in exactly this state."""
         preconditions = {"uid": self.uid, "resourceVersion": self.version}
         return {"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": preconditions}
 
@@ -40,7 +40,7 @@ class Leftovers:
         self._seen: dict[str, Leftover] = {}
 
     def apply_lease(self, name: str, lease: Mapping[str, object] | None, now: float) -> None:
-        """Record what became of a Lease."""
+        """Record the new state of a Lease."""
         if lease is None:
             self._seen.pop(name, None)
         elif (seen := self._seen.get(name)) is None or seen.version != version_of(lease):
@@ -52,7 +52,7 @@ class Leftovers:
             del self._seen[name]
 
     def due(self, now: float, used: Collection[str]) -> Iterator[Leftover]:
-        """Yield those that are to be deleted, but for those that are used here."""
+        """Yield the Leases that are to be deleted, but for the `used` ones."""
         for seen in self._seen.values():
             if seen.name not in used and now - seen.since >= FORGOTTEN_SECONDS:
                 yield seen

@@ -78,13 +78,13 @@ def write_record(lease: Mapping[str, object], record: Record) -> dict[str, objec
 
 
 def with_labels(lease: Mapping[str, object], labels: Mapping[str, str]) -> dict[str, object]:
-    """Return `lease` with these labels besides those that it has."""
+    """Return `lease` with `labels` added."""
     metadata = metadata_of(lease)
     return {**lease, "metadata": {**metadata, "labels": {**_mapping(metadata.get("labels")), **labels}}}
 
 
 def with_annotations(lease: Mapping[str, object], changes: Mapping[str, str | None]) -> dict[str, object]:
-    """Return `lease` with these annotations besides those that it has, and without those that are None."""
+    """Return `lease` with annotations added, and without the ones that are None in `changes`."""
     metadata = metadata_of(lease)
     annotations = {**annotations_of(lease), **changes}
     kept = {name: text for name, text in annotations.items() if text is not None}
@@ -149,7 +149,10 @@ class Observation:
 
     @property
     def is_vacant(self) -> bool:
-        """Whether it is not there, or was emptied by hand: nothing says then that nobody holds, or how long ago."""
+        """Whether the Lease is not there, or was emptied by hand.
+
+        Nothing says then that nobody holds, or how long ago.
+        """
         return self.record is None or not (self.record.holder or self.record.was_released)
 
 
@@ -163,7 +166,7 @@ def observe(
     default_seconds: float,
     vacant_seconds: float,
 ) -> Observation:
-    """Return what is known after `record` was seen at `now`.
+    """Return the observation after `record` was seen at `now`.
 
     :param version: the resource version of what was seen; a list's, when there is no Lease.
     :param default_seconds: how long a holder holds whose record does not say.
@@ -200,7 +203,7 @@ def shown_holder(record: Record | None) -> str | None:
 
 
 def warning_about(lease: LeaseName, record: Record | None) -> str:
-    """Return what people have to know of a Lease's holder, "" for nothing."""
+    """Return a warning about a Lease's holder, "" if none is needed."""
     if record is None or not record.holder:
         return ""
     if record.holder == RAFT_HOLDER:

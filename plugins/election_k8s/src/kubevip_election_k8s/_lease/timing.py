@@ -8,7 +8,7 @@ from attrs import frozen
 JITTER_FACTOR = 1.2
 
 #: An answer that takes a larger part of what is left of the deadline is given up, so that there is time to ask again.
-PATIENCE = 0.75
+ATTEMPT_SHARE = 0.75
 
 #: Below this an attempt is not divided any more: connecting, proving who one is and being answered takes some of it.
 LAST_SECONDS = 0.2
@@ -56,11 +56,11 @@ class Timing:
         """
         if remaining_seconds <= LAST_SECONDS:
             return remaining_seconds
-        return PATIENCE * remaining_seconds
+        return ATTEMPT_SHARE * remaining_seconds
 
     def pause_seconds(self, remaining_seconds: float) -> float:
         """Return how long a holder pauses at most between attempts when the deadline is so far away."""
-        return (1 - PATIENCE) * remaining_seconds
+        return (1 - ATTEMPT_SHARE) * remaining_seconds
 
     @property
     def acquire_seconds(self) -> float:

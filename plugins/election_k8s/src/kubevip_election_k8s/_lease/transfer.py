@@ -56,14 +56,14 @@ class MoveRequest:
 
     @property
     def is_ready(self) -> bool:
-        """Whether somebody is ready who was meant."""
+        """Whether a node that the request names has come forward."""
         return (
             bool(self.successor) if self.fitness is not None else bool(self.to) and node_of(self.successor) == self.to
         )
 
 
 def read_move_request(seen: Observation | None) -> MoveRequest:
-    """Return what a Lease says of it."""
+    """Return the request to move that the annotations of a Lease hold."""
     if seen is None or seen.lease is None:
         return MoveRequest()
     annotations = annotations_of(seen.lease)
@@ -105,7 +105,7 @@ class Transfer:
         first_seconds: float,
         delay_seconds: float,
     ) -> Decision:
-        """Return what `candidate` does at `now`, what is written beside the record included.
+        """Return the next step of `candidate` at `now`, annotations included.
 
         The parameters are those of `changes` and of `Candidate.decide`.
         """
@@ -134,7 +134,7 @@ class Transfer:
         fail_back_seconds: float | None,
         first_seconds: float = 0.0,
     ) -> Mapping[str, str | None]:
-        """Return what to write now beside the record, None for what is to be removed; empty for nothing.
+        """Return the annotations to write now, None for one to remove; empty for nothing.
 
         :param fitness: how fit this node is, 0 to 100.
         :param fail_back_seconds: how long it has to be there before it takes the Lease from a node that is preferred

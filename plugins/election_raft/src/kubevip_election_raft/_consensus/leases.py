@@ -125,7 +125,7 @@ class Leases:
     # Members
 
     def follow_members(self) -> None:
-        """Hold by a long lease while nobody could take over, and by the usual one as soon as somebody joins."""
+        """Hold by a long lease while nobody could take over, and by the usual one as soon as a member joins."""
         roster, agreed = self._roster, self._log.agreed
         self._promises.members_index = self._log.members()[0]
         has_company = roster.members != (self._process.name,) or bool(roster.guests)

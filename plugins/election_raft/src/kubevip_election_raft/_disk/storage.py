@@ -113,7 +113,9 @@ class Storage:
             ) from error
 
     def open(self) -> Saved:
-        """Return what was saved last, as `load` does, once it is certainly on the disk: it is written again and synced.
+        """Return the last saved state, as `load` does, once it is certainly on the disk.
+
+        It is written again and synced.
 
         After a sync that failed the kernel may show a vote that the disk never got. A member that relied on it and then
         lost power could vote twice in one term.
@@ -131,7 +133,7 @@ class Storage:
         return saved
 
     def load(self, *, only_looks: bool = False) -> Saved:
-        """Return what was saved last; a fresh state if nothing ever was. Cuts off a save that was interrupted.
+        """Return the last saved state; a fresh state if nothing ever was. Cuts off a save that was interrupted.
 
         :param only_looks: touch nothing, as the file may be somebody else's, who may be writing to it.
         :raises StorageError: when the file is damaged, or belongs to another cluster or member.
@@ -155,7 +157,7 @@ class Storage:
         return saved
 
     def save(self, ready: Ready) -> float:
-        """Save what `ready` wants to persist; return how long it took, in seconds.
+        """Save the data of `ready`; return how long it took, in seconds.
 
         :raises ElectionError: when the disk refuses; nothing may be sent that depends on it.
         :raises StorageError: when the file that is to be written to is damaged or foreign.
@@ -190,7 +192,7 @@ class Storage:
         return kept
 
     def set_aside_of_others(self) -> None:
-        """Keep the state of another cluster, if that is what is here, as a file `state.old`, and begin without any.
+        """Move a state file of another cluster to `state.old`, and begin without any.
 
         :raises StorageError: when it is damaged.
         :raises ElectionError: when the disk refuses.
@@ -240,7 +242,7 @@ class Storage:
             self._write_whole(saved)
 
     def _write_whole(self, saved: Saved) -> None:
-        """Replace the file by one that begins with everything."""
+        """Replace the file by one whose first block holds the whole state."""
         whole = self._first_block(saved)
         self._create(self._path, whole)
         self._end, self._size = len(whole), len(whole) + ROOM_BYTES
@@ -330,7 +332,7 @@ class Storage:
         return self._parse(line), end
 
     def _has_block_after(self, data: bytes, start: int) -> bool:
-        """Return whether there is a whole block further on, so that what is at `start` was no interrupted save."""
+        """Return whether there is a whole block further on, so that the bytes at `start` were no interrupted save."""
         for position in range(start + SECTOR_BYTES, len(data), SECTOR_BYTES):
             header = data[position : position + HEADER_BYTES]
             length = _length_of(header)
@@ -418,7 +420,7 @@ def _length_of(header: bytes) -> int | None:
 
 
 def _is_whole(header: bytes, line: bytes) -> bool:
-    """Return whether a block is what its checksum says."""
+    """Return whether a block matches its checksum."""
     return hashlib.sha256(header[:LENGTH_BYTES] + line).hexdigest().encode() == header[LENGTH_BYTES:]
 
 

@@ -42,7 +42,7 @@ Action = Callable[[Node, float], Ready]
 
 
 class Clock(Protocol):
-    """Tells the time of the protocol."""
+    """The clock of the protocol."""
 
     def now(self) -> float:
         """Return seconds on a clock that never stops."""
@@ -73,7 +73,7 @@ class Driver:
         send: Callable[[Sequence[Outgoing]], None],
         changed: Callable[[SoftState], None],
     ) -> None:
-        """Prepare; nothing happens before `run`.
+        """Store the arguments; nothing happens before `run`.
 
         :param send: called with what may leave now; must not block.
         :param changed: called with what the node is, whenever that has changed.
@@ -89,7 +89,7 @@ class Driver:
         self._turns_left = 0  # before a late alarm counts
 
     def do(self, action: Action) -> None:
-        """Put something to the node, now."""
+        """Apply an action to the node, now."""
         if self._clock.has_slept():
             logger.warning("the machine was suspended: this member gives up leadership and all groups")
             self._perform(Node.suspended)
@@ -143,7 +143,7 @@ class Driver:
             logger.warning("%s", warning)
 
     def _follow_deadline(self, now: float) -> None:
-        """Have the alarm ring sooner, or not in vain: each heartbeat puts it off."""
+        """Set the alarm earlier, or later so that it does not ring in vain: each heartbeat puts it off."""
         deadline = self.node.deadline
         soon = now + PUT_OFF * self.node.timing.heartbeat_seconds
         if deadline < self._rings_at or self._rings_at < min(deadline, soon):
@@ -190,7 +190,7 @@ class Driver:
 
 
 def describe_hung_disk(node: Node, now: float) -> str:
-    """Say that this member's disk hangs, and what follows from it; "" if it works."""
+    """Say that this member's disk hangs, with the consequences; "" if it works."""
     if not node.outbox.is_hung(now):
         return ""
     return (
@@ -200,7 +200,7 @@ def describe_hung_disk(node: Node, now: float) -> str:
 
 
 def describe_probation(node: Node) -> str:
-    """Say that this member's disk has hung a short while ago, and what follows from it; "" if it has not."""
+    """Say that this member's disk has hung a short while ago, with the consequences; "" if it has not."""
     if not node.outbox.is_on_probation:
         return ""
     return (

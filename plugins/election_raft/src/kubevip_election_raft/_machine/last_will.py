@@ -1,4 +1,4 @@
-"""Has the parent process say goodbye to all peers if this process dies."""
+"""Leaves the parent process a will that says goodbye to all peers if this process dies."""
 
 from __future__ import annotations
 
@@ -19,14 +19,17 @@ class LastWill:
     """
 
     def __init__(self, leave: Will, own: Endpoint, secret: bytes | None = None) -> None:
-        """Prepare; nothing is left yet."""
+        """Begin without a will; nothing is left yet."""
         self._leave, self._own = leave, own
         self.secret = secret or secrets.token_bytes(goodbye.SECRET_BYTES)
         self.secret_hash = hash_secret(self.secret)
 
     @contextmanager
     def left(self, peers: Mapping[str, Endpoint]) -> Generator[None]:
-        """Have these peers told, while the body runs; a process that leaves it alive has released its groups."""
+        """Keep a will that notifies `peers` while the body runs.
+
+        A process that leaves it alive has released its groups.
+        """
         self.address_to(peers)
         try:
             yield
@@ -34,7 +37,7 @@ class LastWill:
             self._leave(goodbye.ORDER, goodbye.FUNCTION, None)
 
     def address_to(self, peers: Mapping[str, Endpoint]) -> None:
-        """Have these peers told from now on, and no others."""
+        """Let the will notify `peers` from now on, and no others."""
         listed = [(name, str(endpoint.address), int(endpoint.port)) for name, endpoint in peers.items()]
         will = goodbye.make(str(self._own.address), self.secret, listed) if listed else None
         self._leave(goodbye.ORDER, goodbye.FUNCTION, will)

@@ -1,4 +1,4 @@
-"""Facts that need no agreement, which members tell each other in their pings.
+"""Facts that need no agreement, which members send each other in their pings.
 
 These are the groups that a member could not take over, and the backends that an operator has drained.
 """
@@ -39,7 +39,7 @@ class Gossip:
         return evolve(ping, unfit=unfit, drained=drained)
 
     def hear(self, peer: str, ping: Ping) -> None:
-        """Take the facts from a peer's ping."""
+        """Record the facts from a peer's ping."""
         self._unfit[peer] = frozenset(ping.unfit)
         self._drained.merge("".join(ping.drained))
 

@@ -57,7 +57,7 @@ class Survey:
 
 
 def summarize(members: Sequence[MemberRecord], answers: Sequence[tuple[str, FoundGroup | NoGroup]]) -> Survey:
-    """Return what the answers mean. Each has the name of the member that was asked, or "" for the virtual IP."""
+    """Return the meaning of the answers. Each has the name of the member that was asked, or "" for the virtual IP."""
     known = {(record.name, record.disk_id) for record in members}
     groups = [answer for _, answer in answers if isinstance(answer, FoundGroup)]
     has_moved = any((record.name, record.disk_id) in known for group in groups for record in group.members)
@@ -119,7 +119,7 @@ class KeyRotation:
         raise AnotherKeyError("the other members have the new key, too: this member restarts with it")
 
     async def decide(self, survey: Survey) -> bool:
-        """Write down what becomes of the state, if the survey settles that; return whether it does."""
+        """Write down whether the state is carried over, if the survey settles that; return whether it does."""
         if survey.is_replaced:
             await to_thread.run_sync(shutil.rmtree, self._folder)
         elif survey.has_moved or not survey.lacking:

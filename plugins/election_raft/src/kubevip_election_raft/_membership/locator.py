@@ -27,7 +27,7 @@ SEARCH_SECONDS = 3.0
 
 
 class Locator:
-    """Tells the transport further places at which to try peers. `virtual_ip` is no address of any one member."""
+    """Gives the transport further addresses at which to try peers. `virtual_ip` is no address of any one member."""
 
     def __init__(
         self, node: Node, transport: Transport, identity: Identity, keyring: Keyring, virtual_ip: IPAddress | None
@@ -36,7 +36,7 @@ class Locator:
         self._virtual_ip = virtual_ip
 
     def note_records(self, records: Iterable[MemberRecord]) -> None:
-        """Take the addresses that a member has named after it proved its name."""
+        """Record the addresses that a member has named after it proved its name."""
         links = self._transport.links
         found = {it.name: endpoint_of(it) for it in records if it.name in links and it.has_address}
         self._transport.set_listed({name: at for name, at in found.items() if at != links[name].endpoint})

@@ -64,7 +64,7 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
 
 
 def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity, at: Endpoint) -> FoundGroup | NoGroup:
-    """Return what a first frame tells of the group."""
+    """Return the group that a first frame describes."""
     answer = frame.message
     if frame.cluster != identity.cluster or not isinstance(answer, Welcome):
         return NoGroup("wrong cluster", is_other_cluster=True)

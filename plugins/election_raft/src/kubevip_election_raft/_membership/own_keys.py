@@ -64,7 +64,7 @@ class SharedKey:
 
     @classmethod
     def read(cls, path: Path) -> SharedKey:
-        """Return what is there now. May block.
+        """Return the key that is at `path` now. May block.
 
         :raises OSError: when it cannot be read.
         """
@@ -108,7 +108,7 @@ def find_keys(config: RaftConfig, host: Host, discovery: Discovery | None) -> Ow
 
 
 def no_keys(config: RaftConfig, name: str, error: KeysError) -> str:
-    """Say why there are no keys to speak with, and what to do about it."""
+    """Say why there are no keys to speak with, and name the remedy."""
     if not isinstance(error, NoKeysError):
         return str(error)
     names = ",".join(member.name for member in config.members) or "NAME,..."
@@ -159,7 +159,7 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
 
 
 def _made_by(folder: Path) -> Mapping[str, object]:
-    """Return what the keys in `folder` were made by; nothing where somebody copied them there."""
+    """Return the record of the shared key that made the keys in `folder`; nothing where somebody copied them there."""
     try:
         made: object = json.loads((folder / MADE_BY).read_text())
     except (OSError, ValueError):
@@ -174,7 +174,7 @@ def cluster_of(config: RaftConfig, folder: Path) -> str:
 
 
 def _run_maker(shared: Path, name: str, folder: Path) -> None:
-    """Have the keys made by a process of its own."""
+    """Make the keys in a process of their own."""
     import subprocess
 
     command = [sys.executable, "-P", "-m", "kubevip_election_raft._tls.derived_keys", str(shared), name, str(folder)]

@@ -90,7 +90,7 @@ class Rejoin:
         )
 
     async def begin_anew(self, storage: Storage, own: str, listed: Sequence[MemberRecord]) -> None:
-        """When everything has ended, put the state aside that is of no use any more, if that is so."""
+        """Put the obsolete state aside after the member has ended, if its group is over."""
         if not self._why:
             return
         with CancelScope(shield=True):

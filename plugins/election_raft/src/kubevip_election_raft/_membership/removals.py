@@ -79,7 +79,10 @@ def find_deleted(node: Node, now: float) -> list[str]:
 
 
 async def follow_deleted(node: Node, file: Path) -> None:
-    """Tell the node which machines its `groupFile` calls deleted, until cancelled. Any member may lead next."""
+    """Keep the node's set of deleted machines equal to that of its `groupFile`, until cancelled.
+
+    Any member may lead next.
+    """
     limiter = CapacityLimiter(1)
     while True:
         node.roster.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
@@ -87,7 +90,7 @@ async def follow_deleted(node: Node, file: Path) -> None:
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:
-    """Remove those that are no members any more, while this member leads, until cancelled."""
+    """Remove lost and deleted members while this member leads, until cancelled."""
     absences = Absences()
     while True:
         await sleep(LOOK_SECONDS)

@@ -152,7 +152,7 @@ async def _save(storage: Storage, saved: Saved, hard_state: HardState) -> Saved:
 
 
 def _next_incarnation(host: Host, before: Process | None) -> int:
-    """Return what tells this member from every other that this process, or one before, opened."""
+    """Return the number that distinguishes this run from every other that this process, or one before, opened."""
     opened = _openings[host.state_dir] if before is None else before.incarnation % OPENINGS_PER_PROCESS
     _openings[host.state_dir] = opened + 1
     return host.incarnation * OPENINGS_PER_PROCESS + opened

@@ -1,4 +1,4 @@
-"""Describes what a member would do here, for `kubevip check` and `kubevip plan`."""
+"""Describes a member on this machine, for `kubevip check` and `kubevip plan`."""
 
 from __future__ import annotations
 
@@ -113,7 +113,7 @@ def _problems_of_keys(config: RaftConfig, name: str, address: IPAddress | None, 
 
 
 def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
-    """Say how what is listed differs from what the group agreed on, as far as the state of this machine tells."""
+    """Say how the listed members differ from the agreed ones, by the state on this machine's disk."""
     if outlook.state_dir is None or not os.access(folder := outlook.state_dir / "raft", os.R_OK):
         return ""
     # These imports load the whole protocol, which a file alone does not need.

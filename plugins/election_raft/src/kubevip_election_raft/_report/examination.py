@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, at what a member needs: its disk, its timers, its port, and the other members."""
+"""Examines a member's prerequisites for `kubevip doctor`: its disk, its timers, its port, and the other members."""
 
 from __future__ import annotations
 

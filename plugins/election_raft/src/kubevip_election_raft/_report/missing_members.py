@@ -1,4 +1,4 @@
-"""Tells people, in the log, which members are not heard: the next one that is lost may cost the majority."""
+"""Logs which members are not heard: the next one that is lost may cost the majority."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class MissingMembers:
         self._missing: frozenset[str] = frozenset()
 
     def find_changes(self, heard_at: Mapping[str, float], now: float) -> Iterator[tuple[int, str]]:
-        """Yield level and text of what has changed.
+        """Yield level and text of a log line for each change.
 
         :param heard_at: when each of the other members was heard last.
         """

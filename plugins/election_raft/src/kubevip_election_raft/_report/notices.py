@@ -1,4 +1,4 @@
-"""Tells people what to do about the members: in `kubevip status` and, once, in the log."""
+"""Advice about the members for operators: in `kubevip status` and, once, in the log."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ logger = logging.getLogger("kubevip.raft")
 
 
 class Notices:
-    """Logs what is to be noticed when it is new."""
+    """Logs each notice when it is new."""
 
     def __init__(self, *, finds_itself: bool = False) -> None:
-        """Prepare.
+        """Begin without notices.
 
         :param finds_itself: no configuration lists the members, and the leader takes in those that come.
         """
@@ -27,7 +27,7 @@ class Notices:
         self._is_overloaded = False
 
     def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
-        """Log what there is to notice now and was not before. Cheap while nobody introduces himself."""
+        """Log the notices that were not there before. Cheap while nobody introduces himself."""
         sources = (
             node.roster.introductions.count,
             id(node.records),
@@ -84,7 +84,7 @@ def of_configuration(node: Node) -> str:
 
 
 def of_overload(node: Node) -> str:
-    """Say that this member cannot keep up, and what follows from it; "" if it can."""
+    """Say that this member cannot keep up, with the consequences; "" if it can."""
     if not node.overload.is_there:
         return ""
     late, promise = (round(seconds * 1000) for seconds in (node.overload.longest_seconds, node.timing.promise_seconds))
@@ -96,7 +96,7 @@ def of_overload(node: Node) -> str:
 
 
 def difference(listed: Sequence[MemberRecord], agreed: Sequence[MemberRecord], own: str) -> str:
-    """Say how the configuration of `own` differs from what the group agreed on; "" if it does not.
+    """Say how the configuration of `own` differs from the agreed members; "" if it does not.
 
     Where `own` itself is does not matter: it knows best, and tells the others.
     """
@@ -137,7 +137,7 @@ def of_others(node: Node, now: float) -> Iterator[str]:
 
 
 def _application(met: Greeter) -> str:
-    """Say what somebody wants who is no member."""
+    """Describe the request of a machine that is no member."""
     name, introduction = met.process.name, met.introduction
     address = next((record.address for record in introduction.members if record.name == name), met.source)
     add = f"kubevip raft add {name} --address {address or 'ADDRESS'}"

@@ -34,14 +34,14 @@ class Channel(Protocol):
         ...
 
     def shake(self, data: bytes) -> bool:
-        """Take what arrived (at first nothing); return whether the channel stands.
+        """Feed the received bytes (at first none) to the handshake; return whether the channel stands.
 
         :raises ChannelError: when the other side cannot be trusted, or does not trust this one.
         """
         ...
 
     def outgoing(self) -> bytes:
-        """Return what the channel itself has to send."""
+        """Return the channel's own bytes to send."""
         ...
 
     def seal(self, data: bytes) -> bytes:
@@ -49,7 +49,7 @@ class Channel(Protocol):
         ...
 
     def open(self, data: bytes) -> bytes:
-        """Return what `data`, and what arrived before, says.
+        """Return the plain text of `data` and of earlier bytes.
 
         :raises ChannelError: when it was not sent by the other side, or ends the channel.
         """
@@ -92,7 +92,7 @@ class TlsChannel:
     """TLS 1.3 in which both sides show a certificate."""
 
     def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
-        """Prepare.
+        """Begin a handshake.
 
         :param context: of that side, from `Keys`: it wants a certificate of the other one.
         """
@@ -114,7 +114,7 @@ class TlsChannel:
         return str(certificate["notAfter"]) if certificate else ""
 
     def shake(self, data: bytes) -> bool:
-        """Take what arrived; return whether the other side has proven its names.
+        """Feed the received bytes to the handshake; return whether the other side has proven its names.
 
         A client's channel stands before its server has judged it: a refusal arrives with the first `open`.
 
@@ -139,7 +139,7 @@ class TlsChannel:
         return True
 
     def outgoing(self) -> bytes:
-        """Return what the channel itself has to send: its part of the handshake, alerts."""
+        """Return the channel's own bytes to send: its part of the handshake, alerts."""
         return self._outgoing.read() or self._last_word
 
     def seal(self, data: bytes) -> bytes:
@@ -148,7 +148,7 @@ class TlsChannel:
         return self._outgoing.read()
 
     def open(self, data: bytes) -> bytes:
-        """Return what the records say that are complete now.
+        """Return the plain text of the records that are complete now.
 
         :raises ChannelError: see above; also when the other side said goodbye.
         """
@@ -167,7 +167,7 @@ class TlsChannel:
 
 
 def _problem(error: ssl.SSLError) -> str:
-    """Say in a few words what went wrong. Texts of OpenSSL bear no secrets, but mean nothing to most people."""
+    """Describe a TLS error in a few words. Texts of OpenSSL bear no secrets, but mean nothing to most people."""
     if isinstance(error, ssl.SSLCertVerificationError):
         match error.verify_code:
             case code if code == _EXPIRED:

@@ -48,7 +48,7 @@ def derive_authority(shared: bytes) -> tuple[str, Issued]:
 
 
 def write_keys(shared: Path, name: str, folder: Path) -> None:
-    """Write the keys of the member `name` into `folder`, and at last what they were made by.
+    """Write the keys of the member `name` into `folder`, and at last the record of the key that made them.
 
     Keys that another shared key made there are kept as the previous ones: the group may still speak with those.
 

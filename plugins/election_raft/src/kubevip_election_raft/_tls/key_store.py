@@ -43,7 +43,7 @@ class KeyStore:
     """The keys of a group on the machine where they are made."""
 
     def __init__(self, folder: Path) -> None:
-        """Prepare; nothing is read.
+        """Remember the folder; nothing is read.
 
         :param folder: `keys` above.
         """

@@ -22,7 +22,7 @@ class Keyring:
     """
 
     def __init__(self, name: str, keys: Keys | None) -> None:
-        """Prepare.
+        """Begin with keys that are loaded already.
 
         :param keys: of the member called `name`; None for plain channels.
         """
@@ -43,7 +43,7 @@ class Keyring:
 
     @property
     def is_plain(self) -> bool:
-        """Whether nothing is proven and nothing is protected."""
+        """Whether the channels are plain TCP, without proof of names."""
         return self._keys is None
 
     @property
@@ -59,7 +59,7 @@ class Keyring:
         return TlsChannel(self._keys.server if is_server else self._keys.client, is_server=is_server)
 
     def refresh(self) -> bool:
-        """Take over what is new in the folder; return whether there was something. May block.
+        """Load new keys from the folder; return whether there was something. May block.
 
         Files that changed since the last call are left alone until the next: the copying may be unfinished.
         """

@@ -47,7 +47,7 @@ SOON = timedelta(days=30)
 
 
 class KeysError(ElectionError):
-    """The files are not what a member needs; the message names the file and the remedy."""
+    """The key files cannot be used by a member; the message names the file and the remedy."""
 
 
 class NoKeysError(KeysError):
@@ -146,7 +146,7 @@ def fingerprints(pem: str) -> list[str]:
 
 
 def stamp_of(folder: Path) -> tuple[object, ...]:
-    """Return something that differs when the files do; cheap, and never raises."""
+    """Return a value that changes when the key files do; cheap, and never raises."""
     stamps: list[object] = []
     for file in FILES:
         try:

@@ -27,7 +27,7 @@ FEW_ITEMS = 8
 
 
 def changes_between(before: Any, after: Any, *, packs: bool) -> str:  # Any: two messages of one kind
-    """Return what changed from one message to the next, its round left out, as JSON; `packs` as in `to_json`."""
+    """Return the changes from one message to the next, its round left out, as JSON; `packs` as in `to_json`."""
     changed: dict[str, str] = {}
     for name, write in writers(type(after)):  # type: ignore[arg-type]
         old, new = getattr(before, name), getattr(after, name)

@@ -98,7 +98,7 @@ Payload = Message | Hello | Welcome | Ping
 
 
 class Frame(NamedTuple):
-    """A message with what every frame bears."""
+    """A message with the fields of its envelope."""
 
     cluster: str
     sender: Process
@@ -127,7 +127,7 @@ class Envelope:
         return _close(said[1], message)
 
     def enclose_changes(self, before: Payload, message: Payload) -> bytes:
-        """Return the bytes of a frame with `message`, for whoever has heard `before` last, which is of its kind."""
+        """Return the bytes of a frame with `message`, for a peer whose last message of that kind was `before`."""
         kind = type(message)
         if before is message or _FIELDS_OF[kind](before) == _FIELDS_OF[kind](message):
             return _close(_REPEATED[kind], message)
@@ -253,7 +253,7 @@ def _read(text: bytes, versions: tuple[int, ...]) -> Frame:
 
 
 def _parse_json(text: bytes) -> Any:
-    """Return what a frame says, which can be anything.
+    """Return the JSON value of a frame, which can be of any shape.
 
     :raises FrameError: when it is no JSON.
     """
@@ -281,7 +281,7 @@ _CLASS_OF: Mapping[str, type[Any]] = {cls.__name__: cls for cls in get_args(Payl
 
 
 def _fields_but_round(cls: type[Any]) -> Callable[[Any], object]:
-    """Return what gives the fields of a message of `cls`, its round left out, in one call."""
+    """Return a function that reads all fields of a message of `cls` but its round, in one call."""
     names = [field.name for field in attrs.fields(cls) if field.name != "round"]
     return attrgetter(*names) if names else type
 

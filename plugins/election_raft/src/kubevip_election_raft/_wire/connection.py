@@ -29,11 +29,11 @@ class Connection:
 
     @property
     def is_clear(self) -> bool:
-        """Whether all that was written is with the kernel."""
+        """Whether all written bytes are with the kernel."""
         return not self._unsent
 
     async def shake_hands(self) -> None:
-        """Have both sides prove who they are. The caller limits the time.
+        """Run the handshake, in which both sides prove their names. The caller limits the time.
 
         :raises ChannelError: when the other side cannot be trusted; it is told so.
         :raises OSError: when the connection breaks.
@@ -60,7 +60,9 @@ class Connection:
                 await wait_writable(self.socket)
 
     def write(self, data: bytes) -> bool:
-        """Send, without a task switch, what the kernel has room for, and keep the rest; return whether it took all.
+        """Send as much of `data` as the kernel takes, without a task switch, and keep the rest.
+
+        Returns whether it took all.
 
         Only when it `is_clear`. If it fails, the reader of this connection sees the error, and the data is lost.
         """
@@ -71,7 +73,7 @@ class Connection:
         return self.flush()
 
     def flush(self) -> bool:
-        """Send what was kept; return whether all of it went."""
+        """Send the bytes that were kept; return whether all of it went."""
         try:
             if self._unsent:
                 self._unsent = self._unsent[self.socket.send(self._unsent) :]
@@ -82,7 +84,7 @@ class Connection:
         return not self._unsent
 
     async def read(self) -> bytes:
-        """Return what the other side says next; nothing when it has ended.
+        """Return the next bytes from the other side; nothing when it has ended.
 
         :raises ChannelError: when something arrived that the other side did not send, or does not speak the protocol.
         :raises OSError: when the connection breaks.
@@ -98,7 +100,9 @@ class Connection:
                 return said
 
     def receive(self) -> bytes | None:
-        """Return the same, if it is there; None when nothing that makes sense has arrived yet. After `read` only.
+        """Return the next bytes from the other side, if they are there.
+
+        Returns None when nothing that makes sense has arrived yet. After `read` only.
 
         :raises ChannelError: as `read`.
         :raises OSError: as `read`.
@@ -110,13 +114,13 @@ class Connection:
         return self._channel.open(data) or None if data else b""
 
     def hang_up(self) -> None:
-        """End it; its reader then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
+        """End the connection; its reader then meets its end. Harmless when the peer has reset it already (ENOTCONN)."""
         with suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
 
 
 async def read_first_frames(connection: Connection, decoder: Decoder) -> list[Frame]:
-    """Return the first frame that the other side says, and what came with it; nothing when it hung up.
+    """Return the first frame of the other side, and any frames that came with it; nothing when it hung up.
 
     :raises ChannelError: as `Connection.read`.
     :raises OSError: as `Connection.read`.

@@ -30,7 +30,7 @@ GOODBYE_BYTES = len(MAGIC) + SECRET_BYTES
 
 
 def hash_secret(secret: bytes) -> str:
-    """Return what peers are told of a secret."""
+    """Return the hash of a secret, which peers learn."""
     return hashlib.sha256(secret).hexdigest()
 
 
@@ -41,7 +41,7 @@ class SecretHashes:
         self._hashes: dict[str, tuple[Process, str]] = {}
 
     def learn(self, process: Process, secret_hash: str) -> None:
-        """Note the secret hash that a process told, over a connection on which it has proven who it is."""
+        """Record the secret hash that a process sent over a connection on which it has proven its name."""
         known = self._hashes.get(process.name)
         if secret_hash and (known is None or process.incarnation >= known[0].incarnation):
             self._hashes[process.name] = process, secret_hash
@@ -55,7 +55,7 @@ class SecretHashes:
 
 
 class DeathNotices:
-    """Tells peers how to believe that this process is dead, and believes it of theirs."""
+    """Sends peers the hash of this process's secret, and checks their goodbyes against theirs."""
 
     def __init__(
         self,
@@ -64,7 +64,7 @@ class DeathNotices:
         receive: Callable[[Process, Sequence[Message]], None],
         refuse: Callable[[str, str], None],
     ) -> None:
-        """Prepare.
+        """Begin without any hashes of peers.
 
         :param secret_hash: of this process.
         :param receive: called with the process that is dead, and its Goodbye.
@@ -82,7 +82,7 @@ class DeathNotices:
         self._hashes.learn(sender, ping.secret_hash)
 
     async def receive(self, accepted: socket.socket, source: str) -> bool:
-        """Take a goodbye, if that is what comes on a connection; return whether it was. The caller limits the time.
+        """Handle a goodbye, if a connection begins with one; return whether it was. The caller limits the time.
 
         :raises OSError: when the connection breaks.
         """

@@ -39,7 +39,7 @@ def make(own: str, secret: bytes, peers: Sequence[tuple[str, str, int]]) -> byte
 
 
 def say(payload: bytes) -> Iterator[None]:
-    """Tell every peer; return when each has answered, or the time is over.
+    """Send the goodbye to every peer; return when each has answered, or the time is over.
 
     Connects before it yields, and says something after that.
 
@@ -61,7 +61,7 @@ def say(payload: bytes) -> Iterator[None]:
 
 
 def _go_on(calls: Sequence[_Call]) -> None:
-    """Tell all of them, until each has answered or failed, or the time is over."""
+    """Drive all calls, until each has been answered or has failed, or the time is over."""
     deadline = time.monotonic() + SECONDS
     waiting = [call for call in calls if not call.go_on()]
     while waiting and (left := deadline - time.monotonic()) > 0:
@@ -84,7 +84,7 @@ class _Call:
         self._socket: socket.socket | None = None
 
     def fileno(self) -> int:
-        """Return what to wait for."""
+        """Return the descriptor to wait for."""
         return -1 if self._socket is None else self._socket.fileno()
 
     def close(self) -> None:
@@ -108,7 +108,7 @@ class _Call:
             self.problem = str(error.strerror)
 
     def go_on(self) -> bool:
-        """Do what can be done without waiting; return whether there is nothing more to do, or it failed."""
+        """Take the next steps that need no waiting; return whether there is nothing more to do, or it failed."""
         while not self.problem:
             try:
                 return self._send_goodbye()

@@ -21,7 +21,7 @@ def is_question(frame: Frame) -> bool:
 
 
 class Greeting:
-    """Says the first words for one member, and judges those of others."""
+    """Writes the greetings of one member, and judges those of others."""
 
     def __init__(
         self,
@@ -32,7 +32,7 @@ class Greeting:
         superseded: Callable[[str, int], None],
         object_to: Callable[[Introduction | None], str],
     ) -> None:
-        """Prepare; see `Transport` for what the functions are called with."""
+        """Store the callbacks; see `Transport` for what the functions are called with."""
         self._identity, self._introduce, self._met, self._superseded = identity, introduce, met, superseded
         self._object_to = object_to
 
@@ -44,7 +44,7 @@ class Greeting:
         return Hello(to=to, newest=identity.versions[-1], software=identity.software, introduction=self._introduce(to))
 
     def check_welcome(self, frame: Frame, link: Link) -> str:
-        """Take the answer of a peer, whose name or address is certain; return what is wrong with it, or ""."""
+        """Check the answer of a peer, whose name or address is certain; return what is wrong with it, or ""."""
         answer, sender = frame.message, frame.sender
         if frame.cluster != self._identity.cluster:
             return "wrong cluster"
@@ -67,7 +67,7 @@ class Greeting:
     def answer_hello(
         self, frame: Frame, links: Mapping[str, Link], source: str, proven: tuple[str, ...] | None
     ) -> Welcome:
-        """Answer whoever sent this first frame; the answer says why it is not heard, if it is not.
+        """Answer the sender of a first frame; the answer says why it is not heard, if it is not.
 
         :param links: those to the peers, by name.
         :param proven: the names that it has proven; without keys its address decides.
@@ -104,7 +104,9 @@ class Greeting:
         return f"{name} is not a member of the group (members: {members})"
 
     def _meet(self, frame: Frame, refusal: str, source: str) -> Introduction | None:
-        """Take the introduction of a peer, or of whoever is refused only because it is none; return the answer to it.
+        """Pass on the introduction of a peer, or of a machine that is refused only because it is none.
+
+        Returns the answer to it.
 
         :param source: the address that it came from, if nothing else is known of a stranger.
         """

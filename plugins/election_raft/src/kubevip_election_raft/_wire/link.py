@@ -1,4 +1,4 @@
-"""The outgoing connection to one peer, and what waits to be sent through it."""
+"""The outgoing connection to one peer, and the messages that wait for it."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ class Link:
         return self.encode(message, self.version, before)
 
     def flush(self) -> bool:
-        """Send what waits; return whether nothing waits any more."""
+        """Send the waiting messages; return whether nothing waits any more."""
         connection = self.connection
         if connection is None:
             return True
@@ -112,7 +112,7 @@ class Link:
         return connection.is_clear
 
     async def keep_flushing(self) -> None:
-        """Send what waits whenever the kernel has room, until cancelled."""
+        """Send the waiting messages whenever the kernel has room, until cancelled."""
         while True:
             await self._wake.wait()
             self._wake = Event()
@@ -131,7 +131,7 @@ class Link:
         self._knocked.set()
 
     def end(self, problem: str) -> None:
-        """Have no connection any more; its unsent messages are lost."""
+        """Forget the connection; its unsent messages are lost."""
         self.connection, self.problem = None, problem
         self._problems.clear()
         self._unsent.clear()

@@ -105,7 +105,7 @@ class Transport:
         complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
         hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
     ) -> None:
-        """Prepare; nothing is opened yet.
+        """Make a link for each peer; nothing is opened yet.
 
         :param receive: called with the messages of a peer that came in one breath, in the order of its connection.
         :param lost: called when a connection from or to a peer ended that had worked.
@@ -145,7 +145,7 @@ class Transport:
         return self._keyring.warnings
 
     def heard_at(self, peer: str) -> float:
-        """Return when something of `peer` was received, a reading of `clock`; minus infinity for never."""
+        """Return when bytes of `peer` were last received, a reading of `clock`; minus infinity for never."""
         return self._heard_at.get(peer, -math.inf)
 
     def send(self, to: str, message: Payload) -> None:
@@ -326,7 +326,7 @@ class Transport:
                 await self._listen_to(frames[0].sender, connection, decoder, frames[1:])
 
     async def _read_hello(self, connection: Connection, decoder: Decoder, source: str) -> list[Frame]:
-        """Return the hello and what came with it; nothing when it was refused, or only asked."""
+        """Return the hello and any frames that came with it; nothing when it was refused, or only asked."""
         await connection.shake_hands()
         if not (frames := await read_first_frames(connection, decoder)):
             return []
@@ -349,7 +349,7 @@ class Transport:
         self._heard_at[sender.name] = self._clock()
 
         def receive() -> bool:
-            """Take what the peer says now; return whether it has ended the connection."""
+            """Handle the bytes that the peer has sent; return whether it has ended the connection."""
             data = connection.receive()
             if data:
                 self._heard_at[sender.name] = self._clock()
@@ -402,7 +402,7 @@ class Transport:
         return Decoder(LARGEST_GREETING_BYTES, versions=self._identity.versions)
 
     def ping_all(self) -> None:
-        """Send a ping to each peer for which it says something new, or that was told nothing since the last one."""
+        """Send a ping to each peer for which it is new, or that got no message since the last one."""
         ping = self._make_ping()
         for link in self.links.values():
             link.send_ping(ping)
@@ -419,7 +419,7 @@ class Transport:
                     connection.hang_up()
 
     async def _watch_keys(self) -> None:
-        """Take over new keys, and then make every connection anew: a peer that the old keys admitted may be barred now.
+        """Load new keys, and then make every connection anew: a peer that the old keys admitted may be barred now.
 
         One peer after the other, so that a holder hears the answers of the others meanwhile.
         """

@@ -81,7 +81,7 @@ def cluster(
 
 
 def _by_priority(backends: Sequence[Backend]) -> list[list[Backend]]:
-    """Return those that are used first, then those that are used while none of them is up."""
+    """Return the main backends, then the backups, which are used while none of the former is up."""
     groups = [[one for one in backends if one.is_backup is is_backup] for is_backup in (False, True)]
     return [group for group in groups if group]
 

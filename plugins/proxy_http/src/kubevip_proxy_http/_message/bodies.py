@@ -39,7 +39,7 @@ class Chunks:
         self.is_complete = False
 
     def cut(self, data: bytes, *, is_payload: bool = False) -> tuple[bytes, bytes]:
-        """Return what is passed on of `data`, and the rest, which is to be given again with what comes behind it.
+        """Return the part of `data` to pass on, and the rest, which is to be given again with the next bytes.
 
         When `is_complete`, the rest belongs to the next message instead.
 

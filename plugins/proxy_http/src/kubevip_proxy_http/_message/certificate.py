@@ -1,4 +1,4 @@
-"""The names that a certificate is for, which `ssl` tells of a peer's only."""
+"""Reads the names of a certificate: `ssl` gives them only for a peer's."""
 
 from __future__ import annotations
 

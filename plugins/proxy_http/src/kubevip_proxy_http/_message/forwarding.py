@@ -125,7 +125,7 @@ class Forwarding:
         self.request_id = self._id_of(self.fields) or new_id
 
     def pass_on(self, method: bytes, target: bytes, body: bytes) -> bytes:
-        """Return the request as a backend gets it, with what there is of its body."""
+        """Return the request as a backend gets it, with the received part of its body."""
         if self._has_ids:
             body = b"\r\nX-Request-Id: " + self.request_id + b"\r\n\r\n" + body
         return b"".join((method, b" ", target, self._passed, body))

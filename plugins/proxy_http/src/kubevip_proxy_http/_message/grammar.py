@@ -1,4 +1,4 @@
-"""The bytes that messages are made of, and what is wrong with a message that is refused.
+"""The grammar of messages, and the error for a message that is refused.
 
 RFC 9110 and 9112 decide what is legal. Requests are smuggled in messages that mean one thing here and another behind
 the proxy. So ambiguous framing is refused, and legal but unusual framing is passed on in its usual spelling.

@@ -174,7 +174,7 @@ def _check_size(data: bytes, end: int, most_bytes: int) -> None:
 
 
 def _check_beginning(data: bytes, start: int) -> None:
-    """Refuse what can become no request: else its sender would wait for an answer until the time is up."""
+    """Refuse bytes that can become no request: else its sender would wait for an answer until the time is up."""
     if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
     if not _is_beginning(data):

@@ -18,14 +18,14 @@ _UNREAD_BYTES = 512
 
 
 def unread_request(data: bytes) -> Request:
-    """Return what can be logged of a request that was refused before its head was read."""
+    """Return the readable part of a request that was refused before its head was read."""
     method, _, rest = data[:_UNREAD_BYTES].partition(b"\n")[0].removesuffix(b"\r").partition(b" ")
     target, _, version = rest.partition(b" HTTP/")
     return Request(method, target, Fields(), 0, version == b"1.0")
 
 
 class Entry:
-    """One request and what became of it."""
+    """One request and its outcome."""
 
     __slots__ = ("backend", "client", "request", "request_id", "seconds", "size", "status")
 

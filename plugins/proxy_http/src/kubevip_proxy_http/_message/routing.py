@@ -53,7 +53,7 @@ class Route:
         self.backends, self.admits, self.redirects = frozenset(backends), admits, redirects
 
     def fits_host(self, name: bytes) -> bool:
-        """Say whether it is for the host `name`, in lower case and without a port."""
+        """Return whether the route is for the host `name`, in lower case and without a port."""
         return name.endswith(self.host[1:]) if self.host[:2] == b"*." else self.host in (b"", name)
 
     def rewrite(self, path: bytes) -> bytes:

@@ -96,7 +96,7 @@ class Client(Wire):
     # Requests
 
     def may_read(self) -> bool:
-        """Whether a request is due, or the backend has taken everything so far."""
+        """Whether a request is due, or the backend has taken all bytes so far."""
         if self.request is None:
             return not (self.unsent or self._has_next) or self.is_leaving
         server = self.server
@@ -160,7 +160,7 @@ class Client(Wire):
         self._forwarding.set_fields(fields, host)
 
     def try_next(self, why: str = "") -> None:
-        """Have a backend carry the request that has not tried it yet, as soon as one has room.
+        """Send the request to a backend that has not tried it yet, as soon as one has room.
 
         :param why: the problem with the previous backend, if that is worth telling.
         """
@@ -168,7 +168,7 @@ class Client(Wire):
         self._listener.find_backend(self)
 
     def seek(self) -> bool:
-        """Have the next backend carry the request, and say so when there is none; False: all of them are busy."""
+        """Send the request to the next backend, or refuse it when there is none; False: all of them are busy."""
         listener = self._listener
         while len(self._tried) < listener.options.tries:
             target = listener.choose(self, self._tried, self._forwarding.source)
@@ -190,7 +190,7 @@ class Client(Wire):
         return True
 
     def turn_away(self, reason: str) -> None:
-        """Tell the client that no backend has room for its request."""
+        """Answer the client that no backend has room for its request."""
         self.refuse(Refused(503, reason))
 
     def may_repeat(self, server: Server) -> bool:
@@ -223,7 +223,7 @@ class Client(Wire):
 
     @property
     def is_1_0(self) -> bool:
-        """Whether it speaks HTTP/1.0, and knows no chunks."""
+        """Whether the client speaks HTTP/1.0, and knows no chunks."""
         return self.request is not None and self.request.is_1_0
 
     def is_without_body(self, status: int) -> bool:
@@ -271,7 +271,7 @@ class Client(Wire):
             self.resume_later()
 
     def _next(self) -> None:
-        """Deal with the request that came behind the one before."""
+        """Handle the request that came behind the one before."""
         if self.request is None and not self.is_closed and not self.unsent and not self.is_leaving:
             if self.rest:
                 data, self.rest, self._has_next = self.rest, b"", False
@@ -295,7 +295,7 @@ class Client(Wire):
             self.on_answered(refusal.status, len(body), None)
 
     def _write_down(self, status: int, size: int, target: Target | None) -> None:
-        """Have the access log tell of the request."""
+        """Write the request into the access log."""
         log, request = self._listener.log, self.request
         if log is not None and request is not None:
             seconds = self._listener.now - self.began_at
@@ -306,7 +306,10 @@ class Client(Wire):
     # Other protocols
 
     def switch_protocol(self, response: Response, data: bytes) -> None:
-        """Have both sides speak what they agreed on; `data` came behind the response."""
+        """Turn the connection into a tunnel for the protocol that both sides agreed on.
+
+        `data` came behind the response.
+        """
         request, server = self.request, self.server
         assert request is not None
         assert server is not None
@@ -323,7 +326,7 @@ class Client(Wire):
     # The end
 
     def _leave(self) -> None:
-        """End the connection once everything was sent, and let the client read it."""
+        """End the connection once the response was sent, and let the client read it."""
         self.is_leaving = True
         if self.unsent:
             return
@@ -373,7 +376,7 @@ class Client(Wire):
         self.reset()
 
     def close(self) -> None:
-        """Close it, and what carries its request."""
+        """Close the connection, and the backend connection that carries its request."""
         super().close()
         if self._is_over:
             return
@@ -420,7 +423,7 @@ class Client(Wire):
         self.close()
 
     def check_time(self, now: float) -> None:
-        """End it if it took too long for anything."""
+        """End the connection if one of its timeouts has passed."""
         if self._tunnel is not None:
             self._tunnel.check_time(now)
             return
@@ -448,7 +451,7 @@ class Client(Wire):
             super().close()
 
     def reset(self) -> None:
-        """End it with a RST to the client."""
+        """End the connection with a RST to the client."""
         if self._tunnel is not None:
             self._tunnel.reset()
         else:
@@ -456,7 +459,7 @@ class Client(Wire):
 
 
 def end_if_overdue(client: Client, options: HttpSettings, now: float) -> None:
-    """End what `client` is at, if that has taken too long."""
+    """End the current request or wait of `client`, if that has taken too long."""
     server = client.server
     silent_for = now - (client.active_at if server is None else max(client.active_at, server.active_at))
     if client.request is None and client.unsent:

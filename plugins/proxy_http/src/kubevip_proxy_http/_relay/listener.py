@@ -92,7 +92,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         return backends.choose(self._loop.now, tried, source, among=among, rather=rather)
 
     def tally_of(self, target: Target) -> Tally:
-        """Return what counts the responses of `target`."""
+        """Return the tally of the responses of `target`."""
         if target.key not in self._tallies:
             self._tallies[target.key] = Tally(self.options.latency_bounds)
         return self._tallies[target.key]
@@ -199,7 +199,7 @@ class HttpListener(BalancedListener[HttpSettings]):
             self.own_tally.absorb(self._tallies.pop(key))
 
     def health(self) -> Message:
-        """Return what the control process is told about this listener."""
+        """Return this listener's report for the control process."""
         health = super().health()
         health["requests"] = {key: tally.wire() for key, tally in (("", self.own_tally), *self._tallies.items())}
         for part in (self.certificates, self.log):
@@ -208,7 +208,7 @@ class HttpListener(BalancedListener[HttpSettings]):
         return health
 
     def clear(self) -> None:
-        """Close all connections that wait, and write down what was not."""
+        """Close all idle connections, and flush the access log."""
         if self.log is not None:
             self.log.flush()
             self.log.close()

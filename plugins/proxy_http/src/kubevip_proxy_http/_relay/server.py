@@ -65,7 +65,7 @@ class Server(Wire):
         """When the backend must have accepted."""
 
     def assign(self, client: Client, message: bytes) -> None:
-        """Carry the request of `client`, of which `message` is what there is so far."""
+        """Carry the request of `client`, of which `message` is the part received so far."""
         self.client = self.other = client
         client.other = self
         client.counted_for = target = self.target
@@ -78,7 +78,7 @@ class Server(Wire):
             self.unsent = message
 
     def send(self, data: bytes | memoryview) -> None:
-        """Send `data`, later what the backend does not take now."""
+        """Send `data`, and keep the bytes that the backend does not take now."""
         if not self._takes_no_more:
             super().send(data)
 
@@ -92,7 +92,7 @@ class Server(Wire):
     # Connecting
 
     def on_events(self, events: int) -> None:
-        """Deal with what the loop saw."""
+        """Handle the events of the socket."""
         if self.is_up:
             Wire.on_events(self, events)
         elif events & _FAILED:
@@ -138,11 +138,11 @@ class Server(Wire):
     # Responses
 
     def may_read(self) -> bool:
-        """Whether the client has taken everything so far."""
+        """Whether the client has taken all bytes so far."""
         return self.other is None or not self.other.unsent
 
     def on_head(self, data: bytes) -> None:
-        """Read the head of a response, and pass it on with what there is of the body."""
+        """Read the head of a response, and pass it on with the received part of the body."""
         self.rest = b""
         while True:
             client = self.client
@@ -205,12 +205,12 @@ class Server(Wire):
     # The end
 
     def on_refused(self, error: Refused) -> None:
-        """Tell the client that the backend's answer cannot be read."""
+        """Answer the client that the backend's response cannot be read."""
         self._count_unanswered()
         self._fail(error.reason if self.response is None else "")
 
     def on_end(self) -> None:
-        """Take the end of the connection for that of the body, if nothing else says where that is."""
+        """Treat the end of the connection as that of the body, if the response gives no other end."""
         if self.left is None:
             self.left = 0
             self.on_body_end()
@@ -218,7 +218,7 @@ class Server(Wire):
             self.on_failure()
 
     def on_failure(self) -> None:
-        """Have the request repeated where that is safe, or tell the client."""
+        """Repeat the request where that is safe, or answer the client with an error."""
         client = self.client
         if client is not None and self.response is None and not self._takes_no_more:
             self._takes_no_more = self.has_hung_up = self.has_more = True
@@ -233,7 +233,7 @@ class Server(Wire):
         self._fail("the backend ended the connection before it answered")
 
     def _count_unanswered(self) -> None:
-        """Tell the listener of a new connection that brought no response. A backend is free to end an idle one."""
+        """Report a new connection that brought no response to the listener. A backend is free to end an idle one."""
         if self.client is not None and self.response is None and not self.is_reused:
             self._listener.note_unanswered(self.target)
 
@@ -248,7 +248,7 @@ class Server(Wire):
             client.reset()  # a part must not pass for the whole
 
     def close(self) -> None:
-        """Close it, and let go of the client."""
+        """Close the connection, and let go of the client."""
         if not self.is_closed:
             if not self.is_up:
                 self._listener.connecting.pop(self, None)

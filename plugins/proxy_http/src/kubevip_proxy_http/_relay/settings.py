@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 class AffinityCookie:
-    """A cookie called `name`, whose value stands for a backend and tells nothing of it."""
+    """A cookie called `name`, whose value stands for a backend and reveals nothing of it."""
 
     def __init__(self, name: bytes) -> None:
         self._name = name

@@ -50,7 +50,7 @@ class Tunnel:
         """Never called: both ends are connected."""
 
     def check_time(self, now: float) -> None:
-        """Reset it if nothing has moved for too long."""
+        """Reset the tunnel if no byte has moved for too long."""
         if self.active_at <= now - self._idle_seconds:
             self.reset()
 
@@ -59,11 +59,11 @@ class Tunnel:
         self._client.reset()
 
     def close(self) -> None:
-        """End it: both directions have come to their end."""
+        """Close the connection: both directions have come to their end."""
         self._end(End.close)
 
     def reset(self) -> None:
-        """End it with a RST to both sides."""
+        """End the connection with a RST to both sides."""
         self._end(End.reset)
 
     def _end(self, how: Callable[[End], None]) -> None:

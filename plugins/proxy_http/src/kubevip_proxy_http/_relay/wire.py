@@ -128,11 +128,11 @@ class Wire:
     # Methods that each side of an exchange overrides
 
     def may_read(self) -> bool:
-        """Whether what would be read now has a place to go."""
+        """Whether bytes that are read now have a place to go."""
         raise NotImplementedError
 
     def on_head(self, data: bytes) -> None:
-        """Deal with what was received where a head is due."""
+        """Handle received bytes where a head is due."""
         raise NotImplementedError
 
     def on_body_end(self) -> None:
@@ -140,28 +140,28 @@ class Wire:
         raise NotImplementedError
 
     def on_refused(self, error: Refused) -> None:
-        """Deal with a message that is not well formed, so that nothing behind it can be read."""
+        """Handle a message that is not well formed, so that no byte behind it can be read."""
         raise NotImplementedError
 
     def on_end(self) -> None:
-        """Deal with the end of what is received."""
+        """Handle the end of the received data."""
         raise NotImplementedError
 
     def on_lost(self) -> None:
         """Note that the connection is broken, while nothing is read from it."""
 
     def on_failure(self) -> None:
-        """Deal with a socket that is of no use any more."""
+        """Handle a socket that is of no use any more."""
         raise NotImplementedError
 
     def on_drained(self) -> None:
-        """Note that everything was sent."""
+        """Note that all bytes were sent."""
         raise NotImplementedError
 
     # Events
 
     def watch(self, mask: int) -> None:
-        """Have the loop watch the socket for `mask`; pending events are reported, too."""
+        """Let the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
             self._shop.loop.modify(self.fd, mask)
         else:
@@ -189,7 +189,7 @@ class Wire:
         raise NotImplementedError
 
     def on_events(self, events: int) -> None:
-        """Deal with what the loop saw."""
+        """Handle the events of the socket."""
         self.active_at = self._shop.loop.now
         if events & select.EPOLLOUT:
             other = self.other
@@ -245,7 +245,7 @@ class Wire:
         self.resume_later()
 
     def resume(self) -> None:
-        """Read again, if there may be something and a place for it."""
+        """Read again, if there may be bytes and a place for them."""
         if self.has_more and not self.is_closed and not self._in_pipe and self.may_read():
             self.read()
 
@@ -267,7 +267,7 @@ class Wire:
         return self.left != 0
 
     def expect_chunks(self) -> None:
-        """Take what comes from here for a chunked body."""
+        """Read the next bytes as a chunked body."""
         self.left, self.chunks = AS_CHUNKS_SAY, Chunks()
 
     def pass_body(self, data: bytes | memoryview) -> None:
@@ -283,7 +283,7 @@ class Wire:
             self.on_body_end()
 
     def cut_body(self, data: bytes | memoryview) -> bytes | memoryview:
-        """Record what `data` has of the body, and return it as it goes on; the rest waits in `rest`.
+        """Count the body's part of `data`, and return it as it goes on; the rest waits in `rest`.
 
         :raises Refused: when a chunk is not well formed.
         """
@@ -350,7 +350,7 @@ class Wire:
     # Sending
 
     def send(self, data: bytes | memoryview) -> None:
-        """Send `data`, later what the socket does not take now."""
+        """Send `data`, and keep the bytes that the socket does not take now."""
         self.counted_for.transferred_bytes += len(data)
         if self.unsent:
             self.unsent = b"".join((self.unsent, data))
@@ -367,12 +367,12 @@ class Wire:
             self.want_out()
 
     def want_out(self) -> None:
-        """Be told when the socket takes bytes again."""
+        """Ask the loop for an event when the socket takes bytes again."""
         if not self.mask & select.EPOLLOUT:
             self.watch(self.mask | select.EPOLLOUT)
 
     def _flush(self) -> bool:
-        """Send what waits here, or in the pipe of the other side; return whether all of it went."""
+        """Send the bytes that wait here, or in the pipe of the other side; return whether all of it went."""
         other = self.other
         try:
             if self.unsent:
@@ -398,7 +398,7 @@ class Wire:
     # The end
 
     def detach(self) -> int:
-        """Leave the socket to somebody else, who gets its events from now on; return what it is watched for."""
+        """Leave the socket to a tunnel, which gets its events from now on; return what it is watched for."""
         self._drop_pipe()
         self.is_closed = True
         return self.mask
@@ -417,7 +417,7 @@ class Wire:
         self.close()
 
     def send_reset(self) -> None:
-        """Have the kernel end the connection with a RST when it is closed."""
+        """Let the kernel end the connection with a RST when it is closed."""
         if not self.is_closed:
             try:
                 self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)

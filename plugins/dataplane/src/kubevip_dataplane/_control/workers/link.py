@@ -43,7 +43,7 @@ class Link:
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing waits to be sent."""
+        """Whether no message waits to be sent."""
         return not self._unsent
 
     @property
@@ -73,7 +73,7 @@ class Link:
             self.shut()  # it does not read: `receive` ends, and it is replaced
 
     def _try(self, data: memoryview, fds: tuple[int, ...]) -> int:
-        """Send what the socket takes of `data`, with `fds` if that is anything; return how much that was."""
+        """Send as much of `data` as the socket takes, with `fds` if it takes any; return how much that was."""
         try:
             if fds:
                 return socket.send_fds(self._channel, [data], fds)
@@ -84,7 +84,7 @@ class Link:
             return len(data)  # the worker is gone: `receive` finds out
 
     async def flush(self) -> None:
-        """Send what could not be sent at once; runs until cancelled."""
+        """Send the messages that could not be sent at once; runs until cancelled."""
         while True:
             while self._unsent:
                 await wait_writable(self._channel)

@@ -56,13 +56,13 @@ class HostedListener(Protocol):
         raise NotImplementedError
 
     def handle_message(self, index: int, message: Message) -> None:
-        """Deal with `message` from worker `index`."""
+        """Handle `message` from worker `index`."""
 
     def lost(self, index: int, reason: str) -> None:
         """Note that worker `index` ended, and every connection in it."""
 
     def describe(self) -> Message | None:
-        """Return what `Predecessors` needs to know of it; None if there is nothing to go on with."""
+        """Return the state that `Predecessors` needs of this listener; None if there is nothing to go on with."""
 
 
 class Worker:
@@ -113,7 +113,7 @@ class Worker:
             raise ProxyError(f"a worker of this version does not start: {reason}")
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
-        """Keep a process running until told to stop; started = there is one, or there cannot be one now."""
+        """Keep a process running until `stop` is called; started = there is one, or there cannot be one now."""
         backoff, pause = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), 0.0
         ends = 0
         reason = self._begin()
@@ -246,7 +246,7 @@ class WorkerPool:
         return len(self._hosted) >= FEW_LISTENERS
 
     def admit(self, hosted: HostedListener) -> None:
-        """Open `hosted` in all workers, those included that are still to be started."""
+        """Open the listener `hosted` in all workers, including the ones that are still to be started."""
         self._hosted[hosted.name] = hosted
         for index, worker in enumerate(self.workers):
             if (opening := hosted.opening(index)) is not None:
@@ -257,7 +257,7 @@ class WorkerPool:
         self._hosted.pop(hosted.name, None)
 
     def hand_over(self) -> Handover:
-        """Return what the next version of kubevip needs to have these workers end their work.
+        """Return the state that the next version of kubevip needs to let these workers end their work.
 
         :raises BlockingIOError: while a message waits to be sent.
         """
@@ -275,7 +275,7 @@ class WorkerPool:
         return Handover(state={"workers": workers, "listeners": listeners}, descriptors=(*channels, *sockets))
 
     def status(self) -> dict[str, object]:
-        """Return what `kubevip status` shows of the workers."""
+        """Return the workers' fields for `kubevip status`."""
         return {"workers": [worker.pid for worker in self.workers]}
 
 

@@ -113,13 +113,13 @@ class Predecessors:
         return ()
 
     def stop_accepting(self, listener: Listener, index: int) -> None:
-        """Have old worker `index` accept nobody any more: a new one does. Its connections drain."""
+        """Let old worker `index` accept no more clients: a new one does. Its connections drain."""
         for old in self._of(listener):
             if index not in old.relieved:
                 self._close(old, old.drain_seconds, index)
 
     def close(self, listener: Listener, drain_seconds: float) -> None:
-        """Have all old workers end the connections of `listener` after so long at most."""
+        """Let all old workers end the connections of `listener` after so long at most."""
         for old in self._of(listener):
             self._close(old, drain_seconds)
 

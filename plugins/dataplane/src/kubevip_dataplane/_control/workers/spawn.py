@@ -83,7 +83,7 @@ class WorkerProcess:
             return None
 
     def kill(self) -> None:
-        """End it at once; harmless when it has ended."""
+        """End the process at once; harmless when it has ended."""
         self._process.kill()  # asks first whether it was reaped, so the id is still its own
 
     async def wait(self) -> int:

@@ -102,5 +102,5 @@ class HeaderReader:
             self._done(self, origin)
 
     def close(self) -> None:
-        """Give it up."""
+        """Stop waiting for the header."""
         self._end(None)

@@ -36,7 +36,10 @@ class Origin(NamedTuple):
     target: tuple[str, int] | None = None
 
     def pass_on(self, version: Literal["v1", "v2"]) -> bytes:
-        """Return it for the next hop; unchanged in its own version, so with all extensions. Empty: it has no client."""
+        """Return the header for the next hop.
+
+        It is unchanged in its own version, so with all extensions. Empty: it has no client.
+        """
         if self.source is None or self.target is None:
             return b""
         is_same = self.header.startswith(_SIGNATURE) == (version == "v2")

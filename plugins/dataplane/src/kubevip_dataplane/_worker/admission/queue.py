@@ -45,7 +45,7 @@ class BackendQueue:
         return sum(map(len, self._lines.values()))
 
     def admit(self, seeker: Seeker) -> None:
-        """Have `seeker` find a backend, after those that wait already."""
+        """Let `seeker` find a backend, after the clients that wait already."""
         line = self._lines[seeker.line]
         if not line and seeker.seek():
             return
@@ -66,7 +66,7 @@ class BackendQueue:
                 self._changed()
 
     def wake(self) -> None:
-        """Have those that wait look again after the events in hand: there may be room."""
+        """Let the waiting clients look again after the events in hand: there may be room."""
         if not self._is_awake and any(self._lines.values()):
             self._is_awake = True
             self._loop.call_soon(self._serve)
@@ -83,7 +83,7 @@ class BackendQueue:
                 self._changed()
 
     def _expire(self) -> None:
-        """Turn those away that have waited for too long."""
+        """Turn away the clients that have waited for too long."""
         now, self._is_timed = self._loop.now, False
         for line in tuple(self._lines.values()):
             while line and next(iter(line.values())) <= now:

@@ -1,4 +1,4 @@
-"""Places groups on members, as leader, from who is there and what each can hold. Level-triggered.
+"""Places groups on members, as leader, by the offers of the members that are there. Level-triggered.
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
 is unfit while another is fit, or cannot hold all of it while another can, or has a hung disk while another is as fit;
@@ -85,7 +85,7 @@ class LiveMember:
 
     @classmethod
     def of(cls, process: Process, offers: Offers) -> LiveMember:
-        """Return what `process` stands for."""
+        """Return the live member that `process` is with `offers`."""
         return cls(
             process=process,
             offers=offers.by_group,
@@ -127,7 +127,7 @@ class Placer:
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
 
     def record_placement(self, placements: Mapping[str, Placement | None]) -> None:
-        """Take into account what was decided: by group its placement, or None."""
+        """Record a decision: by group its placement, or None."""
         for before, run in groupby([self.wanted.pop(group, None) for group in placements]):
             if before is not None:
                 self.held[before.process.name] -= len([*run])
@@ -138,7 +138,7 @@ class Placer:
             del self._unplaced[group]
 
     def decide(self, live: Mapping[str, LiveMember], gone: Gone, now: float) -> tuple[Placed, ...]:
-        """Return what has to change, or the first part of it; nothing when all is well.
+        """Return the changes that are needed, or the first part of them; nothing when all is well.
 
         `look_at` says when to go on.
 
@@ -171,7 +171,7 @@ class Placer:
         return self.held[name] - sum(any(group in taker.offers for taker in takers) for group in postponed)
 
     def _find_groups_to_move(self, live: Mapping[str, LiveMember], gone: Gone) -> tuple[dict[str, str], dict[str, str]]:
-        """Return the groups that are dark and move at once, and those that may be served and move in parts.
+        """Return the groups that nobody serves, which move at once, and the others, which move in parts.
 
         Each comes with the reason to move it; "" where it moves only if another member is better than its holder.
         """
@@ -248,7 +248,7 @@ class Placer:
         return None
 
     def _is_settled(self, group: str, candidates: Sequence[LiveMember], now: float) -> bool:
-        """Return whether it is known by now who stands for a group that nobody is to hold yet."""
+        """Return whether all offers are known by now for a group that is not placed yet."""
         if len(candidates) == len(self.order):
             return True
         is_missed = any(self._is_missed(group, member, candidates) for member in candidates)
@@ -319,7 +319,7 @@ class Placer:
         return 1
 
     def _note_offers(self, live: Mapping[str, LiveMember]) -> None:
-        """Record the groups that are new in what members stand for; most of it was looked at before."""
+        """Record the groups that are new in the members' offers; most of it was looked at before."""
         offers = {name: member.offers for name, member in live.items()}
         known = {name: member.offers for name, member in self._live.items()}
         new = [offered for name, offered in offers.items() if known.get(name) is not offered]

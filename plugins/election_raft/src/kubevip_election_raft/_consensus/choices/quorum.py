@@ -26,7 +26,7 @@ FEW = 3
 
 @frozen(kw_only=True)
 class Delays:
-    """How long the group waits before it changes who votes.
+    """How long the group waits before it changes its voters.
 
     `lost_seconds`: a voter that was not heard for so long is replaced: longer than a restart of the daemon takes.
     `ready_seconds`: a guest votes when it has been there for so long, `settled_seconds`: also in the place of a voter
@@ -95,7 +95,7 @@ def next_change(members: Sequence[Member], most: int, delays: Delays = DELAYS) -
 
 
 def _size(there: int, voting: int, most: int) -> int:
-    """Return how many are to vote of those that are `there`: an odd number."""
+    """Return how many of the members that are `there` are to vote: an odd number."""
     size = max(min(there, most), 1)
     return max(size - (size + 1) % 2, min(FEW, most) if voting >= FEW else 1)
 

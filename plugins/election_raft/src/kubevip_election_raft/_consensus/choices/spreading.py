@@ -1,4 +1,4 @@
-"""Gives a member that holds little its share of what others hold: one that came late, or was restarted.
+"""Gives a member that holds few groups its share of the others' groups: one that came late, or was restarted.
 
 Without this the first machine of a cluster would keep all that was placed before the others came. A move is a short
 interruption for clients, so it needs a reason: a member gets something only if it holds less than half of the average.
@@ -23,7 +23,7 @@ SETTLED_SECONDS = 10.0
 
 @define(eq=False)
 class Spreader:
-    """Decides it for one leadership. `look_at`: when to look again, although nothing happened."""
+    """Spreads groups for the time of one leadership. `look_at`: when to look again, although nothing happened."""
 
     look_at: float = -math.inf
     _here_since: dict[Process, float] = field(factory=dict[Process, float])
@@ -31,7 +31,7 @@ class Spreader:
     _unfinished: str = ""  # the member that has got only a part of its share
 
     def decide(self, placer: Placer, live: Mapping[str, LiveMember], now: float) -> tuple[Placed, ...]:
-        """Return what the next members get that hold little; nothing if it is no time, or nobody does."""
+        """Return the moves to the next members that hold little; nothing if it is no time, or nobody does."""
         if now < self.look_at:
             return ()
         self.look_at = now + PAUSE_SECONDS
@@ -74,7 +74,7 @@ def _add_share(
     load: Counter[str],
     average: float,
 ) -> None:
-    """Add to `moves`, by group, what a member gets from those that hold more than the average."""
+    """Add to `moves` the groups that a member gets from members that hold more than the average."""
     name = member.process.name
     for group, offer in member.offers.items():
         placement = placer.wanted.get(group)

@@ -58,7 +58,7 @@ class Lots:
         self.apart.pop(lot, None)
 
     def select(self, groups: Iterable[str]) -> list[Lot]:
-        """Return lots that consist of exactly those `groups` that are claimed; a lot with others, too, is split."""
+        """Return lots that consist of exactly the claimed ones of `groups`; a lot with others, too, is split."""
         parts: dict[Lot, dict[str, None]] = {}
         for lot, run in groupby(groups, self.by_group.get):
             if lot is not None:
@@ -66,7 +66,7 @@ class Lots:
         return [lot if len(part) == len(lot.claims) else self._split(lot, part) for lot, part in parts.items()]
 
     def set_all_apart(self) -> None:
-        """Have every lot looked at by itself."""
+        """Set every lot apart, so that each is looked at by itself."""
         self.apart |= dict.fromkeys(self.by_group.values())
 
     def _split(self, lot: Lot, groups: Iterable[str]) -> Lot:

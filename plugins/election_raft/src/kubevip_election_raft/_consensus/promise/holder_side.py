@@ -61,7 +61,7 @@ class Holder:
 
     @contextmanager
     def batch(self, now: float) -> Generator[None]:
-        """Look at what is held once, after everything that the body does."""
+        """Update the holdings once, after all changes that the body makes."""
         if self._is_batch:
             yield
             return
@@ -73,7 +73,7 @@ class Holder:
         self._update_holdings(now)
 
     def set_voters(self, voters: Collection[str], members_index: int, now: float) -> None:
-        """Count the promises of these from now on; `members_index` is that of the agreed entry that set them.
+        """Count the promises of `voters` from now on; `members_index` is that of the agreed entry that set them.
 
         A held group stays held to the end of its lease. It was promised by a majority of the voters of before, and that
         shares one with every majority of now (Raft thesis 4.1); the voters do not change again before it is over.
@@ -138,7 +138,7 @@ class Holder:
         return tuple(claims)
 
     def forget_uncommitted(self, now: float) -> None:
-        """Ask no more for what was decided and may never be committed. It is not released: it may yet be committed."""
+        """Ask no more for placements that may never be committed. It is not released: it may yet be committed."""
         for lot in [lot for lot in self._lots.apart if not lot.is_committed]:
             self._remove(lot)
         self._update_holdings(now)
@@ -167,7 +167,7 @@ class Holder:
         self.round, self.released, self.least_seconds = round_, dict(released), seconds
 
     def note_all_held(self) -> None:
-        """Note that something may be up under every claim: the version before may have held it."""
+        """Note that addresses may be up under every claim: the version before may have held it."""
         for lot in self._lots.list_all():
             lot.was_held, lot.takeover = True, evolve(lot.takeover, why="upgraded")
 
@@ -257,14 +257,14 @@ class Holder:
         self._update_holdings(now)
 
     def _keep_promises(self, voter: str, groups: Iterable[str]) -> None:
-        """Set refused groups apart, with what `voter` has promised of them so far."""
+        """Set refused groups apart, with the promises that `voter` has given for them so far."""
         for lot in self._lots.select(sorted(groups)):
             if (until := self._promised_until(lot, voter)) > -math.inf:
                 lot.promised[voter] = until
             self._lots.apart[lot] = None
 
     def _can_do_without(self, voter: str, round_: int) -> bool:
-        """Return whether a majority without that peer promised everything, in this round or the one before."""
+        """Return whether a majority without that peer promised all groups, in this round or the one before."""
         others = (answer for name, answer in self._answers.items() if name != voter and name in self._voters)
         willing = sum(not answer.refused and answer.round >= round_ - 1 for answer in others)
         return voter != self._process.name and willing >= self._quorum
@@ -310,7 +310,7 @@ class Holder:
         return max(before, newest.until)
 
     def _promised(self, lot: Lot) -> dict[str, float]:
-        """Return the same by voter."""
+        """Return, by voter, until when all groups of a lot are promised."""
         return {voter: self._promised_until(lot, voter) for voter in (*lot.promised, *self._answers)}
 
     def _until(self, lot: Lot) -> float:
@@ -325,7 +325,7 @@ class Holder:
         return ends[self._quorum - 1]
 
     def _update_holdings(self, now: float) -> None:
-        """See anew what is held."""
+        """Work out anew which groups are held."""
         if self._is_batch:
             return
         ends = [answer.until for voter, answer in self._answers.items() if voter in self._voters]
@@ -340,7 +340,7 @@ class Holder:
             self._update_groups_apart(now)
 
     def _update_groups_apart(self, now: float) -> None:
-        """See anew what is held of the groups that are apart; those that can share the lease are so no more.
+        """Work out anew which of the groups that are apart are held; those that can share the lease are so no more.
 
         Those can that a majority has promised since they were asked for first, if nobody refuses them.
         """

@@ -48,7 +48,7 @@ class Promise:
 
     @property
     def until(self) -> float:
-        """Until when it lasts."""
+        """The end of the promise."""
         return self.period.until
 
 
@@ -64,7 +64,7 @@ class _Granted:
 
 @frozen(kw_only=True)
 class _Deferred:
-    """A request of which something was refused, when something of it may be free, and when to answer it next."""
+    """A partly refused request, when one of its groups may be free, and when to answer it next."""
 
     process: Process
     request: PromiseRequest
@@ -91,7 +91,7 @@ class Promises:
 
     @property
     def free_at(self) -> float:
-        """When `answer_due_requests` may have something to answer; infinity when nothing is deferred."""
+        """When `answer_due_requests` may have a request to answer; infinity when nothing is deferred."""
         if not self._waiting:
             return math.inf
         return min(deferred.free_at for deferred in self._waiting.values())
@@ -114,7 +114,7 @@ class Promises:
         )
 
     def resume(self, promised: Iterable[Promised], silent_until: float) -> None:
-        """Be bound by what the version before has promised, and silent no longer than it."""
+        """Adopt the promises of the previous version, and keep silent no longer than it."""
         self.silent_until = silent_until
         for it in promised:
             period = Period(-math.inf if it.until is None else it.until)
@@ -125,7 +125,7 @@ class Promises:
         self._reserved_for, self._reserved_until = name, until
 
     def holder(self, group: str, now: float) -> Process | None:
-        """Return to whom `group` is promised."""
+        """Return the process to which `group` is promised."""
         promise = self._given.get(group)
         return promise.to if promise is not None and promise.until > now else None
 
@@ -136,7 +136,9 @@ class Promises:
     def ask(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
-        """Give or refuse what `process` asks for; `now` is the time of receipt, `agreed` what is known of the log.
+        """Give or refuse the promises that `process` asks for.
+
+        `now` is the time of receipt, `agreed` what is known of the log.
 
         Returns None for a request that is older than one that was seen, or whose many claims are all refused: an answer
         to it would be of no use.
@@ -192,7 +194,7 @@ class Promises:
         return refused
 
     def judge_again(self, groups: Collection[str]) -> None:
-        """Have the next claims to `groups` judged, and not just prolonged: they were placed anew, or released."""
+        """Judge the next claims to `groups`, and do not just prolong them: they were placed anew, or released."""
         for granted in self._granted.values():
             self._stop_prolonging(granted, [*filter(granted.covered.__contains__, groups)])
 
@@ -217,7 +219,7 @@ class Promises:
     def release(
         self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
     ) -> list[Answer]:
-        """Forget what was promised to `process` under these grants or older ones, for good; anybody else's stays.
+        """Forget the promises to `process` under these grants or older ones, for good; anybody else's stays.
 
         Returns answers to deferred requests that can be promised now.
         """
@@ -235,7 +237,7 @@ class Promises:
         return self._answer_deferred(agreed, now) if is_any else []
 
     def end_promises_to(self, process: Process, agreed: Mapping[str, Placement], now: float) -> list[Answer]:
-        """Forget what was promised to `process`, which is dead, and take nothing of it any more.
+        """Forget the promises to `process`, which is dead, and ignore its requests from now on.
 
         Returns answers to deferred requests that can be promised now.
         """

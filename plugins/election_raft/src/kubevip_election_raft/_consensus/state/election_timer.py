@@ -39,12 +39,12 @@ class ElectionTimer:
 
     @property
     def is_candidate(self) -> bool:
-        """Whether it stands for a group, and so for leader as soon as its turn comes."""
+        """Whether this member offers to hold a group, and so stands for leader as soon as its turn comes."""
         return self.fitness != NO_CANDIDATE
 
     @property
     def due(self) -> float:
-        """When it stands for leader: later if it is no candidate for any group, never if it has no vote."""
+        """When this member stands for leader: later if it is no candidate for any group, never if it has no vote."""
         if not self.is_voter:
             return math.inf
         return self.at if self.is_candidate else self.at + RESERVE_PROMISES * self.timing.promise_seconds
@@ -96,7 +96,9 @@ class ElectionTimer:
         self.at = min(self.at, at)
 
     def defers(self, now: float) -> bool:
-        """Return whether it lets the fit go first, being unfit; once, so that somebody stands if nobody is fit.
+        """Return whether this member lets the fit ones go first, being unfit.
+
+        It does that once, so that somebody stands if nobody is fit.
 
         The leader has named the fit before the unfit, so among its successors that is so already: were another one fit,
         its turn would have come before.
@@ -133,7 +135,7 @@ class Ballot:
 
     @property
     def ask_at(self) -> float:
-        """When somebody is to be asked again; infinity when nobody is."""
+        """When a voter is to be asked again; infinity when nobody is."""
         return min(self._ask_at.values(), default=math.inf)
 
     def due(self, now: float, again_seconds: float, longest_seconds: float) -> tuple[str, ...]:

@@ -47,7 +47,7 @@ class Membership(enum.Enum):
 
 @frozen(kw_only=True)
 class Greeter:
-    """The newest introduction of a member, or of somebody who wants to be one.
+    """The newest introduction of a member, or of a machine that wants to be one.
 
     `source`: the address that it came from; empty when the name was proven, or the address is that of a member.
     """
@@ -71,7 +71,7 @@ class Introductions:
         self._met: dict[str, Greeter] = {}
 
     def record_introduction(self, met: Greeter) -> None:
-        """Take the newest introduction of somebody."""
+        """Record the newest introduction of a machine."""
         name = met.process.name
         self.count, self._noted_at = self.count + 1, met.at
         self._met.pop(name, None)
@@ -82,12 +82,12 @@ class Introductions:
             del self._met[stranger]
 
     def forget(self, names: Collection[str]) -> None:
-        """Forget how these introduced themselves."""
+        """Forget the introductions of `names`."""
         for name in names:
             self._met.pop(name, None)
 
     def disk_id_of(self, record: MemberRecord, now: float) -> int:
-        """Return the disk id of whoever can be taken for `record`; 0 when nobody came who can."""
+        """Return the disk id of the machine that can be taken for `record`; 0 when nobody came who can."""
         met = self._met.get(record.name)
         if met is None or now > met.at + ASKING_SECONDS or met.source not in ("", record.address):
             return 0
@@ -99,7 +99,7 @@ class Introductions:
         return met is None or met.source in ("", record.address)
 
     def located(self, record: MemberRecord, process: Process | None = None, now: float = 0.0) -> MemberRecord:
-        """Return `record` with what that member says of itself, such as where it listens, whatever others think.
+        """Return `record` with the facts that this member gives of itself, such as its address.
 
         :param process: the run of it that is heard now; of others than this member only its word counts. It has to
             have stayed until `now`.
@@ -129,7 +129,7 @@ class Introductions:
         return met.introduction.guests is not None if met is not None else None
 
     def with_another_disk(self, disk_ids: Mapping[str, int]) -> Iterator[str]:
-        """Return those that came last with another disk id than the one that is known of them (0: none)."""
+        """Return the members that came last with another disk id than the known one (0: none)."""
         return (name for name, met in self._met.items() if disk_ids.get(name, 0) not in (0, met.process.disk_id))
 
     # Of newcomers
@@ -162,12 +162,12 @@ class Introductions:
 
     @property
     def is_complete(self) -> bool:
-        """Whether all that are listed were met."""
+        """Whether all listed members were met."""
         return len(self._listed_met) == len(self.listed) - 1
 
     @property
     def differing(self) -> Mapping[str, tuple[MemberRecord, ...]]:
-        """By name, what is listed by those newcomers that list something else."""
+        """By name, the lists of the new members that list other members than this one."""
         return {
             name: met.introduction.members
             for name, met in self._listed_met.items()
@@ -181,5 +181,5 @@ class Introductions:
 
 
 def _as_set(records: Sequence[MemberRecord]) -> frozenset[MemberRecord]:
-    """Return what matters of a list: not its order."""
+    """Return the members of a list in a form to compare: not its order."""
     return frozenset(evolve(record, disk_id=0) for record in records)

@@ -25,7 +25,7 @@ class Log:
     """A log. Indices count from 1; all logs share index 0 with term 0. `agreed` is the sum of the committed entries."""
 
     def __init__(self, snapshot: Snapshot, entries: Sequence[Entry]) -> None:
-        """Start with what is on disk; nothing beyond the snapshot is known to be committed."""
+        """Start with the snapshot and the entries on disk; nothing beyond the snapshot is known to be committed."""
         self.snapshot = snapshot
         self._entries = list(entries)
         self.commit, self.agreed = snapshot.index, snapshot.state
@@ -57,7 +57,7 @@ class Log:
         return tuple(self._entries[max(after - first, 0) : max(last - first, 0)])
 
     def members(self) -> tuple[int, tuple[MemberRecord, ...]]:
-        """Return the newest list of those that vote, committed or not, and its index; 0 and nothing without."""
+        """Return the newest list of voters, committed or not, and its index; 0 and nothing without."""
         roster = self._find_roster()
         return roster.members_index, roster.members
 
@@ -95,7 +95,7 @@ class Log:
             self._roster = None
 
     def merge(self, previous_index: int, previous_term: int, entries: Sequence[Entry]) -> bool:
-        """Take a leader's entries after `previous_index`; return whether this log had that entry (3.5).
+        """Append a leader's entries after `previous_index`; return whether this log had that entry (3.5).
 
         Entries of its own that conflict are removed with all that follow them. Of those that are committed none can
         conflict: the sender of such a conflict is no leader, and nothing is taken. The same goes for entries that do
@@ -139,7 +139,7 @@ class Log:
         return None
 
     def commit_to(self, index: int) -> tuple[Entry, ...]:
-        """Note that everything up to `index` is committed; return what newly is."""
+        """Note that the entries up to `index` are committed; return what newly is."""
         index = min(index, self.last_index)
         if index <= self.commit:
             return ()
@@ -159,7 +159,10 @@ class Log:
         self._is_snapshot_new, self._roster, self.committed_groups = True, None, 0
 
     def restore(self, snapshot: Snapshot) -> bool:
-        """Take a leader's snapshot in the place of what it covers; return whether it says anything new (5.3)."""
+        """Put a leader's snapshot in the place of the entries that it covers.
+
+        Returns whether it says anything new (5.3).
+        """
         if snapshot.index <= self.commit:
             return False
         if self.term_at(snapshot.index) == snapshot.term:  # the entries after it still stand
@@ -175,7 +178,7 @@ class Log:
     # Saving
 
     def hand_out_unsaved(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
-        """Return what is to be written next, once: a new snapshot, and entries, which replace what follows them.
+        """Return the data to write next, once: a new snapshot, and entries, which replace what follows them.
 
         A new snapshot comes with all entries that follow it: they are written anew.
         """

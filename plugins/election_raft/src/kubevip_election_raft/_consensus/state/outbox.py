@@ -1,4 +1,4 @@
-"""Hands out what a member has to save and to send, so that it can go on while its disk works.
+"""Hands out a member's data to save and messages to send, so that it can go on while its disk works.
 
 One save is under way at a time; all changes that come meanwhile go into the next one. A message that vouches for the
 disk, such as a vote, waits until everything that was decided before it is saved. All others leave at once.
@@ -55,7 +55,7 @@ class Outbox:
             self.is_on_probation, self._trial_at = True, now + PROBATION_SECONDS
 
     def hand_out(self, hard_state: HardState, now: float) -> Ready:
-        """Return what the caller can do now, once."""
+        """Return the work that the caller can do now, once."""
         early, self._early = tuple(self._early), []
         if self.is_saving:
             # A disk that hangs fills no memory: any message may be lost, and the newest of a kind says most.

@@ -23,14 +23,14 @@ class Overload:
     """Counts how late a member was, and chooses time spans that allow for it."""
 
     def __init__(self, timing: Timing) -> None:
-        """Begin with what was configured."""
+        """Begin with the configured time spans."""
         self._usual, self.timing, self._slack_seconds = timing, timing, timing.slack_seconds
         self._late: deque[tuple[float, float]] = deque(maxlen=LATE_TICKS)  # when it was late, and by how much
         self._late_at = -math.inf
 
     @property
     def is_there(self) -> bool:
-        """Whether it goes on with longer time spans than usual."""
+        """Whether the member goes on with longer time spans than usual."""
         return self.timing is not self._usual
 
     @property
@@ -44,7 +44,7 @@ class Overload:
         self._late_at = -math.inf
 
     def record_delay(self, seconds: float, now: float) -> bool:
-        """Note that something was done that was due `seconds` ago; return whether the time spans changed."""
+        """Note an action that was due `seconds` ago; return whether the time spans changed."""
         before = self.timing
         if seconds > self._slack_seconds:
             if now - seconds < self._late_at:

@@ -38,7 +38,7 @@ class Peer:
     _earlier_run: tuple[Process | None, float] = None, -math.inf  # the one before `process`, and when it was heard last
 
     def record_contact(self, process: Process, now: float) -> bool:
-        """Note that something of `process` was received now; return whether it is a new run."""
+        """Note that a message of `process` was received now; return whether it is a new run."""
         heard_before, self.heard_at = self.heard_at, now
         if process is self.process or process == self.process:  # nearly always the same object
             return False
@@ -54,7 +54,7 @@ class Peer:
         return heard_at if run == process else None
 
     def learn(self, offers: Offers) -> bool:
-        """Take what it stands for, unless that is older than what is known; return whether it is new."""
+        """Record the peer's offers, unless newer ones are known; return whether it is new."""
         if self.offers is not None and offers.version <= self.offers.version:
             return False
         self.offers, self.offers_version = offers, max(offers.version, self.offers_version)
@@ -63,7 +63,7 @@ class Peer:
 
 
 def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
-    """Return how fit a member is for the least of what it stands for; NOT_STANDING if it is to lead nothing.
+    """Return a member's lowest fitness among its offers; NOT_STANDING if it is to lead nothing.
 
     :param for_others: some members may hold and cannot lead. So every voter leads, also without anything to
         hold, and is unfit only when it could hold nothing of what it stands for.
@@ -78,13 +78,13 @@ class Peers(dict[str, Peer]):
     """The other members, in configured order. A dict as it is: every heartbeat goes through it several times."""
 
     def set_names(self, names: Iterable[str]) -> None:
-        """Have these from now on; peers that stay keep their state."""
+        """Keep the peers `names` from now on; peers that stay keep their state."""
         kept = {name: self.get(name) or Peer() for name in names}
         self.clear()
         self.update(kept)
 
     def order_successors(self, names: Iterable[str], heard_since: float, *, for_others: bool) -> tuple[str, ...]:
-        """Return those of `names` that can succeed, best first.
+        """Return the members of `names` that can succeed, best first.
 
         The unfit come last, and the overloaded just before them. Otherwise the fitter come first, then the order of
         `names` decides.

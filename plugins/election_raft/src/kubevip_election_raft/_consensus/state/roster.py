@@ -51,7 +51,7 @@ class Roster:
         self.update()
 
     def update(self) -> None:
-        """Let the members be those that the log names last, committed or not (Raft thesis 4.1)."""
+        """Adopt the members that the log names last, committed or not (Raft thesis 4.1)."""
         own, (index, records) = self.process.name, self._log.members()
         if index >= self._newer_index:
             self._newer = None
@@ -74,7 +74,7 @@ class Roster:
         self.peers.set_names((*self.other_voters, *self.guests) if self.is_member else self.other_voters)
 
     def _update_guests(self) -> None:
-        """Let the guests be those that the log names last, and this member itself where others say that it is one."""
+        """Adopt the guests that the log names last, and this member itself where others say that it is one."""
         said = self._newer.guests or () if self._newer is not None else ()
         records = (*self._log.guests(), *[record for record in said if record.name == self.process.name])
         guests = {record.name: record for record in records if record.name not in self.members}

@@ -73,11 +73,11 @@ class Voter:
 
     @property
     def longest_seconds(self) -> float:
-        """The longest promise, with those that follow a vote: saved with it, they need no save of their own."""
+        """The longest promise, including the ones that follow a vote: saved with it, they need no save of their own."""
         return max(self.hard_state.promise_seconds, self._promise_seconds)
 
     def settle(self, now: float) -> None:
-        """Note a shorter length when the last of the longer promises is over, those of an earlier run included.
+        """Note a shorter length when the last of the longer promises is over, also of an earlier run.
 
         No sooner: a voter that starts again before that has to keep silent as long once more. A length that members
         still ask for stays noted: those answers need no save of their own.
@@ -152,7 +152,7 @@ class Voter:
     def promise_alone(
         self, process: Process, request: PromiseRequest, agreed: Mapping[str, Placement], now: float
     ) -> PromiseResponse | None:
-        """Do the same for this member itself while it is the only one; the disk need not know the length."""
+        """Give promises to this member itself while it is the only one; the disk need not know the length."""
         self._alone_until = now + ALONE_PROMISE_SECONDS
         return self.promises.ask(process, request, agreed, now)
 
@@ -163,7 +163,7 @@ class Voter:
             self._alone_until = -math.inf
 
     def set_usual_seconds(self, seconds: float, now: float) -> None:
-        """Take another length as the usual one. The disk keeps a longer one until those promises are over."""
+        """Use another length as the usual one. The disk keeps a longer one until those promises are over."""
         self._promise_seconds, self.settles_at = seconds, max(now, self.silent_until)
 
     def _note_length(self, seconds: float, until: float) -> None:

@@ -133,7 +133,7 @@ class SetMembers:
 
 @frozen(kw_only=True)
 class SetGuests:
-    """Adds `guests`, members that do not vote, or says anew what is known of them; `removed` are members no more.
+    """Adds `guests`, members that do not vote, or updates their records; `removed` are members no more.
 
     It changes no quorum, so nobody has to wait for it.
     """
@@ -155,7 +155,7 @@ class Entry:
 
     @property
     def grant(self) -> Grant:
-        """The grant of those whom this entry places."""
+        """The grant of the processes that this entry places."""
         return Grant(term=self.term, index=self.index)
 
     @cached_property
@@ -245,7 +245,7 @@ class Saved:
     entries: tuple[Entry, ...] = ()
 
     def after(self, hard_state: HardState | None, snapshot: Snapshot | None, entries: tuple[Entry, ...]) -> Saved:
-        """Return the same with what changed: `entries` replace those from the index of the first of them on.
+        """Return the saved state after one more save: `entries` replace those from the index of the first of them on.
 
         A snapshot replaces all entries.
         """
@@ -262,7 +262,7 @@ class Saved:
 def _merge(
     guests: tuple[MemberRecord, ...], changed: Iterable[MemberRecord], removed: Collection[str]
 ) -> tuple[MemberRecord, ...]:
-    """Return `guests` with those that `changed`, new ones last, and without those that were `removed`."""
+    """Return `guests` with the `changed` records, new ones last, and without the `removed` names."""
     by_name = {record.name: record for record in (*guests, *changed)}
     merged = tuple([record for name, record in by_name.items() if name not in removed])
     return guests if merged == guests else merged

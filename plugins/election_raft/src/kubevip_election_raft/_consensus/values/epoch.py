@@ -25,7 +25,7 @@ EPOCH_STEP = 2**20
 
 
 def count_of(epoch: int) -> int:
-    """Return how many recoveries led to `epoch`, which is what people are told."""
+    """Return how many recoveries led to `epoch`, which is the number that people see."""
     return epoch // EPOCH_STEP
 
 

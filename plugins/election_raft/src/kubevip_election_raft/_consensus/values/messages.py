@@ -52,7 +52,7 @@ class Introduction:
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:
-        """All that it says of members."""
+        """The records of all members in the introduction."""
         return (*self.members, *(self.guests or ()))
 
     def names(self, process: Process) -> bool:
@@ -67,7 +67,7 @@ class Introduction:
 
 @frozen(kw_only=True)
 class Claim:
-    """A group, and the grant that entitles whoever names it to hold it."""
+    """A group, and the grant that entitles the sender to hold it."""
 
     group: str = field(metadata=KEY)
     grant: Grant
@@ -119,7 +119,7 @@ class Release:
 
 @frozen(kw_only=True)
 class Goodbye:
-    """The sending process is dead, and nothing is up of what it held.
+    """The sending process is dead, and none of its addresses is up.
 
     Only its keeper says this, in its name, after it made sure. It ends the promises to that one incarnation, and
     nothing that it sent before is taken any more. It is no vote, and has no term.

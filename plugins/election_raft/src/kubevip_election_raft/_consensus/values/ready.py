@@ -94,7 +94,7 @@ class Outgoing(NamedTuple):
 
 
 class Ready(NamedTuple):
-    """Tells the caller what to do: send `early`, persist, report it to the node, then send `messages`.
+    """The caller's work after a step: send `early`, persist, report it to the node, then send `messages`.
 
     `early` is what need not wait for this member's disk, because only others count on it (Raft thesis 10.2.1).
     `entries` replace what the log on disk has from the index of the first of them on; a `snapshot` replaces all of it.
@@ -108,7 +108,7 @@ class Ready(NamedTuple):
 
     @property
     def needs_disk(self) -> bool:
-        """Whether there is anything to persist."""
+        """Whether there is data to persist."""
         return self.hard_state is not None or self.snapshot is not None or bool(self.entries)
 
 

@@ -1,4 +1,4 @@
-"""The time spans of the protocol and what must hold between them.
+"""The time spans of the protocol, and the rules between them.
 
 Everything follows from two: how often the leader speaks, and for how long a voter promises.
 """

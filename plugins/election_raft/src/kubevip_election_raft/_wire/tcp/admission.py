@@ -35,7 +35,7 @@ class Admission:
     """Admits connections, and counts the refused ones."""
 
     def __init__(self, addresses: Iterable[str], clock: Callable[[], float]) -> None:
-        """Prepare.
+        """Begin without connections.
 
         :param addresses: where members come from.
         """
@@ -50,7 +50,7 @@ class Admission:
         self._addresses = set(addresses)
 
     def admit(self, address: str) -> str | None:
-        """Return the place that somebody takes, to be given to `leave`; None when there is none."""
+        """Return the slot that a new connection takes, to be given to `leave`; None when there is none."""
         place = address if address in self._addresses else ""
         if self._inside[place] >= MOST_STRANGERS or not (place or self._has_time()):
             self.refused_count += 1

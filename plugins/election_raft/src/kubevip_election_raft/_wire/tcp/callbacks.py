@@ -16,19 +16,19 @@ from typing import NoReturn
 from anyio import CancelScope, current_time, sleep_forever, wait_readable
 
 
-async def call_when_readable(source: socket.socket, take: Callable[[], bool]) -> None:
-    """Call `take` whenever `source` has something to read, until it returns true.
+async def call_when_readable(source: socket.socket, read: Callable[[], bool]) -> None:
+    """Call `read` whenever `source` has bytes to read, until it returns true.
 
-    An error of `take` is raised here. When it returns, raises or is cancelled, `take` is called no more. Nobody else
+    An error of `read` is raised here. When it returns, raises or is cancelled, `read` is called no more. Nobody else
     may wait for the same socket to be readable meanwhile.
     """
     if (loop := _asyncio_loop()) is None:
         while True:
             await wait_readable(source)
-            if take():
+            if read():
                 return
     outcome = loop.create_future()
-    loop.add_reader(source, _settle, outcome, take)
+    loop.add_reader(source, _settle, outcome, read)
     try:
         await outcome
     finally:
@@ -58,7 +58,7 @@ class Alarm:
             self._arm(loop)
 
     async def run(self) -> None:
-        """Ring when it is due, until cancelled; exceptions of `ring` pass through."""
+        """Ring when the alarm is due, until cancelled; exceptions of `ring` pass through."""
         if (loop := _asyncio_loop()) is None:
             await self._run_as_task()
         self._loop, self._outcome = loop, loop.create_future()

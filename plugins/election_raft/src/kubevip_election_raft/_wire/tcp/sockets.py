@@ -44,7 +44,10 @@ def _new_socket(address: IPAddress) -> socket.socket:
 
 
 def tune(connection: socket.socket) -> None:
-    """Set what a connection between members needs: no delay, and an early end when the other side is gone."""
+    """Set the socket options of a connection between members.
+
+    They ask for no delay, and an early end when the other side is gone.
+    """
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(USER_TIMEOUT_SECONDS * 1000))
     connection.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, SEND_BUFFER_BYTES)
