@@ -22,7 +22,8 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Saved
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
-from .simulator import HARMS, LIVENESS_SECONDS, Machine, Weather, World, draw_weather, main
+from .simulator import LIVENESS_SECONDS, World, main
+from .weather import HARMS, Machine, Weather, draw_weather
 
 #: The voters change as soon as there is any reason.
 IMPATIENT = Delays(lost_seconds=0.4, ready_seconds=0.05, settled_seconds=0.3, review_seconds=0.05)
@@ -96,7 +97,7 @@ class WithGuests(World):
                 self.at(self.rng.uniform(0.5, 1.5), partial(self._appoint, machine))
         self._play_all(self.weather.seconds + LIVENESS_SECONDS + MORE_SECONDS)
         if not self.weather.is_reckless and (wrong := self._find_wrong_members()):
-            self._fail(wrong)
+            self.fail(wrong)
 
     def play(self, until: float) -> None:
         """Play on; when the network is good again, only until all is well."""

@@ -22,27 +22,20 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
-from kubevip_election_raft._consensus.values.entries import Command, MemberRecord, Process
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.epoch import joining, recovered
 from kubevip_election_raft._consensus.values.messages import Message, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
-from .simulator import LIVENESS_SECONDS, Machine, Weather, World, draw_weather, main
+from .invariants import Invariants
+from .simulator import LIVENESS_SECONDS, World, main
+from .weather import Machine, Weather, draw_weather
 
 #: What happens when, after the last of the ordinary faults.
 LOSS_SECONDS, RECOVERY_SECONDS, RETURN_SECONDS, LAST_RETURN_SECONDS = 1.5, 2.0, 2.5, 3.5
 
 #: When a disk is lost, and for how long leaders resign then.
 WIPE_SECONDS, RESIGNING_SECONDS = 8.0, 1.0
-
-#: What is expected of terms and entries, which count within an epoch.
-Book = tuple[
-    dict[int, Process],
-    dict[tuple[int, int], tuple[Command, int | None]],
-    dict[int, tuple[int, Command, int]],
-    defaultdict[tuple[str, int], set[str]],
-    set[int],
-]
 
 
 def draw_recovery(rng: Random) -> Weather:
@@ -67,7 +60,7 @@ class Recovery(World):
         """Draw a schedule."""
         super().__init__(seed, weather=weather or draw_recovery(Random(seed)), trace=trace)
         self._epochs: dict[tuple[str, int], int] = {}  # by name and incarnation
-        self._books: dict[int, Book] = {}
+        self._invariants_by_epoch = defaultdict(lambda: Invariants(self))
         self._voted: defaultdict[tuple[str, int], set[int]] = defaultdict(set)  # by name and epoch: with which disk ids
 
     def run(self) -> None:
@@ -179,13 +172,11 @@ class Recovery(World):
             disk_ids = self._voted[machine.name, self._epoch_of(machine)]
             disk_ids.add(machine.disk_id)
             if len(disk_ids) > 1 and not machine.is_born:
-                self._fail(f"{machine.name} votes, although it lost its disk and is not replaced")
+                self.fail(f"{machine.name} votes, although it lost its disk and is not replaced")
 
     def _open(self, machine: Machine) -> None:
-        """Look at the book of the epoch that a machine is of."""
-        new: Book = {}, {}, {}, defaultdict(set), set()
-        book = self._books.setdefault(self._epoch_of(machine), new)
-        self._leaders, self._entries, self._committed, self._agreed_to, self._given_up = book
+        """Check against the epoch that a machine is of: terms and entries count within one."""
+        self.invariants = self._invariants_by_epoch[self._epoch_of(machine)]
 
     def do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
         self._open(machine)

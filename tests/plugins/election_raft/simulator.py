@@ -32,34 +32,28 @@ import argparse
 import heapq
 import math
 import sys
-from collections import defaultdict, deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 from typing import Any
 
-from attrs import define, evolve, field, frozen
+from attrs import evolve
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.values.entries import Command, MemberRecord, Process, Saved, SetMembers
-from kubevip_election_raft._consensus.values.epoch import members_of
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved, SetMembers
 from kubevip_election_raft._consensus.values.messages import (
     AppendResponse,
     Goodbye,
     Message,
     Offer,
     PreVoteResponse,
-    TimeoutNow,
-    VoteRequest,
-    VoteResponse,
 )
-from kubevip_election_raft._consensus.values.ready import Holding, Outgoing, Ready, Role, SoftState
+from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, RELAXED, Timing
 
 from .group import receive
-
-#: How far a clock may be slewed to either side.
-LARGEST_RATE_ERROR = 0.083
+from .invariants import Invariants
+from .weather import Machine, RecklessNode, Weather, draw_weather
 
 #: What the conversion between real and local time may be off.
 ROUNDING_SECONDS = 1e-8
@@ -71,124 +65,8 @@ MOST_AT_ONCE = 1000
 LIVENESS_SECONDS = 4.0
 
 
-#: What is done to machines; what is there twice is twice as likely.
-HARMS = (
-    *("crash", "crash", "crash_quickly", "pause", "pause"),
-    *("cut", "cut_off", "mute", "mute", "mend"),
-    *("stop", "move", "move", "resign", "change_fitness"),
-    *("hint", "suspend", "stand", "stand", "die", "die"),
-    *("reshape", "reshape", "reshape"),
-    *("stall_disk", "stall_disk", "stall_disk"),
-)
-
-
 class ViolationError(AssertionError):
     """An invariant does not hold."""
-
-
-@frozen(kw_only=True)
-class Weather:
-    """How bad a schedule is; probabilities per message or per second."""
-
-    members: int = 3
-    seconds: float = 4.0
-    loss: float = 0.02
-    duplication: float = 0.02
-    slow: float = 0.05  # of messages
-    slowest: float = 0.25  # how late they are at most
-    faults_per_second: float = 6.0
-    skew: float = LARGEST_RATE_ERROR
-    mixed_timing: bool = False
-    is_reckless: bool = False
-    groups: int = 2
-    disk: tuple[float, ...] = (0.0002, 0.001, 0.001, 0.03)  # how long a save takes
-    harms: tuple[str, ...] = HARMS
-    bystanders: int = 0  # members that vote and stand for nothing, as witnesses do
-    loses_one: bool = False  # for good; not the bystander
-    latest_start: float = 0.0  # of a machine
-    promises: tuple[float, ...] = (0.0,)  # for how long at least a process asks for them: one without a fence
-    splits: float = 0.0  # how often the network falls in two just as members change, or somebody begins to hold
-
-
-def draw_weather(rng: Random) -> Weather:
-    """Draw how bad a schedule is to be."""
-    weather = Weather(
-        members=rng.choice((2, 3, 3, 4, 5)),
-        seconds=rng.uniform(1.5, 4.0),
-        loss=rng.choice((0.0, 0.02, 0.2)),
-        duplication=rng.choice((0.0, 0.05)),
-        slow=rng.choice((0.0, 0.05, 0.3)),
-        slowest=rng.choice((0.25, 1.0)),
-        faults_per_second=rng.choice((2.0, 6.0, 12.0)),
-        skew=rng.choice((0.0, LARGEST_RATE_ERROR)),
-        mixed_timing=rng.random() < 0.2,
-        is_reckless=rng.random() < 0.4,
-        groups=rng.choice((1, 2, 3)),
-        bystanders=rng.choice((0, 0, 1)),
-        latest_start=rng.choice((0.0, 0.0, 1.5)),
-        promises=rng.choice(((0.0,), (0.0,), (0.0, 0.5))),
-    )
-    if rng.random() < 0.25 and not weather.mixed_timing:
-        return evolve(weather, harms=(*(harm for harm in HARMS if harm != "reshape"), "wipe", "wipe", "wipe"))
-    if weather.bystanders and not weather.mixed_timing and rng.random() < 0.5:  # a majority of the members is left
-        return evolve(weather, loses_one=True, harms=tuple(harm for harm in HARMS if harm != "reshape"))
-    return weather
-
-
-class RecklessNode(Node):
-    """A member without the rules that only keep the peace: it asks nobody before it stands, and sticks to no leader."""
-
-    def __init__(self, **options: Any) -> None:  # Any: those of Node
-        super().__init__(**options)
-        self.voter.free_at = lambda name: -math.inf
-        self.raft._stand = self.raft._start_election
-
-
-@define(kw_only=True, eq=False)
-class Machine:
-    """One member's machine: its clock, its disk, and the process that runs on it, if one does."""
-
-    name: str
-    timing: Timing
-    rate: float
-    offset: float
-    disk: Saved = field(factory=Saved)
-    incarnation: int = 0
-    node: Node | None = None
-    frozen_until: float = 0.0
-    is_syncing: bool = False
-    stalls_until: float = 0.0  # its disk
-    queue: deque[Callable[[Node, float], Ready]] = field(factory=deque)
-    tick_at: float = math.inf
-    holds_until: dict[str, float] = field(
-        factory=dict[str, float]
-    )  # by group and its own clock: the latest that it was told
-    withdrawing: set[str] = field(factory=set[str])
-    fitness: int = 100
-    promise_seconds: float = 0.0  # that its process asks for at least
-    is_bystander: bool = False
-    is_lost: bool = False
-    holdings: Mapping[str, Holding] = field(factory=dict[str, Holding])  # the last that were seen
-    checked_gains: int = -1  # of the world, when all of them were compared with what others hold
-    shared_until: float = -math.inf
-
-    @property
-    def disk_id(self) -> int:
-        """What its state file was made with; 0 without one."""
-        return self.disk.hard_state.disk_id
-
-    @property
-    def is_born(self) -> bool:
-        """Whether what it has on its disk names it as a member with this very disk."""
-        return any(record.name == self.name and record.disk_id == self.disk_id != 0 for record in members_of(self.disk))
-
-    def local(self, real: float) -> float:
-        """Return what the clock of this machine shows."""
-        return self.offset + self.rate * real
-
-    def real(self, local: float) -> float:
-        """Return when the clock of this machine shows `local`."""
-        return (local - self.offset) / self.rate
 
 
 class World:
@@ -216,13 +94,7 @@ class World:
         self._events: list[tuple[float, int, Callable[[], None]]] = []
         self._count = 0
         self._blocked: set[tuple[str, str]] = set()
-        self._leaders: dict[int, Process] = {}
-        self._entries: dict[tuple[int, int], tuple[Command, int | None]] = {}  # by term and index, with the term before
-        self._committed: dict[int, tuple[int, Command, int]] = {}  # by index, with the term in which that was
-        self._led_since: dict[tuple[str, int], tuple[tuple[str, ...], float]] = {}  # with which members
-        self._given_up: set[int] = set()  # terms whose leader resigned or died
-        self._agreed_to: defaultdict[tuple[str, int], set[str]] = defaultdict(set)  # by member and term: pre-votes
-        self._answered_at: defaultdict[str, dict[str, float]] = defaultdict(dict)  # by leader and follower
+        self.invariants = Invariants(self)
         self.groups = tuple(f"g{number + 1}" for number in range(self.weather.groups))
         self.has_good_network = self._has_wiped = False
         self._alone_at = -math.inf  # when a member was last the only one: others may have to wait for its long lease
@@ -258,7 +130,7 @@ class World:
         self.play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
         for group in self.groups if not self.weather.is_reckless else ():
             if not any(self._holds(machine, group) for machine in self.machines.values()):
-                self._fail(f"nobody holds {group} although the network is good")
+                self.fail(f"nobody holds {group} although the network is good")
 
     def at(self, moment: float, action: Callable[[], None]) -> None:
         """Do `action` at `moment` in real time."""
@@ -272,7 +144,7 @@ class World:
             self.now, _, action = heapq.heappop(self._events)
             at_once = at_once + 1 if self.now == before else 0
             if at_once > MOST_AT_ONCE:
-                self._fail("somebody is busy without end")
+                self.fail("somebody is busy without end")
             action()
         self.now = until
 
@@ -346,7 +218,10 @@ class World:
     def _perform(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
         assert machine.node is not None
         ready = action(machine.node, machine.local(self.now))
-        self._check_entries(machine, ready)
+        for entry in ready.entries:
+            if isinstance(entry.command, SetMembers):
+                self._split()
+        self.invariants.check_entries(machine, ready)
         self._emit(machine, ready.early)
         self._check(machine)
         if not ready.needs_disk:
@@ -357,7 +232,7 @@ class World:
             self._report_saved(machine, ready)
             return
         if machine.is_syncing:
-            self._fail(f"{machine.name} begins a save before the last one has ended")
+            self.fail(f"{machine.name} begins a save before the last one has ended")
         machine.is_syncing = True
         seconds = self.rng.choice(self.weather.disk) + max(machine.stalls_until - self.now, 0.0)
         if self.rng.random() < 0.3:  # it may be on disk although nobody was told yet
@@ -368,7 +243,7 @@ class World:
         if machine.incarnation == incarnation and machine.node is not None:
             disk = machine.disk.after(ready.hard_state, ready.snapshot, ready.entries)
             if disk.hard_state.term < machine.disk.hard_state.term:
-                self._fail(f"{machine.name} takes back its term")
+                self.fail(f"{machine.name} takes back its term")
             machine.disk = disk
 
     def _synced(self, machine: Machine, incarnation: int, ready: Ready) -> None:
@@ -410,7 +285,7 @@ class World:
         for outgoing in messages:
             self._check_sent(machine, outgoing.message)
             if self._syncs:
-                self._check_saved(machine, outgoing.message)
+                self.invariants.check_saved(machine, outgoing.message)
             self._send(machine.node.process, outgoing.to, outgoing.message)
 
     def _send(self, sender: Process, to: str, message: Message) -> None:
@@ -425,9 +300,9 @@ class World:
             if self.trace is not None:
                 self._note(machine, "<- %s: %s", sender, message)
             if isinstance(message, PreVoteResponse) and message.is_granted:
-                self._agreed_to[to, message.asked].add(sender.name)
+                self.invariants.agreed_to[to, message.asked].add(sender.name)
             if isinstance(message, AppendResponse):
-                self._answered_at[to][sender.name] = self.now
+                self.invariants.answered_at[to][sender.name] = self.now
             self.do(machine, partial(receive, sender, message))
 
     def _greet(self, machine: Machine, incarnation: int, name: str, connected: int) -> None:
@@ -612,9 +487,9 @@ class World:
     def _say_goodbye(self, machine: Machine, process: Process) -> None:
         if machine.incarnation == process.incarnation:  # a keeper starts the next one only after that
             machine.holds_until.clear()
-            self._given_up |= {
+            self.invariants.given_up |= {
                 term
-                for term, leader in self._leaders.items()
+                for term, leader in self.invariants.leaders.items()
                 if leader.name == process.name and leader.incarnation <= process.incarnation  # earlier runs are over
             }
             self._note(machine, "is spoken for by its keeper")
@@ -687,92 +562,21 @@ class World:
     def _holds(self, machine: Machine, group: str) -> bool:
         return machine.holds_until.get(group, -math.inf) > machine.local(self.now)
 
-    def _check_entries(self, machine: Machine, ready: Ready) -> None:
-        """Log matching, for what a member is about to write."""
-        assert machine.node is not None
-        log = machine.node.raft.log
-        for entry in ready.entries:
-            if isinstance(entry.command, SetMembers):
-                self._split()
-            seen = entry.command, log.term_at(entry.index - 1)
-            before = self._entries.setdefault((entry.term, entry.index), seen)
-            if before[0] != seen[0] or (None not in (before[1], seen[1]) and before[1] != seen[1]):
-                self._fail(f"entry {entry.term}.{entry.index} is {seen} at {machine.name}, and {before} elsewhere")
-
-    def _check_saved(self, machine: Machine, message: Message) -> None:
-        """A member vouches only for what is on its disk, unless a later term is there."""
-        disk = machine.disk
-        last_index = disk.snapshot.index + len(disk.entries)
-        match message:
-            case VoteResponse(is_granted=True):
-                is_saved = disk.hard_state.term == message.term and disk.hard_state.vote is not None
-            case VoteRequest():  # with the term on its disk, no later run of it stands in that term
-                is_saved = disk.hard_state.term == message.term or last_index >= message.last_index
-            case AppendResponse() if message.matched:
-                is_saved = disk.hard_state.term == message.term and last_index >= message.matched
-            case _:
-                return
-        if not is_saved and disk.hard_state.term <= message.term:
-            self._fail(f"{machine.name} says {message} before it is saved")
-
     def _check_sent(self, machine: Machine, message: Message) -> None:
-        """A new term begins for a reason only."""
-        if isinstance(message, TimeoutNow):
-            self._given_up.add(message.term)
-        if not isinstance(message, VoteRequest) or self.weather.is_reckless:
-            return
-        quorum = machine.node.roster.quorum if machine.node is not None else 1
-        if message.is_succession:
-            if message.term - 1 not in self._given_up:
-                self._fail(f"{machine.name} succeeds a leader of term {message.term - 1} that is not gone")
-        elif len(self._agreed_to[machine.name, message.term]) + 1 < quorum:
-            self._fail(f"{machine.name} begins term {message.term} although no majority would vote")
-
-    def _check_answered(self, machine: Machine) -> None:
-        """Nobody leads on without a majority; one that has just been added is given time to answer."""
-        assert machine.node is not None
-        answered_at = self._answered_at[machine.name]
-        answered = sorted((answered_at.get(name, -math.inf) for name in machine.node.roster.other_voters), reverse=True)
-        needed = machine.node.roster.quorum - 1
-        newest = self.now if not needed else answered[needed - 1] if len(answered) >= needed else -math.inf
-        run, members = (machine.name, machine.incarnation), machine.node.members
-        if self._led_since.get(run, ((), 0.0))[0] != members:
-            self._led_since[run] = members, self.now
-        since = max(newest, self._led_since[run][1])
-        if self.now - since > 4 * machine.node.timing.promise_seconds and "retime" not in self.weather.harms:
-            self._fail(f"{machine.name} leads although no majority answers it")
+        self.invariants.check_sent(machine, message)
 
     def _check(self, machine: Machine) -> None:
         assert machine.node is not None
         node = machine.node
-        state, process, log = node.state, node.process, node.raft.log
+        state = node.state
         if node.leases.is_alone:
             self._alone_at = min(self.now, self.weather.seconds + LIVENESS_SECONDS)
-        for entry in log.between(max(log.commit - 40, 0), log.commit):
-            agreed = self._committed.setdefault(entry.index, (entry.term, entry.command, state.term))
-            if agreed[:2] != (entry.term, entry.command):
-                self._fail(f"{machine.name} has {entry} as committed, and others {agreed}")
-        if state.role is not Role.LEADER:
-            self._led_since.pop((machine.name, machine.incarnation), None)
-        else:
-            self._check_answered(machine)
-            if state.term not in self._leaders:
-                self._check_complete(machine)
-            if self._leaders.setdefault(state.term, process) != process:
-                self._fail(f"{process} and {self._leaders[state.term]} both lead in term {state.term}")
+        self.invariants.check_step(machine)
         self._check_holders(machine, state)
         for group in state.leaving:
             if group not in machine.withdrawing:
                 machine.withdrawing.add(group)
                 self.at(self.now + 0.002, partial(self._withdraw, machine, machine.incarnation, group))
-
-    def _check_complete(self, machine: Machine) -> None:
-        """Leader completeness: whoever comes to lead has all that was committed in earlier terms (3.6.3)."""
-        assert machine.node is not None
-        log = machine.node.raft.log
-        for index, (term, _, committed_in) in self._committed.items():
-            if index > log.snapshot.index and log.term_at(index) != term and committed_in < machine.node.raft.term:
-                self._fail(f"{machine.name} leads without the committed entry {term}.{index}")
 
     def _check_holders(self, machine: Machine, state: SoftState) -> None:
         """Nobody else holds what a machine does; nothing is to be seen when only the lease of all has a later end."""
@@ -797,9 +601,7 @@ class World:
         for other in self.machines.values():
             if other is not machine and self._holds(other, group):
                 left = other.real(other.holds_until[group]) - self.now
-                self._fail(
-                    f"{machine.name} holds {group} {left * 1000:.1f} ms before the lease of {other.name} is over"
-                )
+                self.fail(f"{machine.name} holds {group} {left * 1000:.1f} ms before the lease of {other.name} is over")
         machine.holds_until[group] = max(machine.holds_until.get(group, -math.inf), until)
 
     def _withdraw(self, machine: Machine, incarnation: int, group: str) -> None:
@@ -816,7 +618,7 @@ class World:
         if machine.incarnation == incarnation:
             self.do(machine, release)
 
-    def _fail(self, message: str) -> None:
+    def fail(self, message: str) -> None:
         raise ViolationError(f"seed {self.seed}, {self.now:.4f} s: {message}")
 
     def _note(self, machine: Machine, message: str, *args: object) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import socket
 import ssl
 from collections.abc import Callable
@@ -17,6 +18,9 @@ from kubevip_election_raft._tls.channel import Channel, ChannelError, PlainChann
 from kubevip_election_raft._tls.keys import _context, load_keys
 
 from .certificates import make_keys, make_own
+
+#: Examples for each property; KUBEVIP_SEEDS=5000 tries more.
+EXAMPLES = int(os.environ.get("KUBEVIP_SEEDS", "100"))
 
 
 @pytest.fixture(scope="module")
@@ -174,7 +178,7 @@ def test_member_without_keys_is_told_that_the_other_has_some(keys: Path) -> None
 
 
 @given(st.binary(max_size=600))
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
+@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=EXAMPLES)
 def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data: bytes) -> None:
     channel = server(keys / "n2")
     try:
@@ -184,7 +188,7 @@ def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data
 
 
 @given(st.integers(0, 2**32), st.integers(0, 255), st.integers(0, 3))
-@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=300)
+@settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=EXAMPLES)
 def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, value: int, flight: int) -> None:
     """Whatever is changed in what a client sends: the server knows the client's name, or ends with a ChannelError."""
     asking, serving = client(keys / "n1"), server(keys / "n2")

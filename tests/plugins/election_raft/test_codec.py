@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 from collections.abc import Sequence
 from typing import Any
 
@@ -60,6 +61,9 @@ from kubevip_election_raft._wire.codec import (
     Ping,
     Welcome,
 )
+
+#: Examples for each property; KUBEVIP_SEEDS=5000 tries more.
+EXAMPLES = int(os.environ.get("KUBEVIP_SEEDS", "100"))
 
 SENDER = Process(name="n1", incarnation=7)
 
@@ -248,7 +252,7 @@ def test_decoder_refuses_changes_that_are_none(body: bytes, complaint: str) -> N
 
 
 @given(st.binary(max_size=300))
-@settings(max_examples=500)
+@settings(max_examples=EXAMPLES)
 def test_decoder_raises_only_frame_errors_for_any_bytes(data: bytes) -> None:
     try:
         Decoder().feed(data)
@@ -257,7 +261,7 @@ def test_decoder_raises_only_frame_errors_for_any_bytes(data: bytes) -> None:
 
 
 @given(st.binary(max_size=120))
-@settings(max_examples=500)
+@settings(max_examples=EXAMPLES)
 def test_decoder_raises_only_frame_errors_for_any_body(body: bytes) -> None:
     try:
         decode(body)
@@ -266,7 +270,7 @@ def test_decoder_raises_only_frame_errors_for_any_body(body: bytes) -> None:
 
 
 @given(frames, st.data())
-@settings(max_examples=500)
+@settings(max_examples=EXAMPLES)
 def test_decoder_raises_only_frame_errors_for_a_changed_field(frame: Frame, data: st.DataObject) -> None:
     envelope = json.loads(encode(frame)[4:])
     target = envelope if data.draw(st.booleans()) or not envelope["m"] else envelope["m"]

@@ -42,7 +42,7 @@ from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
 from kubevip_election_raft.plugin import RAFT
 
 from .group import Group
-from .test_election import Stand, config, host, moved, until
+from .members import Stand, config, host, moved, until
 from .test_newcomers import ask_for_vote, newcomer
 
 N1 = Process(name="n1", incarnation=1, disk_id=11)

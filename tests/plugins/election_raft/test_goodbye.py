@@ -23,7 +23,7 @@ from kubevip.testing import free_port
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._machine.last_will import LastWill
-from kubevip_election_raft._wire import goodbye
+from kubevip_election_raft._wire import goodbye, transport
 from kubevip_election_raft._wire.codec import Ping
 from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
@@ -33,7 +33,7 @@ from kubevip_keeper._protocol import will_message
 from kubevip_keeper._wills import FIRST_STATEMENT
 
 from .certificates import make_keys
-from .test_election import config, host
+from .members import config, host
 from .test_mutual_tls import member
 from .test_transport import Peer, until
 
@@ -142,12 +142,16 @@ async def test_goodbye_counts_in_pieces_but_not_cut_short(port: int, peer: Calla
     assert two.received == SAID
 
 
-async def test_goodbye_reconnects_when_a_peer_hung_up_meanwhile(port: int, peer: Callable[[str], Peer]) -> None:
+async def test_goodbye_reconnects_when_a_peer_hung_up_meanwhile(
+    port: int, peer: Callable[[str], Peer], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 0.01)
     two = peer("n2")
     async with two.running():
         steps = goodbye.say(will(port))
         await to_thread.run_sync(next, steps)
         await until(lambda: two.transport.refused_count)  # "no greeting in time"
+        monkeypatch.setattr(transport, "HANDSHAKE_SECONDS", 30.0)
         await to_thread.run_sync(lambda: list(steps))
     assert two.received == SAID
 

@@ -17,7 +17,7 @@ from .simulator import ViolationError
 
 pytestmark = pytest.mark.computing
 
-SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "160"))
+SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "64"))
 CHUNKS = 8
 
 

@@ -17,7 +17,8 @@ from kubevip_election_raft._consensus.values.messages import InstallSnapshot, Of
 from kubevip_election_raft._consensus.values.ready import Role
 
 from .guests import GuestWeather, WithGuests
-from .simulator import Weather, World
+from .simulator import World
+from .weather import Weather
 
 CALM = {"groups": 6, "skew": 0.0, "disk": (0.001,)}
 

@@ -17,7 +17,8 @@ from kubevip_election_raft._consensus.values.timing import DEFAULT
 from kubevip_election_raft._report.notices import Notices
 
 from .group import Group
-from .simulator import Weather, World
+from .simulator import World
+from .weather import Weather
 
 CALM = Weather(loss=0.0, duplication=0.0, slow=0.0, skew=0.0, groups=1000, disk=(0.001,))
 

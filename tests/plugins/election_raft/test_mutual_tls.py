@@ -25,7 +25,7 @@ from kubevip_election_raft._wire.tcp import admission
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import NAMES, make_keys
-from .test_election import Stand, config, host
+from .members import Stand, config, host
 from .test_transport import Peer, frame, talk, until
 
 pytestmark = pytest.mark.anyio

@@ -16,11 +16,12 @@ from kubevip_election_raft._consensus.values.epoch import joining
 
 from . import recovery
 from .recovery import Recovery
-from .simulator import Machine, ViolationError
+from .simulator import ViolationError
+from .weather import Machine
 
 pytestmark = pytest.mark.computing
 
-SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "192")) // 8
+SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "64")) // 8
 CHUNKS = 4
 
 

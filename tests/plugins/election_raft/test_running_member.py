@@ -18,7 +18,7 @@ from kubevip_election_raft._config import MemberConfig, Profile, TimingConfig
 from kubevip_election_raft._report.examination import examine
 from kubevip_election_raft.plugin import RAFT
 
-from .test_election import Stand, config, host, knows_all, until
+from .members import Stand, config, host, knows_all, until
 
 pytestmark = [pytest.mark.anyio, on_asyncio]
 

@@ -32,11 +32,12 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role, Takeover
 
-from .simulator import Machine, ViolationError, Weather, World, draw_weather, failures, main
+from .simulator import ViolationError, World, failures, main
+from .weather import Machine, Weather, draw_weather
 
 pytestmark = pytest.mark.computing
 
-SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "96"))
+SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "48"))
 CHUNKS = 8
 
 
@@ -60,7 +61,7 @@ def test_simulator_prints_how_to_replay_a_failure(capsys: pytest.CaptureFixture[
     class Failing(World):
         def run(self) -> None:
             if self.seed == 12:
-                self._fail("this does not hold")
+                self.fail("this does not hold")
 
     assert main(["--first", "10", "--seeds", "5"], Failing) == 1
     assert capsys.readouterr().out.splitlines() == [

@@ -265,11 +265,11 @@ def test_file_with_any_byte_changed_is_refused(used: Storage) -> None:
     for position in range(len(text[:end].rstrip(b"\0"))):
         if text[position] == 0:
             continue  # room between two blocks: below
-        damaged = bytearray(text)
-        damaged[position] ^= 0x01
-        used.path.write_bytes(damaged)
-        with pytest.raises(StorageError, match="is damaged"):
-            reopened(used).load()
+        with used.path.open("r+b") as file:
+            os.pwrite(file.fileno(), bytes((text[position] ^ 0x01,)), position)
+            with pytest.raises(StorageError, match="is damaged"):
+                reopened(used).load()
+            os.pwrite(file.fileno(), text[position : position + 1], position)
 
 
 def test_block_that_is_gone_before_another_is_refused(used: Storage) -> None:

@@ -7,7 +7,8 @@ import pytest
 from kubevip_election_raft._consensus.values.timing import DEFAULT, FAST, RELAXED
 
 from .group import Group
-from .simulator import HARMS, Weather, failures
+from .simulator import failures
+from .weather import HARMS, Weather
 
 
 @pytest.mark.parametrize(("old", "new"), [(DEFAULT, RELAXED), (RELAXED, DEFAULT), (RELAXED, FAST), (FAST, RELAXED)])

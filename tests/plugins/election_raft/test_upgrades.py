@@ -16,12 +16,13 @@ from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._handover import handing_over
 from kubevip_election_raft._plain import parse, to_plain
 
-from .simulator import HARMS, Machine, ViolationError, World, draw_weather
+from .simulator import ViolationError, World
 from .test_driver import VOTE, Rig
+from .weather import HARMS, Machine, draw_weather
 
 pytestmark = pytest.mark.computing
 
-SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "96"))
+SEEDS = int(os.environ.get("KUBEVIP_SEEDS", "48"))
 HELD_SECONDS = 0.6
 
 

@@ -18,9 +18,9 @@ from kubevip.abc import Proxy, SupportsStandby
 from kubevip.errors import ProxyError
 from kubevip_proxy_tcp._config import TcpConfig
 
-from .test_proxy import Reports, _connect, _has_ended, _is_served, _listener, _open, _pair, _pids, until
-from .test_proxy import proxy as proxy
-from .test_proxy import server as server
+from .whole_proxy import Reports, _connect, _has_ended, _is_served, _listener, _open, _pair, _pids, until
+from .whole_proxy import proxy as proxy
+from .whole_proxy import server as server
 
 pytestmark = pytest.mark.anyio
 

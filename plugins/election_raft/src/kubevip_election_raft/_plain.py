@@ -247,6 +247,10 @@ def _parse_scalar(value: Any, cls: type[Any]) -> Any:
     raise ShapeError({int: "expected an integer", float: "expected a number", bool: "expected true or false"}[cls])
 
 
+def _is_of(hint: object, container: object) -> bool:
+    return get_origin(hint) is container
+
+
 def _is_choice(hint: Any) -> bool:
     """Return whether a type is a union of several classes, and not just an optional one."""
     return isinstance(hint, types.UnionType) and types.NoneType not in get_args(hint)
@@ -281,8 +285,8 @@ _converter.register_structure_hook(str, lambda value, _: parse_name(value))
 for _scalar in (int, float, bool):
     _converter.register_structure_hook(_scalar, _parse_scalar)
 _converter.register_structure_hook_factory(attrs.has, _class_hook)
-_converter.register_structure_hook_factory(lambda hint: get_origin(hint) is tuple, _list_hook)
-_converter.register_structure_hook_func(lambda hint: get_origin(hint) is Mapping, _parse_mapping)
+_converter.register_structure_hook_factory(lambda hint: _is_of(hint, tuple), _list_hook)
+_converter.register_structure_hook_func(lambda hint: _is_of(hint, Mapping), _parse_mapping)
 _converter.register_structure_hook_func(_is_choice, _parse_choice)
 
 
