@@ -107,18 +107,15 @@ class Session:
             return
         name = str(message["id"])
         match message["do"]:
-            case "open":
-                listening = socket.socket(fileno=self._sockets.popleft())
+            case "open" | "watch":  # a watch is for backends whose clients are served elsewhere
                 entry = self._listeners[name] = _Entry(self, name)
                 targets = [Target.parse(wire) for wire in message["backends"]]
                 if "check" in message:
                     entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
                     entry.checker.set_targets(targets)
-                entry.listener = self._relay.open_listener(listening, targets, message["options"], entry)
-            case "watch":  # backends whose clients are served elsewhere
-                entry = self._listeners[name] = _Entry(self, name)
-                entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
-                entry.checker.set_targets([Target.parse(wire) for wire in message["backends"]])
+                if message["do"] == "open":
+                    listening = socket.socket(fileno=self._sockets.popleft())
+                    entry.listener = self._relay.open_listener(listening, targets, message["options"], entry)
             case "backends":
                 if (known := self._listeners.get(name)) is not None:
                     targets = [Target.parse(wire) for wire in message["backends"]]

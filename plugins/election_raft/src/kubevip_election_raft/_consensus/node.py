@@ -98,7 +98,7 @@ class Node:
         self._awake_since = now
         self._deadline: float | None = None  # None: to be worked out anew
         self._shown: SoftState | None = None
-        self.raft.timer.position = [*members, process.name].index(process.name)
+        self.raft.timer.position = [*members, process.name].index(process.name)  # last, if it is not listed
         self.raft.timer.form(self.voter.silent_until, stands_first=stands_first)
         self.raft.update_members()
         self.leases.count_on_agreed_voters(now)

@@ -6,7 +6,7 @@ from anyio import move_on_after
 from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._tls.channel import ChannelError
+from kubevip_election_raft._tls.channel import ChannelError, WrongCaError
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.codec import LARGEST_FRAME_BYTES, Decoder, Frame, FrameError, Hello, Welcome
 from kubevip_election_raft._wire.connection import Connection, read_first_frames
@@ -59,8 +59,8 @@ async def look_up(at: Endpoint, identity: Identity, keyring: Keyring) -> FoundGr
         except OSError as error:
             why = str(error.strerror or "no answer").lower()
         except (ChannelError, FrameError) as error:
-            why = str(error)
-    return NoGroup(why, has_other_keys=why == "wrong CA")
+            return NoGroup(str(error), has_other_keys=isinstance(error, WrongCaError))
+    return NoGroup(why)
 
 
 def _group_of(frame: Frame, proven: tuple[str, ...] | None, identity: Identity, at: Endpoint) -> FoundGroup | NoGroup:

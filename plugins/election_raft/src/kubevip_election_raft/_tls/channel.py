@@ -25,6 +25,14 @@ class ChannelError(Exception):
     """The channel cannot be used (any more); the text says why in a few words."""
 
 
+class WrongCaError(ChannelError):
+    """One side does not trust the CA that signed the other's certificate."""
+
+
+class ExpiredError(ChannelError):
+    """The other side's certificate has expired."""
+
+
 class Channel(Protocol):
     """One connection's way of making bytes unreadable and unforgeable, or not."""
 
@@ -131,7 +139,7 @@ class TlsChannel:
         except ssl.SSLError as error:
             if _is_other_protocol(error):
                 self._last_word = _NO_TLS
-            raise ChannelError(_problem(error)) from None
+            raise _translate(error) from None
         certificate = self._tls.getpeercert()
         assert certificate is not None  # the context demands one
         names = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
@@ -162,29 +170,35 @@ class TlsChannel:
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError as error:
-            raise ChannelError(_problem(error)) from None
+            raise _translate(error) from None
         return opened
 
 
-def _problem(error: ssl.SSLError) -> str:
+def _translate(error: ssl.SSLError) -> ChannelError:
     """Describe a TLS error in a few words. Texts of OpenSSL bear no secrets, but mean nothing to most people."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        match error.verify_code:
-            case code if code == _EXPIRED:
-                return "its certificate has expired"
-            case code if code == _NOT_YET_VALID:
-                return "its certificate is not valid yet"
-            case _:
-                return "wrong CA"
-    if _is_other_protocol(error):
-        return "no TLS"
-    return _PROBLEMS.get(error.reason) or error.reason.replace("_", " ").lower()
+    code = error.verify_code if isinstance(error, ssl.SSLCertVerificationError) else None
+    if code == _EXPIRED:
+        return ExpiredError("its certificate has expired")
+    if code == _NOT_YET_VALID:
+        return ChannelError("its certificate is not valid yet")
+    if code is None and _is_other_protocol(error):
+        return ChannelError("no TLS")
+    if code is not None or error.reason in _WRONG_CA:
+        return WrongCaError("wrong CA")
+    return ChannelError(_PROBLEMS.get(error.reason) or error.reason.replace("_", " ").lower())
 
 
 def _is_other_protocol(error: ssl.SSLError) -> bool:
     """Return whether the other side speaks no TLS at all."""
     return not error.reason or error.reason in _OTHER_PROTOCOLS
 
+
+_WRONG_CA = (
+    "TLSV1_ALERT_UNKNOWN_CA",
+    "TLSV1_ALERT_DECRYPT_ERROR",  # a CA of the same name with another key
+    "SSLV3_ALERT_BAD_CERTIFICATE",
+    "SSLV3_ALERT_CERTIFICATE_UNKNOWN",
+)
 
 _OTHER_PROTOCOLS = (
     "WRONG_VERSION_NUMBER",
@@ -197,10 +211,6 @@ _OTHER_PROTOCOLS = (
 
 #: OpenSSL's name for each problem, and its meaning here. ALERT: the other side says so of this one.
 _PROBLEMS = {
-    "TLSV1_ALERT_UNKNOWN_CA": "wrong CA",
-    "TLSV1_ALERT_DECRYPT_ERROR": "wrong CA",  # a CA of the same name with another key
-    "SSLV3_ALERT_BAD_CERTIFICATE": "wrong CA",
-    "SSLV3_ALERT_CERTIFICATE_UNKNOWN": "wrong CA",
     "SSLV3_ALERT_UNSUPPORTED_CERTIFICATE": "this member's certificate is not one for both sides of a connection",
     "SSLV3_ALERT_CERTIFICATE_EXPIRED": "this member's certificate has expired",
     "TLSV13_ALERT_CERTIFICATE_REQUIRED": "it wants a certificate",

@@ -21,7 +21,7 @@ from typing import NoReturn
 from attrs import field, frozen
 
 from kubevip.errors import ElectionError
-from kubevip_election_raft._tls.channel import ChannelError, TlsChannel
+from kubevip_election_raft._tls.channel import ChannelError, ExpiredError, TlsChannel, WrongCaError
 
 CA_FILE, CERTIFICATE_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
 FILES = (CA_FILE, CERTIFICATE_FILE, KEY_FILE)
@@ -209,15 +209,15 @@ def _introduce(folder: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> 
             data = serving.outgoing()
     except ChannelError as error:
         raise KeysError(
-            f"{folder / CERTIFICATE_FILE}: no peer would accept it: {_SAID_OF_ONESELF.get(str(error), str(error))}"
+            f"{folder / CERTIFICATE_FILE}: no peer would accept it: {_SAID_OF_ONESELF.get(type(error), error)}"
         ) from None
     return asking
 
 
-_SAID_OF_ONESELF = {
-    "wrong CA": f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole folder again that "
+_SAID_OF_ONESELF: dict[type[ChannelError], str] = {
+    WrongCaError: f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole folder again that "
     "was made for this member",
-    "its certificate has expired": "it has expired; renew it, `kubevip raft keys renew` does for keys that it made",
+    ExpiredError: "it has expired; renew it, `kubevip raft keys renew` does for keys that it made",
 }
 
 
