@@ -13,7 +13,7 @@ from typing import Any
 from kubevip_dataplane.worker import BalancedListener, Loop, Message, Target, Workshop
 
 #: What a test waits for real things, at most; it is never what decides.
-WATCH_CLIENT_SECONDS = 10.0
+PATIENCE_SECONDS = 10.0
 
 _addresses = count(1)
 
@@ -111,7 +111,7 @@ class Bench:
 
     def client(self) -> socket.socket:
         """Return a client that has connected to the listener (its queue, at least)."""
-        sock = socket.create_connection(self.place, timeout=WATCH_CLIENT_SECONDS)
+        sock = socket.create_connection(self.place, timeout=PATIENCE_SECONDS)
         sock.setblocking(False)
         self._socks.append(sock)
         return sock

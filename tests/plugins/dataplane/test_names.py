@@ -22,7 +22,7 @@ pytestmark = pytest.mark.anyio
 PROCESS = """
 import socket, sys, threading
 import anyio
-from kubevip_dataplane._control.names import Question
+from kubevip_dataplane._control.names import Lookup
 asked = threading.Event()
 def getaddrinfo(*args, **options):
     asked.set()
@@ -30,7 +30,7 @@ def getaddrinfo(*args, **options):
 socket.getaddrinfo = getaddrinfo
 async def main():
     with anyio.move_on_after(0.1):
-        await Question("shop.example").answer()
+        await Lookup("shop.example").answer()
 assert not asked.is_set()
 anyio.run(main, backend=sys.argv[1])
 assert asked.is_set()

@@ -5,6 +5,7 @@ Cost is processor time, in units of a plain Python loop over the same bytes, so 
 
 from __future__ import annotations
 
+import os
 import time
 from contextlib import suppress
 from functools import partial
@@ -23,6 +24,8 @@ from kubevip_proxy_http._message.routing import Route, Routes
 from kubevip_proxy_http._relay.settings import AffinityCookie
 
 SIZE = 128 << 10
+#: Patterns for each form; KUBEVIP_SEEDS=5000 tries more.
+ROUNDS = int(os.environ.get("KUBEVIP_SEEDS", "48")) // 12
 #: The dearest linear input takes about 20 loops; at this size a quadratic one takes thousands.
 MOST_LOOPS = 150
 
@@ -78,7 +81,7 @@ def filler(rng):
 )
 def test_no_input_costs_more_than_its_size(read, forms):
     rng = Random(2)
-    for form in forms * 12:
+    for form in forms * ROUNDS:
         data = form.replace(b"@", filler(rng))
         assert is_linear(read, data), data[:120]
 

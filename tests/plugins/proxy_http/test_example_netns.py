@@ -28,12 +28,12 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.netns, pytest.mark.slow, pytest.mark.timeout(120)]
 
 NODES = ("server1", "server2", "server3")
-WATCH_CLIENT_SECONDS = 40.0
+PATIENCE_SECONDS = 40.0
 
 
 def _ask(client: Host) -> str:
     """Ask at the virtual IP until there is an answer, and return what it says of the backend's TLS."""
-    end = time.monotonic() + WATCH_CLIENT_SECONDS
+    end = time.monotonic() + PATIENCE_SECONDS
     said = "nothing"
     while time.monotonic() < end:
         with suppress(OSError, HTTPException), client.entered():

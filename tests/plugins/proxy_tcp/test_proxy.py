@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
-from tests.plugins.dataplane.bench import WATCH_CLIENT_SECONDS, Server
+from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Backend, Tenure
 from kubevip.abc import Proxy
@@ -251,7 +251,7 @@ async def test_connections_stay_when_their_backend_rests(proxy: Proxy, server: S
     async with proxy.serve(listener, reports) as serving:
         client, taken = _pair(listener, server)
         serving.set_backends([Backend(address=server.host, port=server.port, weight=0), _backend(other)])
-        with fail_after(WATCH_CLIENT_SECONDS):
+        with fail_after(PATIENCE_SECONDS):
             while await _next_of(listener, server, other) is not other:
                 pass  # the worker has not heard of it yet
         assert [await _next_of(listener, server, other) for _ in range(3)] == [other] * 3

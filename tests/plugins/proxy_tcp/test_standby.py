@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
-from tests.plugins.dataplane.bench import WATCH_CLIENT_SECONDS, Server
+from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Listener, Standby, Tenure
 from kubevip.abc import Proxy, SupportsStandby
@@ -72,7 +72,7 @@ async def test_standby_closes_when_its_worker_ends(proxy: Proxy, server: Server)
         client, _taken = _pair(listener, server)
         (before,) = _pids(proxy)
         assert before is not None
-        with client, fail_after(WATCH_CLIENT_SECONDS):
+        with client, fail_after(PATIENCE_SECONDS):
             async with create_task_group() as tg:
                 tg.start_soon(standby.close)
                 await sleep(0.05)

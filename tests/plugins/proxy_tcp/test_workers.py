@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
-from tests.plugins.dataplane.bench import WATCH_CLIENT_SECONDS, Server
+from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Duration
 from kubevip.abc import Proxy
@@ -56,7 +56,7 @@ async def test_clients_wait_while_a_killed_worker_is_replaced(proxy: Proxy, serv
         late = _connect(listener)  # nobody accepts now, or somebody does already: it is never refused
         await until(lambda: _pids(proxy)[0] not in (None, before))
         with late:
-            server.listening.settimeout(WATCH_CLIENT_SECONDS)
+            server.listening.settimeout(PATIENCE_SECONDS)
             taken, _ = server.listening.accept()
             taken.send(b"x")
             assert late.recv(1) == b"x"
@@ -181,8 +181,8 @@ async def test_workers_end_when_the_control_process_is_killed(server: Server) ->
         clients: list[socket.socket] = []
         try:
             for _ in range(8):
-                clients.append(socket.create_connection(("127.0.0.1", port), timeout=WATCH_CLIENT_SECONDS))
-                server.listening.settimeout(WATCH_CLIENT_SECONDS)
+                clients.append(socket.create_connection(("127.0.0.1", port), timeout=PATIENCE_SECONDS))
+                server.listening.settimeout(PATIENCE_SECONDS)
                 server.taken.append(server.listening.accept()[0])
             os.kill(pids[0], signal.SIGSTOP)
         finally:
@@ -224,6 +224,7 @@ async def _accepted(server: Server) -> bool:
     return True
 
 
+@pytest.mark.parametrize("anyio_backend", ["asyncio"])  # only the worker has them
 async def test_listener_keeps_a_thousand_idle_connections(proxy: Proxy, server: Server) -> None:
     """Scenario 95."""
     listener, reports = _listener(server), Reports()
@@ -257,7 +258,7 @@ async def test_clients_wait_while_there_are_no_descriptors(proxy: Proxy, server:
         assert _cpu_seconds(pid) - before < 0.25
         assert 1 <= health.connections < 20
         resource.prlimit(pid, resource.RLIMIT_NOFILE, (4096, 4096))
-        server.listening.settimeout(WATCH_CLIENT_SECONDS)
+        server.listening.settimeout(PATIENCE_SECONDS)
         for _ in clients:
             taken, _ = server.listening.accept()
             server.taken.append(taken)

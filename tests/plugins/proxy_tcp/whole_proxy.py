@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 from anyio import current_time, fail_after, sleep
-from tests.plugins.dataplane.bench import WATCH_CLIENT_SECONDS, Server, is_readable, own_address
+from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
 
 from kubevip import Backend, Host, Listener, ListenerHealth, Tenure
 from kubevip.abc import Proxy
@@ -40,7 +40,7 @@ class Reports:
 
 
 async def until(test: Callable[[], bool]) -> None:
-    with fail_after(WATCH_CLIENT_SECONDS):
+    with fail_after(PATIENCE_SECONDS):
         while not test():
             await sleep(0.005)
 
@@ -95,14 +95,14 @@ def _listener(*servers: Server, is_bound: bool = False, **fields: Any) -> Listen
 
 
 def _connect(listener: Listener, host: str | None = None) -> socket.socket:
-    return socket.create_connection((host or str(listener.address), listener.port), timeout=WATCH_CLIENT_SECONDS)
+    return socket.create_connection((host or str(listener.address), listener.port), timeout=PATIENCE_SECONDS)
 
 
 def _pair(listener: Listener, server: Server) -> tuple[socket.socket, socket.socket]:
     client = _connect(listener)
-    server.listening.settimeout(WATCH_CLIENT_SECONDS)
+    server.listening.settimeout(PATIENCE_SECONDS)
     taken, _ = server.listening.accept()
-    taken.settimeout(WATCH_CLIENT_SECONDS)
+    taken.settimeout(PATIENCE_SECONDS)
     server.taken.append(taken)
     return client, taken
 
@@ -119,10 +119,10 @@ async def _next_of(listener: Listener, *servers: Server) -> Server:
 def _is_served(listener: Listener, server: Server, host: str | None = None) -> None:
     """Pass a byte each way through a new connection."""
     with _connect(listener, host) as client:
-        server.listening.settimeout(WATCH_CLIENT_SECONDS)
+        server.listening.settimeout(PATIENCE_SECONDS)
         taken, _ = server.listening.accept()
         with taken:
-            taken.settimeout(WATCH_CLIENT_SECONDS)
+            taken.settimeout(PATIENCE_SECONDS)
             client.send(b"?")
             assert taken.recv(1) == b"?"
             taken.send(b"!")

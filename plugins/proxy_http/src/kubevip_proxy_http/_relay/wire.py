@@ -17,7 +17,6 @@ import select
 import socket
 from fcntl import ioctl
 from termios import FIONREAD
-from types import FunctionType
 from typing import TYPE_CHECKING, cast
 
 from kubevip_dataplane.worker import BUFFER_BYTES, LINGER_ZERO, NOBODY, PIPE_BYTES
@@ -51,19 +50,6 @@ _READABLE = select.EPOLLIN | select.EPOLLRDHUP | _LOST
 _SPLICE_FLAGS = 1 | 2  # SPLICE_F_MOVE | SPLICE_F_NONBLOCK (linux/splice.h); `os` names them from Python 3.12 on
 
 
-def give_own_code(cls: type, base: type) -> None:
-    """Give `cls` a copy of each method that it has from `base`, which uses no `super()`.
-
-    The interpreter remembers beside the code where the attributes of an object are, for one class at a time (PEP 659).
-    Where two take turns it looks them up again and again, which costs a fifth of each request.
-    """
-    for name, method in vars(base).items():
-        if isinstance(method, FunctionType) and name not in vars(cls):
-            own = FunctionType(method.__code__.replace(), method.__globals__, name, method.__defaults__)
-            own.__kwdefaults__, own.__doc__ = method.__kwdefaults__, method.__doc__
-            setattr(cls, name, own)
-
-
 class Wire:
     """One side of an exchange. `other` is the other side, while there is one."""
 
@@ -92,10 +78,6 @@ class Wire:
 
     head_bytes: int
     """As much is read at a time where a head is due."""
-
-    def __init_subclass__(cls) -> None:
-        """Be quick for both sides, which take turns."""
-        give_own_code(cls, Wire)
 
     def __init__(self, shop: Workshop, sock: Stream) -> None:
         self._shop, self.sock, self.fd = shop, sock, sock.fileno()
