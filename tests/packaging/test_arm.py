@@ -22,8 +22,7 @@ from ipaddress import ip_address, ip_network
 from kubevip_announce_arp._fence.tables import FenceTables
 from kubevip_announce_arp._netlink import local_sockets, route, subnet_routes
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._wire.codec import Frame, Ping
-from tests.plugins.election_raft.group import encode
+from kubevip_election_raft._wire.codec import Envelope, Ping
 from kubevip_netfilter import nftables
 
 four, six = ip_address("192.0.2.7"), ip_address("2001:db8::7")
@@ -32,7 +31,7 @@ for address, subnet in ((four, ip_network("192.0.2.0/24")), (six, ip_network("20
     print(route.delete_address(address, 3).hex())
     print(subnet_routes.set_route(subnet, address, 3, lifetime_seconds=10).hex())
     print(local_sockets.program_for([address]).hex())
-print(encode(Frame(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk id=1 << 47), message=Ping())).hex())
+print(Envelope(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk_id=1 << 47)).enclose(Ping()).hex())
 print(nftables.batch(FenceTables("x").install(), 1)[0].hex())
 print(nftables.batch(FenceTables("x").begin({(1, 0): 150}), 1)[0].hex())
 """
