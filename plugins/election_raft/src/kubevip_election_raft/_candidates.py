@@ -3,22 +3,18 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Container, Generator, Iterable, Sequence
+from collections.abc import Callable, Collection, Generator, Iterable, Sequence
 from contextlib import contextmanager
+from itertools import islice
 
-from anyio import Event, create_task_group, current_time, sleep
+from anyio import Event, current_time
+from anyio.lowlevel import checkpoint
 
 from kubevip import Candidacy, Lease
 from kubevip_election_raft._candidate import Candidate
 from kubevip_election_raft._consensus.values.ready import SoftState
+from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_TURN
 from kubevip_election_raft._machine.driver import Clock
-
-#: So many candidacies are told at a time that they lead. Their addresses come up before the next are told: that takes
-#: so many times as long as the telling, on a fast machine as on a slow one.
-TOLD_AT_ONCE, RAISING_PER_TELLING = 128, 4
-SHORTEST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.002, 0.02
-#: News of other members' groups is told to so many at a time. More of it waits until the takeover is over.
-NEWS_AT_ONCE, PAUSE_SECONDS, TAKEOVER_SECONDS = 50, 0.01, 0.2
 
 
 class Candidates:
@@ -33,15 +29,21 @@ class Candidates:
         self.by_group: dict[str, Candidate] = {}
         self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
-        self._backlog = Backlog(self._report_now)
+        self._queue: dict[Candidate, None] = {}  # those whose reports wait for a later turn
+        self._has_queue = Event()
         self._state: SoftState | None = None
         self._is_in_touch = False
 
     async def run(self) -> None:
         """Send the reports that had to wait, until cancelled."""
-        async with create_task_group() as tg:
-            tg.start_soon(self._backlog.tell_rising)
-            tg.start_soon(self._backlog.tell_others)
+        while True:
+            await self._has_queue.wait()
+            self._has_queue = Event()
+            while some := [*islice(self._queue, REPORTS_PER_TURN)]:
+                for candidate in some:
+                    del self._queue[candidate]
+                self._report_now(some)
+                await checkpoint()
 
     @contextmanager
     def registered(self, candidacy: Candidacy) -> Generator[None]:
@@ -68,19 +70,19 @@ class Candidates:
         self._state = state
         self._renew(state)
         if self._renewed_by_report:
-            self._notify_candidates(self._renewed_by_report.values(), state)
+            self._report(self._renewed_by_report.values(), state)
 
     def report_change(self, state: SoftState) -> None:
         """Pass on a state in which any group may have changed."""
         before, self._state = self._state, state
         self._renew(state)
-        self._notify_candidates(self._affected(before, state), state)
+        self._report(self._affected(before, state), state)
 
     def set_contact(self, *, is_there: bool) -> None:
         """Report to all candidacies whether this member is in touch with its group, and so knows their holders."""
         self._is_in_touch = is_there
         if self._state is not None:
-            self._notify_candidates(tuple(self.by_group.values()), self._state)
+            self._report(tuple(self.by_group.values()), self._state)
 
     def _affected(self, before: SoftState | None, state: SoftState) -> Sequence[Candidate]:
         """Return the candidacies whose groups have changed, but for the end of their leases."""
@@ -106,13 +108,24 @@ class Candidates:
         self._lease = Lease(until)
         for candidate in self._candidates_of(state.holdings):
             candidate.renew_term()
-        self._notify_candidates(self._candidates_of(state.holdings), state)
+        self._report(self._candidates_of(state.holdings), state)
 
     def _candidates_of(self, groups: Iterable[str]) -> Sequence[Candidate]:
         return [candidate for group in groups if (candidate := self.by_group.get(group)) is not None]
 
-    def _notify_candidates(self, candidates: Collection[Candidate], state: SoftState) -> None:
-        self._backlog.notify_candidates(candidates, state.holdings)
+    def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
+        """Report to candidacies; to many of them over several turns, first to those whose groups are held here.
+
+        It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
+        """
+        if len(candidates) <= REPORTS_PER_TURN:
+            self._report_now(candidates)
+            return
+        later = dict.fromkeys(candidate for candidate in candidates if not candidate.is_leading)
+        held = dict.fromkeys(candidate for candidate in later if candidate.candidacy.group in state.holdings)
+        self._queue = held | self._queue | later
+        self._has_queue.set()
+        self._report_now([candidate for candidate in candidates if candidate.is_leading])
 
     def _report_now(self, candidates: Iterable[Candidate]) -> None:
         state = self._state
@@ -129,58 +142,3 @@ class Candidates:
             if holding is not None:
                 self._claim(candidate.candidacy.group)
             candidate.report_leadership(state, holding, anyio_now - now, self._lease, is_in_touch=self._is_in_touch)
-
-
-class Backlog:
-    """Reports a decision to many candidacies, some at a time: a thousand at once would take longer than a lease.
-
-    It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
-
-    :param tell: tells candidacies how things are at that moment.
-    """
-
-    def __init__(self, tell: Callable[[Iterable[Candidate]], None]) -> None:
-        self._tell = tell
-        self._rising: dict[Candidate, None] = {}
-        self._others: dict[Candidate, None] = {}
-        self._has_rising, self._has_others = Event(), Event()
-
-    def notify_candidates(self, candidates: Collection[Candidate], held: Container[str]) -> None:
-        """Report to these candidacies, now or soon; first those whose groups are `held` here."""
-        if len(candidates) <= NEWS_AT_ONCE:
-            self._tell(candidates)
-            return
-        for candidate in candidates:
-            if not candidate.is_leading:
-                (self._rising if candidate.candidacy.group in held else self._others)[candidate] = None
-        self._tell([candidate for candidate in candidates if candidate.is_leading])
-        self._has_rising.set()
-        self._has_others.set()
-
-    async def tell_rising(self) -> None:
-        """Report to the candidacies that lead now, until cancelled."""
-        while True:
-            await self._has_rising.wait()
-            self._has_rising = Event()
-            while self._rising:
-                began = current_time()
-                self._tell_some(self._rising, TOLD_AT_ONCE)
-                seconds = RAISING_PER_TELLING * (current_time() - began)
-                await sleep(min(max(seconds, SHORTEST_PAUSE_SECONDS), LONGEST_PAUSE_SECONDS))
-
-    async def tell_others(self) -> None:
-        """Report to the other candidacies while none waits to lead, until cancelled."""
-        while True:
-            await self._has_others.wait()
-            self._has_others = Event()
-            await sleep(TAKEOVER_SECONDS)
-            while self._others:
-                await sleep(PAUSE_SECONDS)
-                if not self._rising:
-                    self._tell_some(self._others, NEWS_AT_ONCE)
-
-    def _tell_some(self, waiting: dict[Candidate, None], count: int) -> None:
-        some = [*waiting][:count]
-        for candidate in some:
-            del waiting[candidate]
-        self._tell(some)

@@ -22,7 +22,7 @@ from anyio.abc import TaskGroup
 
 from kubevip import Candidacy, Handover, IPAddress, Latencies, Latest
 from kubevip.errors import ElectionError
-from kubevip_election_raft._candidates import TAKEOVER_SECONDS, Candidates
+from kubevip_election_raft._candidates import Candidates
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
@@ -39,6 +39,7 @@ from kubevip_election_raft._consensus.values.sizes import (
     MANY_GROUPS,
     MOST_GROUPS,
     OFFER_SECONDS_PER_GROUP,
+    TAKEOVER_SECONDS,
 )
 from kubevip_election_raft._contact import Contact
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed

@@ -16,7 +16,10 @@ FEW_STARTING_GROUPS, GATHER_SECONDS = 4, 0.02
 
 #: A leader that stops with more groups resigns once the others have taken over. It is busy for seconds then, and would
 #: take punctual members for silent.
-MANY_GROUPS = 100
+MANY_GROUPS, TAKEOVER_SECONDS = 100, 0.2
+
+#: So many candidacies get their reports in one turn of the event loop.
+REPORTS_PER_TURN = 128
 
 # Messages and the log
 
