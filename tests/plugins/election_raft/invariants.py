@@ -25,7 +25,7 @@ class Invariants:
         self._world, self._fail = world, world.fail
         self.leaders: dict[int, Process] = {}
         self._entries: dict[tuple[int, int], tuple[Command, int | None]] = {}  # by term and index, with the term before
-        self._committed: dict[int, tuple[int, Command, int]] = {}  # by index, with the term in which that was
+        self.committed: dict[int, tuple[int, Command, int]] = {}  # by index, with the term in which that was
         self._led_since: dict[tuple[str, int], tuple[tuple[str, ...], float]] = {}  # with which members
         self.given_up: set[int] = set()  # terms whose leader resigned or died
         self.agreed_to: defaultdict[tuple[str, int], set[str]] = defaultdict(set)  # by member and term: pre-votes
@@ -91,7 +91,7 @@ class Invariants:
         """Leader completeness: whoever comes to lead has all that was committed in earlier terms (3.6.3)."""
         assert machine.node is not None
         log = machine.node.raft.log
-        for index, (term, _, committed_in) in self._committed.items():
+        for index, (term, _, committed_in) in self.committed.items():
             if index > log.snapshot.index and log.term_at(index) != term and committed_in < machine.node.raft.term:
                 self._fail(f"{machine.name} leads without the committed entry {term}.{index}")
 
@@ -100,7 +100,7 @@ class Invariants:
         node = machine.node
         state, process, log = node.state, node.process, node.raft.log
         for entry in log.between(max(log.commit - 40, 0), log.commit):
-            agreed = self._committed.setdefault(entry.index, (entry.term, entry.command, state.term))
+            agreed = self.committed.setdefault(entry.index, (entry.term, entry.command, state.term))
             if agreed[:2] != (entry.term, entry.command):
                 self._fail(f"{machine.name} has {entry} as committed, and others {agreed}")
         if state.role is not Role.LEADER:

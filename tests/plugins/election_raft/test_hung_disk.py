@@ -167,9 +167,9 @@ def test_member_gets_groups_back_only_when_its_disk_is_fast(reason):
     for each in world.machines if reason == "fail-back" else ():
         offer(world, each, prefer=(name,), fail_back_seconds=1.0)
     wait(world, 10.0)
-    decisions = max(world._committed)
+    decisions = max(world.invariants.committed)
     wait(world, 2 * PROBATION_SECONDS)
-    assert (count_held(world)[name], count_held(world).total(), max(world._committed)) == (0, 6, decisions)
+    assert (count_held(world)[name], count_held(world).total(), max(world.invariants.committed)) == (0, 6, decisions)
     del world._perform
     wait(world, PROBATION_SECONDS + 10.0)  # at rest: the member tries its disk by itself
     assert count_held(world)[name] == (6 if reason == "fail-back" else 2)

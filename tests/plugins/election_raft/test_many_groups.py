@@ -59,25 +59,25 @@ def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
     world.stall(0.12, until=3.0)
     node, before = world.node("n1"), world.holders()
     assert node.overload.is_there
-    terms, decisions = node.raft.term, max(world._committed)
+    terms, decisions = node.raft.term, max(world.invariants.committed)
     world.stall(0.2, until=6.0)
     assert before["n1"] > 0
     assert world.holders() == before
-    assert (node.raft.term, max(world._committed)) == (terms, decisions)
+    assert (node.raft.term, max(world.invariants.committed)) == (terms, decisions)
 
 
 def test_groups_of_a_dead_node_move_in_few_entries() -> None:
     world = SlowNode(3, weather=CALM)
     world.begin()
     world.play(1.0)
-    before, decisions = world.holders(), max(world._committed)
+    before, decisions = world.holders(), max(world.invariants.committed)
     lost = max(before, key=before.__getitem__)
     world.crash(world.machines[lost])
     world.play(2.0)
     others = world.holders()
     del others[lost]
     assert others.total() == 1000
-    assert max(world._committed) - decisions < 10
+    assert max(world.invariants.committed) - decisions < 10
 
 
 def test_overloaded_node_gets_no_more_groups() -> None:
