@@ -15,7 +15,7 @@ from tests.event_loops import on_asyncio
 
 from kubevip import Following, Leading, Placement
 from kubevip.errors import ElectionError
-from kubevip_election_raft import _election, _leader_requests
+from kubevip_election_raft import _candidates, _election, _leader_requests
 from kubevip_election_raft._consensus.values.messages import (
     Message,
     MoveRequest,
@@ -325,3 +325,23 @@ async def test_groups_are_spread_and_a_preferred_member_is_heeded(tmp_path: Path
             await until(lambda: more["n3"].holds)
             assert rig.holders != ["n3"]
             tg.cancel_scope.cancel()
+
+
+async def test_all_candidacies_get_their_reports_when_they_are_more_than_fit_into_a_turn(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(_candidates, "REPORTS_PER_TURN", 2)
+    rig = Rig(tmp_path)
+    async with rig.running(), create_task_group() as tg:
+        groups = [{name: Stand(f"g{number}") for name in rig.elections} for number in range(20)]
+        for stands in groups:
+            for name, stand in stands.items():
+                tg.start_soon(stand.run, rig.elections[name])
+
+        def has_known_holder(stands: dict[str, Stand]) -> bool:
+            holders = [name for name, stand in stands.items() if stand.holds]
+            followed = [stand.reports[-1:] for stand in stands.values() if not stand.holds]
+            return len(holders) == 1 and followed == [[Following(leader=holders[0])]] * 2
+
+        await until(lambda: all(map(has_known_holder, groups)))
+        tg.cancel_scope.cancel()
