@@ -17,6 +17,8 @@ from kubevip import Duration, Port
 from kubevip._plugins.builtin import SINGLE, SingleConfig
 from kubevip.abc import Election
 from kubevip.testing import check_election, check_handover, free_port, make_host
+from kubevip_announce_bgp._config import AnycastConfig
+from kubevip_announce_bgp.plugin import ANYCAST
 from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd.plugin import ETCD
 from kubevip_election_k8s._config import LeaseConfig
@@ -82,6 +84,11 @@ def etcd(url: str, folder: Path, nodes: int) -> Sequence[Make]:
     return [partial(make, f"n{number}") for number in range(1, nodes + 1)]
 
 
+def anycast(folder: Path, nodes: int) -> Sequence[Make]:
+    return [lambda: ANYCAST.open(AnycastConfig(), make_host(folder))]
+
+
+ANYCAST_RIG = Rig(name="anycast", open=anycast, is_virtual=True)
 LEASE_RIG = Rig(name="k8s", open=lease, is_virtual=True)
 ETCD_RIG = Rig(name="etcd", open=partial(etcd, ""), is_asyncio_only=True)
 SINGLE_RIG, RAFT_RIG = Rig(name="single", open=single, is_virtual=True), Rig(name="raft", open=raft)
@@ -105,7 +112,9 @@ def anyio_backend(rig: Rig, virtual_time: tuple[str, dict[str, Any]]) -> tuple[s
     return virtual_time if rig.is_virtual else (virtual_time[0], {})
 
 
-@pytest.mark.parametrize("rig", [SINGLE_RIG, RAFT_RIG, LEASE_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
+@pytest.mark.parametrize(
+    "rig", [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name
+)
 async def test_election_keeps_its_duties_when_it_wins(rig: Rig, tmp_path: Path) -> None:
     (make,) = rig.open(tmp_path, 1)
     await check_election(make)

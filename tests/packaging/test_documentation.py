@@ -98,6 +98,7 @@ def whole_files(page: str) -> Iterator[str]:
         "docs/control-plane.md",
         "docs/from-keepalived.md",
         "docs/getting-started.md",
+        "docs/routing.md",
     ],
 )
 def test_check_accepts_the_files_in_the_documentation(page: str) -> None:

@@ -16,6 +16,7 @@ from kubevip import BackendCheck, Kind
 from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_announce_bgp._config import BfdConfig, PeerConfig
 from kubevip_commands._grammar import Syntax, read_grammar
 from kubevip_source_file._native import shape as native
 from kubevip_source_file._original import shape as original
@@ -65,7 +66,12 @@ def classes() -> dict[str, type[Any]]:
         found[f"key of `groups.NAME.healthCheck` with `type: {name}`"] = provider.config
     for section, kind in reversed(native.KINDS.items()):  # what is a source as well is listed as an agent
         for name, provider in registry.providers(kind).items():
-            if provider.options is not None:
+            if name == "bgp":
+                found["`announcers.bgp`: key"] = provider.config
+                found["key of `announcers.bgp.peers[]`"] = PeerConfig
+                found["key of `announcers.bgp.peers[].bfd`"] = BfdConfig
+                found["key of `virtualIPs[].announce[].bgp`"] = provider.options
+            elif provider.options is not None:
                 found[f"key of `{section}.{name}`"] = provider.config
                 found[f"key of `loadBalancers[].{name}`"] = provider.options
             elif provider.config not in (FileConfig, StaticConfig, *found.values()):

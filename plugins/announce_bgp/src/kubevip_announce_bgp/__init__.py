@@ -1,0 +1,1 @@
+"""Virtual IPs as routes: the announcers "bgp" and "route", and the election "anycast"."""

@@ -1,0 +1,31 @@
+"""Turns the options of a virtual IP into its BGP routes."""
+
+from __future__ import annotations
+
+from ipaddress import ip_network
+from typing import TYPE_CHECKING
+
+from kubevip.errors import AnnounceError
+from kubevip_announce_bgp._config import BgpOptions, read_community
+from kubevip_announce_bgp._rules.table import Route
+
+if TYPE_CHECKING:
+    from kubevip import VirtualIP
+
+
+def make_routes(vip: VirtualIP) -> list[Route]:
+    """Return the routes to an address. Its options are found by their class, as an instance may have any name.
+
+    :raises AnnounceError: when it can have no route, or not the aggregate that it asks for.
+    """
+    if vip.address.is_link_local:
+        raise AnnounceError(f"virtual IP {vip.name}: {vip.address} is link-local, and routers do not forward to it")
+    options = next((it for it in vip.options.values() if isinstance(it, BgpOptions)), BgpOptions())
+    routes: list[Route] = []
+    for it in (options, *options.also):
+        length = it.aggregation_length or vip.address.max_prefixlen
+        if length > vip.address.max_prefixlen:
+            raise AnnounceError(f"virtual IP {vip.name}: aggregationLength {length} is longer than an IPv4 address")
+        prefix = str(ip_network((vip.address.packed, length), strict=False))
+        routes.append(Route(prefix, [*map(read_community, it.communities)], it.local_preference, it.peers))
+    return routes

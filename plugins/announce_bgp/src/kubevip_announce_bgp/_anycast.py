@@ -1,0 +1,157 @@
+"""The election "anycast": this node leads every group for which it is fit, and asks no other node.
+
+A node leaves a group in three steps, so that no client is refused: its routes get the worst preference, then they are
+withdrawn, and only when the routers have followed does the tenure end.
+"""
+
+from __future__ import annotations
+
+import math
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, Event, current_time, sleep
+
+from kubevip import Cause, Following, Handover, Latest, Leading, Lease
+from kubevip_announce_bgp._config import WhenUnfit
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+
+    from kubevip import Candidacy
+    from kubevip_announce_bgp._config import AnycastConfig
+
+#: The part of `linger` for which the routes stay with the worst preference: routers find their other paths meanwhile.
+_DEMOTED_SHARE = 0.25
+
+#: The core gives a stop little more time than this; see `kubevip.abc.SupportsRelief`.
+_LONGEST_STOP_SECONDS = 1.0
+
+_RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS = 4, 0.25
+
+#: Terms of this process: an instance that is opened again must not repeat those of its predecessor.
+_terms = count(1)
+
+
+class _Stand:
+    """One candidacy. `term` is 0 while it does not lead."""
+
+    def __init__(self, candidacy: Candidacy) -> None:
+        self.candidacy, self.term = candidacy, 0
+        self.lease: Lease | None = None
+        self.leaving_since = math.inf
+        self.changed = Event()
+
+    def wake(self, _: object = None) -> None:
+        self.changed.set()
+
+
+class AnycastElection:
+    """Leads all groups on one lease, which `run` renews."""
+
+    follows_fitness = True
+
+    def __init__(self, config: AnycastConfig) -> None:
+        self._config, self._lease_seconds = config, float(config.lease)
+        self._lease = Lease(current_time() + config.lease)
+        self._stands: set[_Stand] = set()
+        self._leading = Latest(0)  # how many groups
+        self._is_stopping = False
+
+    def reconfigure(self, config: AnycastConfig) -> bool:
+        """Go on with changed settings."""
+        self._config, self._lease_seconds = config, config.lease
+        self._renew()
+        self._wake_all()
+        return True
+
+    async def run(self) -> None:
+        """Renew the lease until cancelled."""
+        while True:
+            await sleep(min(self._config.lease / _RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS))
+            self._renew()
+
+    async def campaign(self, candidacy: Candidacy) -> None:
+        """Lead the group while this node is fit for it; see `kubevip.abc.Election`."""
+        stand = _Stand(candidacy)
+        stops = candidacy.fitness.follow(stand.wake), candidacy.is_drained.follow(stand.wake)
+        self._stands.add(stand)
+        try:
+            while True:
+                stand.changed = Event()
+                with CancelScope(deadline=self._report(stand)):
+                    await stand.changed.wait()
+        finally:
+            self._stands.remove(stand)
+            self._set_term(stand, 0)
+            for stop in stops:
+                stop()
+
+    async def relieve(self) -> None:
+        """Leave all groups, and return when the routers have had their time; see `kubevip.abc.SupportsRelief`."""
+        self._is_stopping = True
+        self._wake_all()
+        await self._leading.wait_until(lambda groups: groups == 0)
+
+    @asynccontextmanager
+    async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
+        """Lead for so long without a renewal, while the body runs; see `kubevip.abc.SupportsHandover`."""
+        self._lease_seconds = seconds + self._config.lease
+        try:
+            self._renew()
+            yield Handover
+        finally:
+            self._lease_seconds = self._config.lease
+
+    def _renew(self) -> None:
+        until = current_time() + self._lease_seconds
+        if not self._lease.renew(until):  # this process was held up, and every tenure has ended
+            self._lease = Lease(until)
+        for stand in self._stands:
+            if stand.term and (stand.lease is not self._lease or not stand.candidacy.shares_lease):
+                stand.wake()
+
+    def _wake_all(self) -> None:
+        for stand in self._stands:
+            stand.wake()
+
+    def _report(self, stand: _Stand) -> float:
+        """Report the state of one group; return the time at which it changes by itself."""
+        candidacy, now = stand.candidacy, current_time()
+        if self._lease.valid_until <= now:
+            self._renew()
+        is_fit = candidacy.fitness.value > 0
+        is_wanted = is_fit or self._config.when_unfit is WhenUnfit.DEMOTE
+        if is_wanted and not candidacy.is_drained.value and not self._is_stopping:
+            stand.leaving_since = math.inf
+            if not stand.term or stand.lease is not self._lease:
+                self._set_term(stand, next(_terms))
+            self._report_leading(stand, None if is_fit else 0)
+            return math.inf
+        stand.leaving_since = min(stand.leaving_since, now)
+        linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger
+        withdraw_at, end_at = stand.leaving_since + _DEMOTED_SHARE * linger, stand.leaving_since + linger
+        if stand.term and stand.lease is self._lease and now < end_at:
+            self._report_leading(stand, 0, is_draining=now >= withdraw_at)
+            return end_at if now >= withdraw_at else withdraw_at
+        candidacy.report(Following(valid_until=self._lease.valid_until))
+        self._set_term(stand, 0)
+        return math.inf
+
+    def _report_leading(self, stand: _Stand, rank: int | None, *, is_draining: bool = False) -> None:
+        """Report leadership. Fit nodes have no rank, so that routers count their routes as equal."""
+        stand.lease = self._lease
+        leading = Leading(
+            term=stand.term,
+            valid_until=self._lease.valid_until,
+            cause=Cause(why="anycast"),
+            lease=self._lease if stand.candidacy.shares_lease else None,
+            rank=rank,
+            is_draining=is_draining,
+        )
+        stand.candidacy.report(leading)
+
+    def _set_term(self, stand: _Stand, term: int) -> None:
+        self._leading.set(self._leading.value + bool(term) - bool(stand.term))
+        stand.term = term

@@ -1,0 +1,299 @@
+"""The announcer "bgp": keeps the sessions of this node's peers in the worker, and tells how each of them does."""
+
+from __future__ import annotations
+
+import logging
+import time
+from collections import Counter
+from contextlib import asynccontextmanager
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+from anyio import Event, create_task_group, current_time, move_on_after
+from attrs import define, evolve, field
+
+from kubevip import Health, Level, in_background
+from kubevip.errors import AnnounceError
+from kubevip.status import ProblemDetail
+from kubevip_announce_bgp._advertisements import make_routes
+from kubevip_announce_bgp._config import read_community
+from kubevip_announce_bgp._control.announcer import RouteAnnouncer
+from kubevip_announce_bgp._control.peers import make_session, read_password, try_to_listen
+from kubevip_announce_bgp._control.process import WorkerProcess
+from kubevip_announce_bgp._control.unnumbered import find_neighbour
+from kubevip_announce_bgp._rules.session import family_of, read_session
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
+
+    from kubevip import Handover, Host, VirtualIP
+    from kubevip_announce_bgp._config import BgpConfig, PeerConfig
+    from kubevip_announce_bgp._control.announcer import Address
+    from kubevip_announce_bgp._rules.session import Session
+    from kubevip_announce_bgp._rules.table import Route
+
+logger = logging.getLogger("kubevip.bgp")
+
+#: Password files, and the way to routers that are not up, are looked at this often.
+_LOOK_SECONDS = 2.0
+
+#: A router that has not answered for this long counts as failed.
+_CONNECT_SECONDS = 4.0
+
+#: A start waits at most so long for its first peering, so that the node takes no address that it cannot announce.
+_START_SECONDS = 20.0
+
+
+def _wall_clock() -> float:
+    return time.time()  # noqa: TID251 -- shown to people, decides nothing
+
+
+@define(eq=False)
+class _Peer:
+    """One peer of this node: its settings, its session or why it has none, and the worker's last report."""
+
+    config: PeerConfig
+    session: Session | None = None
+    obstacle: str = ""
+    is_planned: bool = False
+    report: Mapping[str, Any] = field(factory=dict[str, Any])  # Any: JSON
+    was_up: bool = False
+    logged: str = ""
+    since: float = field(factory=_wall_clock)
+    changed_at: float = field(factory=current_time)
+
+    @property
+    def is_up(self) -> bool:
+        return bool(self.report.get("is_up"))
+
+    @property
+    def is_overdue(self) -> bool:
+        return current_time() > self.changed_at + _CONNECT_SECONDS
+
+    @property
+    def problem(self) -> str:
+        """Why it is not up, or carries less than it should; "" while there is nothing to say."""
+        if not self.is_up:
+            return self.obstacle or self.report.get("problem") or (self._silence if self.is_overdue else "")
+        if missing := [it for it in self.config.carried if it not in self.report["families"]]:
+            if self.session is not None and missing[0] not in self.session.next_hops:
+                return f"this node has no next hop for {missing[0]} routes; set nextHops"
+            return f"the router takes no {missing[0]} routes with this next hop; enable them there, or set families"
+        if self.config.bfd is not None and not self.report["is_bfd_up"] and self.is_overdue:
+            return "BFD gets no answer; enable it on the router, or leave out bfd"
+        return self.obstacle
+
+    @property
+    def _silence(self) -> str:
+        if self.config.passive:
+            return "the router has not connected; check its neighbor, the password and the firewall"
+        return "the router does not answer; check the address, the password, multihop and the firewall"
+
+
+class BgpAnnouncer(RouteAnnouncer):
+    """Announces routes through ExaBGP."""
+
+    def __init__(self, config: BgpConfig, host: Host) -> None:
+        super().__init__(WorkerProcess("ExaBGP", "kubevip_announce_bgp._worker.launch", host))
+        self.is_settled = Event()
+        """Set when a peering has come up, all have failed, or ExaBGP has."""
+        self._config, self._host, self.watchdog_seconds = config, host, config.watchdog
+        self._peers = {name: _Peer(it) for name, it in config.peers_of(host.node_name).items()}
+        self._reconfigured = Event()
+        self._aggregates: dict[str, Counter[str]] = {}  # the groups of the addresses that share each
+        self._seen: object = None
+
+    def reconfigure(self, config: BgpConfig) -> bool:
+        """Go on with changed settings; only the peerings that differ are made anew."""
+        self._config, self.watchdog_seconds = config, config.watchdog
+        self._peers = {
+            name: evolve(self._peers[name], config=it, is_planned=False) if name in self._peers else _Peer(it)
+            for name, it in config.peers_of(self._host.node_name).items()
+        }
+        self._reconfigured.set()
+        return True
+
+    async def adopt(self, handover: Handover) -> bool:
+        """Go on with the sessions of the version before, too."""
+        if is_adopted := await super().adopt(handover):
+            state: Mapping[str, Any] = handover.state
+            for name, (session, report, since) in state["peers"].items():
+                if (peer := self._peers.get(name)) is not None:
+                    peer.session, peer.report, peer.since = read_session(session), report, since
+                    peer.was_up = peer.is_up
+            self._worker.problem = ""
+            self._take_stock()
+        return is_adopted
+
+    def describe_state(self) -> Mapping[str, object]:
+        """Return the sessions, with their state."""
+        return {"peers": {name: (it.session, it.report, it.since) for name, it in self._peers.items() if it.session}}
+
+    async def keep_sessions(self) -> None:
+        """Follow the settings, the password files and this machine's addresses, until cancelled."""
+        while True:
+            self._reconfigured = Event()
+            async with create_task_group() as tg:
+                for peer in self._peers.values():
+                    tg.start_soon(self._plan, peer)
+            self.send_settings()
+            self._take_stock()
+            with move_on_after(_LOOK_SECONDS):
+                await self._reconfigured.wait()
+
+    def status(self) -> Mapping[str, object]:
+        """Return the peers and their problems; see `kubevip.abc.SupportsStatus`."""
+        problems = [_describe_problem(name, it) for name, it in self._peers.items() if it.problem]
+        return {
+            "peers": [self._describe_peer(name, it) for name, it in self._peers.items()],
+            "problem_details": [it._asdict() for it in self._worker.describe_problems() or problems],
+        }
+
+    def find_routes(self, vip: VirtualIP) -> Sequence[Route]:
+        """Return the routes to an address; an aggregate draws the traffic of all its addresses, so one group has it."""
+        routes = make_routes(vip)
+        aggregates = list(_find_aggregates(vip, routes))
+        for prefix in aggregates:
+            if other := next((it for it in self._aggregates.get(prefix, ()) if it != vip.group), None):
+                raise AnnounceError(
+                    f"virtual IP {vip.name}: group {other} announces the aggregate {prefix} already; put all its "
+                    "addresses into one group"
+                )
+        for prefix in aggregates:
+            self._aggregates.setdefault(prefix, Counter())[vip.group] += 1
+        return routes
+
+    def forget(self, address: Address) -> None:
+        """Release the aggregates of an address."""
+        for prefix in _find_aggregates(address.vip, address.routes):
+            self._aggregates[prefix] -= Counter([address.vip.group])
+            if not self._aggregates[prefix]:
+                del self._aggregates[prefix]
+
+    def judge(self, address: Address) -> Health:
+        """Return a failure unless one of the address's peers is up and takes its family."""
+        family = family_of(address.text)
+        peers = {
+            name: peer
+            for name, peer in self._peers.items()
+            if family in peer.config.carried and any(not it.peers or name in it.peers for it in address.routes)
+        }
+        if any(family in it.report.get("families", ()) for it in peers.values()):
+            return Health()
+        reasons = "; ".join(f"{name}: {it.problem or 'connecting'}" for name, it in peers.items())
+        why = self._worker.problem or reasons or f"this node has no peer for its {family} route"
+        return Health(level=Level.FAILED, reason=f"no BGP peering carries it ({why})")
+
+    def send_settings(self) -> None:
+        """Send the worker the sessions."""
+        sessions = [it.session for it in self._peers.values() if it.session is not None]
+        communities = self._config.communities
+        settings = {"watchdog_seconds": self.watchdog_seconds, "communities": [*map(read_community, communities)]}
+        self._worker.send({"do": "configure", "sessions": sessions, **settings}, is_awaited=False)
+
+    def take_status(self, status: Mapping[str, Any] | None) -> None:
+        """Take the worker's report of each session."""
+        for name, peer in self._peers.items():
+            peer.report = (status or {}).get(name, {})
+        if status is None:
+            self.is_settled.set()
+        self._take_stock()
+
+    async def clean_up(self) -> None:
+        """Do nothing: the routers have dropped the routes with the connections."""
+
+    async def _plan(self, peer: _Peer) -> None:
+        """Give a peer its session, or the reason why it has none. A session that is up stays while its settings do."""
+        config, node = peer.config, self._host.node_name
+        try:
+            if peer.is_planned and peer.is_up and peer.session is not None:
+                if config.password_file is not None:
+                    peer.session = peer.session._replace(password=await in_background(partial(read_password, config)))
+            else:
+                address = config.address or await find_neighbour(config.interface)
+                session = await in_background(
+                    lambda: make_session(self._config, config, address, node, self._host.machine())
+                )
+                self._check_session(peer, session)
+                peer.session, peer.is_planned = session, True
+            peer.obstacle = ""
+        except (AnnounceError, OSError) as error:
+            peer.obstacle = str(error) if isinstance(error, AnnounceError) else f"{config.interface}: {error.strerror}"
+            if not (peer.is_planned and peer.is_up):
+                peer.session = None
+
+    def _check_session(self, peer: _Peer, session: Session) -> None:
+        """Refuse a session that another peer or program is in the way of.
+
+        :raises AnnounceError: then.
+        """
+        running = [it.session for it in self._peers.values() if it.session is not None]
+        if twin := next((it for it in running if it.selector == session.selector and it.name != session.name), None):
+            raise AnnounceError(f"peer {twin.name} has the same address and source")
+        listening = {(it.source, it.port) for it in running if it.is_passive}
+        if session.is_passive and (session.source, session.port) not in listening:
+            try_to_listen(session)
+
+    def _take_stock(self) -> None:
+        """Log each change of a peer once, and have the addresses judged anew."""
+        for name, peer in self._peers.items():
+            if not peer.report:  # the worker has not begun to connect
+                peer.changed_at = current_time()
+            if peer.is_up != peer.was_up:
+                peer.was_up, peer.logged, peer.since, peer.changed_at = peer.is_up, "", _wall_clock(), current_time()
+                logger.log(logging.INFO if peer.is_up else logging.WARNING, "peering %s peer=%s", _state(peer), name)
+            if peer.problem != peer.logged and not self._worker.problem:
+                peer.logged = peer.problem
+                if peer.problem:
+                    logger.warning("peer %s: %s", name, peer.problem)
+        peers = self._peers.values()
+        seen = self._worker.problem, [(it.config, it.report.get("families"), it.problem) for it in peers]
+        if seen != self._seen:
+            self._seen = seen
+            self._health_changed.set()
+        if any(it.is_up for it in peers) or all(it.problem for it in peers):
+            self.is_settled.set()
+
+    def _describe_peer(self, name: str, peer: _Peer) -> dict[str, object]:
+        config = peer.config
+        return {
+            "name": name,
+            "address": peer.session.address if peer.session is not None else str(config.address or config.interface),
+            "asn": config.asn,
+            "state": _state(peer),
+            "since": peer.since,
+            "problem": self._worker.problem or peer.problem,
+            "routes_sent": peer.report.get("routes_sent", 0),
+            "bfd": None if config.bfd is None else "up" if peer.report.get("is_bfd_up") else "down",
+        }
+
+
+def _state(peer: _Peer) -> str:
+    return "established" if peer.is_up else "down"
+
+
+def _describe_problem(name: str, peer: _Peer) -> ProblemDetail:
+    message, remedy = f"peer {name}: {peer.problem}", "compare the peer's settings with the router's"
+    if peer.is_up:
+        return ProblemDetail("peer-degraded", (name,), message, "the peering does less than it should", remedy)
+    return ProblemDetail("peer-down", (name,), message, "this router sends the node no clients", remedy)
+
+
+def _find_aggregates(vip: VirtualIP, routes: Sequence[Route]) -> Iterator[str]:
+    return (it.prefix for it in routes if not it.prefix.endswith(f"/{vip.address.max_prefixlen}"))
+
+
+@asynccontextmanager
+async def open_announcer(config: BgpConfig, host: Host) -> AsyncGenerator[BgpAnnouncer]:
+    """Run the announcer while the body runs; it enters when its first peering is up, or has had its time."""
+    announcer = BgpAnnouncer(config, host)
+    if host.handed_over is not None:
+        await announcer.adopt(host.handed_over)
+    async with create_task_group() as tg:
+        tg.start_soon(announcer.run)
+        tg.start_soon(announcer.keep_sessions)
+        with move_on_after(_START_SECONDS):
+            await announcer.is_settled.wait()
+        host.on_reconfigure(announcer.reconfigure)
+        yield announcer
+        tg.cancel_scope.cancel()

@@ -1,0 +1,131 @@
+"""Makes a session of a peer's settings: finds this node's source address and next hops, and reads the password."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import socket
+from ipaddress import IPv4Address, ip_address
+from typing import TYPE_CHECKING
+
+from kubevip.errors import AnnounceError
+from kubevip_announce_bgp._config import LONGEST_PASSWORD
+from kubevip_announce_bgp._rules.bfd import BfdSettings
+from kubevip_announce_bgp._rules.session import Session
+
+if TYPE_CHECKING:
+    from kubevip import IPAddress, Machine
+    from kubevip_announce_bgp._config import BgpConfig, PeerConfig
+
+_ANY_NUMBER_OF_HOPS = 255
+
+
+def read_password(peer: PeerConfig) -> str:
+    """Return a peer's password in base64; "" if it has none.
+
+    :raises AnnounceError: when its file cannot be read, or holds no password.
+    """
+    password = peer.password.encode()
+    if peer.password_file is not None:
+        try:
+            with peer.password_file.open("rb") as file:
+                password = file.read(LONGEST_PASSWORD + 3).rstrip(b"\r\n")
+        except OSError as error:
+            raise AnnounceError(f"{peer.password_file} cannot be read: {error.strerror}") from error
+        if not 0 < len(password) <= LONGEST_PASSWORD:
+            raise AnnounceError(f"{peer.password_file} must hold a password of 1 to {LONGEST_PASSWORD} bytes")
+    return base64.b64encode(password).decode()
+
+
+def make_session(config: BgpConfig, peer: PeerConfig, address: IPAddress, node: str, machine: Machine) -> Session:
+    """Return the session with the router at `address`. It sends nothing.
+
+    :raises AnnounceError: when this machine has no way to the router, or no next hop for any family.
+    """
+    source = _find_source(peer, address)
+    local_asn = peer.local_asn or config.asn
+    assert local_asn is not None  # the configuration has one of them
+    asn = peer.asn if isinstance(peer.asn, int) else local_asn if peer.asn == "internal" else None
+    if not (next_hops := _find_next_hops(peer, source, machine)):
+        raise AnnounceError(f"the device of {source} has no IPv6 address for the routes; set nextHops")
+    return Session(
+        name=peer.title,
+        address=str(address),
+        source=str(source),
+        local_asn=local_asn,
+        asn=asn,
+        router_id=str(peer.router_id or config.router_id or _make_router_id(source, node)),
+        next_hops=next_hops,
+        interface=peer.interface,
+        port=peer.port,
+        is_passive=peer.passive,
+        ttl=peer.multihop or (_ANY_NUMBER_OF_HOPS if asn == local_asn else 1),
+        hold_seconds=round(peer.hold_time),
+        restart_seconds=round(peer.graceful_restart or 0),
+        password=read_password(peer),
+        bfd=_make_bfd_settings(peer),
+    )
+
+
+def try_to_listen(session: Session) -> None:
+    """Find out whether ExaBGP could listen for a passive session.
+
+    :raises AnnounceError: when it could not.
+    """
+    try:
+        family = socket.AF_INET6 if ":" in session.source else socket.AF_INET
+        with socket.socket(family) as trial:
+            trial.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            trial.bind((session.source, session.port))
+    except OSError as error:
+        raise AnnounceError(f"cannot listen on {session.source} port {session.port}: {error.strerror}") from error
+
+
+def _find_source(peer: PeerConfig, address: IPAddress) -> IPAddress:
+    """Ask the kernel from which address it would reach the router."""
+    try:
+        with socket.socket(socket.AF_INET6 if address.version == 6 else socket.AF_INET, socket.SOCK_DGRAM) as trial:
+            if peer.interface:
+                trial.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, peer.interface.encode())
+            if peer.source is not None:
+                trial.bind((str(peer.source), 0))
+            trial.connect((str(address), peer.port))
+            source = ip_address(trial.getsockname()[0].partition("%")[0])
+    except OSError as error:
+        way = "".join(f" {word} {it}" for word, it in (("from", peer.source), ("on", peer.interface)) if it)
+        raise AnnounceError(f"this node cannot reach {address}{way}: {error.strerror}") from error
+    if source.is_unspecified or (source.version == 6 and source.is_link_local != address.is_link_local):
+        raise AnnounceError(f"this node has no IPv{address.version} address from which to reach {address}")
+    return source
+
+
+def _find_next_hops(peer: PeerConfig, source: IPAddress, machine: Machine) -> dict[str, str]:
+    """Return the next hop of each family that has one."""
+    device = machine.interface(machine.device_of(source)) if peer.address is not None else None
+    own = [it for it in device.addresses if it.network.prefixlen < it.max_prefixlen] if device is not None else []
+    choices = [*peer.next_hops, source, *(it.ip for it in own if not it.is_link_local)]
+    found = {f"ipv{it.version}": str(it) for it in reversed(choices)}
+    if source.version == 6:
+        found.setdefault("ipv4", found["ipv6"])
+    return {family: found[family] for family in peer.carried if family in found}
+
+
+def _make_router_id(source: IPAddress, node: str) -> IPv4Address:
+    """Return the source, or an address of 10.0.0.0/8 made from the name: some routers refuse other ranges."""
+    if isinstance(source, IPv4Address):
+        return source
+    return IPv4Address(b"\x0a" + hashlib.sha256(node.encode()).digest()[:3])
+
+
+def _make_bfd_settings(peer: PeerConfig) -> BfdSettings | None:
+    if peer.bfd is None:
+        return None
+    hops = peer.multihop or 1
+    return BfdSettings(
+        send_microseconds=round(1e6 * peer.bfd.interval),
+        receive_microseconds=round(1e6 * (peer.bfd.receive_interval or peer.bfd.interval)),
+        multiplier=peer.bfd.multiplier,
+        is_passive=peer.bfd.passive,
+        is_multihop=hops > 1,
+        minimum_ttl=peer.bfd.minimum_ttl if hops > 1 else 255,
+    )

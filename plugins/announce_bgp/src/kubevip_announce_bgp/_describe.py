@@ -1,0 +1,105 @@
+"""Says in `kubevip check` and `kubevip plan` what the providers would do here, and warns of what would go wrong."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip import Description, Places, Severity
+from kubevip.errors import AnnounceError
+from kubevip_announce_bgp._advertisements import make_routes
+from kubevip_announce_bgp._config import WhenUnfit
+from kubevip_announce_bgp._rules.session import family_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip import Outlook, Problem, VirtualIP
+    from kubevip_announce_bgp._config import AnycastConfig, BgpConfig, PeerConfig, RouteConfig
+
+#: BFD that is faster raises false alarms on a busy machine.
+_SAFE_BFD_SECONDS = 0.05
+
+_NAMED_PREFIXES = 4
+
+
+def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
+    """Say which routes go to which peer: "BGP 192.0.2.10/32 to rack1 (10.0.1.1, AS 65000, BFD 100 ms x 3)"."""
+    peers = config.peers_of(outlook.node_name)
+    problems = [problem for peer in peers.values() for problem in _check_peer(peer, config.peers.index(peer))]
+    prefixes: dict[str, list[str]] = {name: [] for name in peers}
+    known = {it.title for it in config.peers}
+    for vip in outlook.vips:
+        try:
+            routes = make_routes(vip)
+        except AnnounceError as error:
+            problems.append(vip.places.problem(str(error), "announce"))
+            continue
+        if unknown := [name for it in routes for name in it.peers if name not in known]:
+            message = f"there is no peer {unknown[0]!r} (peers: {', '.join(sorted(known)) or 'none'})"
+            problems.append(vip.places.problem(message, "announce"))
+            continue
+        family = family_of(routes[0].prefix)
+        sent = [(name, it.prefix) for it in routes for name in it.peers or peers]
+        sent = [(name, prefix) for name, prefix in sent if name in peers and family in peers[name].carried]
+        for name, prefix in sent:
+            prefixes[name].append(prefix)
+        if not sent:
+            message = f"{outlook.node_name} has no peer for {family} routes, so it cannot hold {vip.name}"
+            problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
+    lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
+    firewall = [rule for peer in peers.values() for rule in _find_firewall_rules(peer)]
+    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems))
+
+
+def describe_route(config: RouteConfig, outlook: Outlook) -> Description:
+    """Say which routes go into the table: "table 198 += 192.0.2.10/32 (protocol 248)"."""
+    prefixes = [f"{it.address}/{it.address.max_prefixlen}" for it in outlook.vips]
+    return Description(lines=(f"table {config.table} += {_list(prefixes)} (protocol {config.protocol})",))
+
+
+def describe_anycast(config: AnycastConfig, outlook: Outlook) -> Description:
+    """Say that every fit node holds, and warn of an address that all of them would answer for on a segment."""
+    fate = "stay with the worst preference" if config.when_unfit is WhenUnfit.DEMOTE else "are withdrawn"
+    line = f"every fit node holds; an unfit node's routes {fate}; a drained one answers for {config.linger:g} s more"
+    return Description(lines=(line,), problems=tuple(filter(None, map(_check_device, outlook.vips))))
+
+
+def _check_device(vip: VirtualIP) -> Problem | None:
+    if vip.interface != "auto" or "address" not in vip.announcers:
+        return None
+    message = f"every node will have {vip.address}, and nodes on one segment would refuse each other: set interface: lo"
+    return vip.places.problem(message, "interface", severity=Severity.WARNING)
+
+
+def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:
+    from kubevip_announce_bgp._control.peers import read_password
+
+    try:
+        read_password(peer)
+    except AnnounceError as error:
+        yield Places().problem(str(error), "peers", index, "passwordFile", severity=Severity.WARNING)
+    if peer.bfd is not None and min(peer.bfd.interval, peer.bfd.receive_interval or 1) < _SAFE_BFD_SECONDS:
+        message = "below 50 ms a busy machine misses packets of BFD, and the router drops all its routes"
+        yield Places().problem(message, "peers", index, "bfd", severity=Severity.WARNING)
+
+
+def _describe_peer(peer: PeerConfig) -> str:
+    facts = [str(peer.address or f"the neighbour on {peer.interface}"), f"AS {peer.asn}"]
+    if peer.password or peer.password_file is not None:
+        facts.append("MD5")
+    if peer.bfd is not None:
+        facts.append(f"BFD {1000 * peer.bfd.interval:g} ms x {peer.bfd.multiplier}")
+    return f"{peer.title} ({', '.join(facts)})"
+
+
+def _find_firewall_rules(peer: PeerConfig) -> Iterator[str]:
+    router = peer.address or f"the neighbour on {peer.interface}"
+    yield f"in {peer.port}/tcp from {router}" if peer.passive else f"out {peer.port}/tcp to {router}"
+    if peer.bfd is not None:
+        yield f"in {4784 if (peer.multihop or 1) > 1 else 3784}/udp from {router}"
+
+
+def _list(prefixes: Sequence[str]) -> str:
+    unique = list(dict.fromkeys(prefixes))
+    more = len(unique) - _NAMED_PREFIXES
+    return " ".join(unique[:_NAMED_PREFIXES]) + (f" and {more} more" if more > 0 else "")

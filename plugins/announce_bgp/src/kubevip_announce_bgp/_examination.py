@@ -1,0 +1,53 @@
+"""Examines the peerings of this node for `kubevip doctor`.
+
+It never connects to a router: a connection that ends without a word counts as an error there, and delays the next one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip import Finding
+from kubevip.errors import AnnounceError
+from kubevip.status import part, rows, text
+from kubevip_announce_bgp._control.peers import make_session, try_to_listen
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip import Outlook
+    from kubevip_announce_bgp._config import BgpConfig, PeerConfig
+
+_CONSEQUENCE = "this router sends the node no clients"
+
+
+def examine_bgp(config: BgpConfig, outlook: Outlook) -> Iterator[Finding]:
+    """Yield a finding for each peer: from the daemon if it runs, else from this machine's routes and files."""
+    services = rows(outlook.status or {}, "services")
+    running = {text(row, "name"): row for it in services for row in rows(part(it, "detail"), "peers")}
+    peers = config.peers_of(outlook.node_name)
+    if not peers:
+        fact = f"{outlook.node_name} has no BGP peer"
+        yield Finding(fact=fact, consequence="it announces no route", remedy="check nodes and nodeSelector of peers")
+    for name, peer in peers.items():
+        if (row := running.get(name)) is None:
+            yield _examine_peer(config, peer, outlook)
+        elif not text(row, "problem"):  # the daemon's problems are findings already
+            yield Finding(fact=f"BGP peer {name} is {text(row, 'state')}, routes sent: {text(row, 'routes_sent')}")
+
+
+def _examine_peer(config: BgpConfig, peer: PeerConfig, outlook: Outlook) -> Finding:
+    what, remedy = f"BGP peer {peer.title}", "correct the peer's settings, or this machine's network"
+    if peer.address is None:
+        device = outlook.machine.interface(peer.interface)
+        if device is not None and device.is_up and any(it.is_link_local for it in device.addresses if it.version == 6):
+            return Finding(fact=f"{what}: {peer.interface} is up, and has a link-local address")
+        fact = f"{what}: {peer.interface} is missing, down or without IPv6"
+        return Finding(fact=fact, consequence=_CONSEQUENCE, remedy=remedy)
+    try:
+        session = make_session(config, peer, peer.address, outlook.node_name, outlook.machine)
+        if session.is_passive:
+            try_to_listen(session)
+    except AnnounceError as error:
+        return Finding(fact=f"{what}: {error}", consequence=_CONSEQUENCE, remedy=remedy)
+    return Finding(fact=f"{what}: the router has to expect {session.source} with AS {session.local_asn}")

@@ -1,0 +1,149 @@
+"""The dialogue with ExaBGP: one command at a time, the next one after its answer.
+
+Routes come first. Sessions are added and removed by a reload of the configuration, which leaves the others alone; a
+changed session is removed and added. ExaBGP skips a reload in silence while it has routes to send, so each is verified.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import TYPE_CHECKING
+
+from kubevip_announce_bgp._rules.peering import Peering
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Generator, Iterable
+
+    from kubevip_announce_bgp._rules.session import Session
+    from kubevip_announce_bgp._rules.table import RouteTable
+
+#: An idle ExaBGP is asked this often whether it lives; a reload that had no effect is repeated after as long.
+ASK_SECONDS = 0.25
+
+#: No session carries multicast routes, so this command changes nothing. It fails only where the session is unknown.
+_PROBE = "withdraw attributes next-hop 0.0.0.0 nlri 224.0.0.0/4"
+
+
+class Dialogue:
+    """Brings ExaBGP to the wanted sessions and routes.
+
+    :param configure: writes the configuration file with these sessions.
+    """
+
+    def __init__(self, table: RouteTable, configure: Callable[[Iterable[Session]], None]) -> None:
+        self.peerings: dict[str, Peering] = {}
+        self.asked_at: float | None = None
+        """When the command was sent that ExaBGP has not answered yet."""
+        self._table, self._configure = table, configure
+        self._loaded: list[Peering] = []  # in the order in which they get their next command
+        self._leaving: set[Peering] = set()
+        self._reload: Generator[str, bool, bool] | None = None
+        self._reload_at = self._ask_at = -math.inf
+        self._was_accepted = True
+        self._is_unsent = False  # ExaBGP sends routes after its answer, and before it reads the next command
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether ExaBGP has sent all routes."""
+        return self.asked_at is None and not self._is_unsent and not any(it.changed for it in self._loaded)
+
+    @property
+    def next_at(self) -> float:
+        """The time at which `next_command` has a command, if nothing happens before."""
+        return self._ask_at if self.asked_at is None else math.inf
+
+    def set_sessions(self, sessions: Iterable[Session]) -> None:
+        """Want these sessions from now on; an unchanged one goes on."""
+        before = self.peerings
+        self.peerings = {
+            it.name: before[it.name] if it.name in before and before[it.name].session == it else Peering(it)
+            for it in sessions
+        }
+        self._leaving |= set(self._loaded) - set(self.peerings.values())
+
+    def reconnect(self, name: str) -> None:
+        """End a session's connection, or its attempt at one, and connect anew at once."""
+        if self.peerings[name] in self._loaded:
+            self._leaving.add(self.peerings[name])
+
+    def note_changes(self, prefixes: Collection[str]) -> None:
+        """Have the routes to these prefixes compared with the table."""
+        for peering in self._loaded:
+            if peering.is_up:
+                peering.changed.update(dict.fromkeys(prefixes))
+
+    def take_line(self, line: str) -> None:
+        """Follow one line of ExaBGP: an answer or an event."""
+        if line in ("done", "error"):
+            self.asked_at, self._was_accepted = None, line == "done"
+        elif line.startswith("{"):
+            said = json.loads(line.replace('"peer": None', '"peer": null'))  # ExaBGP's word for any AS is no JSON
+            event = said.get("neighbor", {})
+            ends = event.get("address", {})
+            for peering in self._loaded:
+                if (peering.session.source, peering.session.address) == (ends.get("local"), ends.get("peer")):
+                    peering.take_event(said["type"], event, self._table)
+
+    def next_command(self, now: float) -> str:
+        """Return the command to send now; "" for none."""
+        if self.asked_at is not None:
+            return ""
+        was_unsent, self._is_unsent = self._is_unsent, False
+        command = self._go_on_reloading(now) or self._send_routes() or self._begin_reloading(now)
+        if not command and (was_unsent or now >= self._ask_at):
+            command = "# alive"
+        if command:
+            self.asked_at, self._ask_at = now, now + ASK_SECONDS
+        return command
+
+    def _send_routes(self) -> str:
+        for peering in self._loaded:
+            if command := peering.next_command(self._table):
+                self._loaded.remove(peering)
+                self._loaded.append(peering)
+                self._is_unsent = True
+                return command
+        return ""
+
+    def _begin_reloading(self, now: float) -> str:
+        if now < self._reload_at:
+            return ""
+        if self._leaving:
+            self._reload = self._remove(set(self._leaving))
+        elif missing := [it for it in self.peerings.values() if it not in self._loaded]:
+            self._reload = self._add(missing[0])  # one at a time, so that a session which ExaBGP refuses fails alone
+        return "" if self._reload is None else next(self._reload)
+
+    def _go_on_reloading(self, now: float) -> str:
+        try:
+            return "" if self._reload is None else self._reload.send(self._was_accepted)
+        except StopIteration as end:
+            self._reload, self._reload_at = None, now if end.value else now + ASK_SECONDS
+            return ""
+
+    def _remove(self, leaving: set[Peering]) -> Generator[str, bool, bool]:
+        """Yield the commands that remove sessions, each receiving whether it was accepted; return whether they went."""
+        self._configure(it.session for it in self._loaded if it not in leaving)
+        yield "reload"
+        if (yield f"{next(iter(leaving)).session.selector} {_PROBE}"):
+            return False
+        for peering in leaving:
+            peering.go_down()
+            self._loaded.remove(peering)
+        self._leaving -= leaving
+        return True
+
+    def _add(self, peering: Peering) -> Generator[str, bool, bool]:
+        """Yield the commands that add a session, as `_remove` does."""
+        self._loaded.append(peering)  # its first events come before the answer
+        self._configure(it.session for it in self._loaded)
+        yield "reload"
+        if (yield f"{peering.session.selector} {_PROBE}"):
+            return True
+        self._loaded.remove(peering)
+        self._leaving.discard(peering)
+        peering.problem = "ExaBGP has not taken its settings yet"
+        if self.peerings.get(name := peering.session.name) is peering:
+            self.peerings[name] = self.peerings.pop(name)  # the others are tried first
+        return False

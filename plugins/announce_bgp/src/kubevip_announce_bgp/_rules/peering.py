@@ -1,0 +1,171 @@
+"""The state of one peering: the events that ExaBGP reports of it, and the routes that the router still lacks."""
+
+from __future__ import annotations
+
+import re
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from kubevip_announce_bgp._rules.session import family_of
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from kubevip_announce_bgp._rules.session import Session
+    from kubevip_announce_bgp._rules.table import RouteTable
+
+#: The MED of rank 0. Each higher rank lowers it by one, and routers prefer the lowest (RFC 4271 9.1.2.2).
+WORST_MED = (1 << 31) - 1
+
+#: RFC 8326: routers that know this community use the route last, from whatever AS it comes.
+GRACEFUL_SHUTDOWN = "65535:0"
+
+#: ExaBGP takes 50 prefixes in one turn of its loop. It sends 25 messages in a turn, and groups only plain IPv4.
+_GROUPED_PREFIXES, _SINGLE_PREFIXES = 45, 20
+
+#: So many changed prefixes are searched for those that fit into one command.
+_SEARCHED_PREFIXES = 100
+
+_NOTIFICATION = re.compile(r"notification (sent|received) \((\d+),(\d+)\)")
+
+#: RFC 4271 4.5, RFC 4486
+_NOTIFICATIONS = {
+    ("sent", 2, 2): "the router's AS is not {asn}; correct asn",
+    ("received", 2, 2): "the router expects another AS of this node than {local_asn}",
+    ("sent", 2, 3): "the router has this node's router ID {router_id}; set routerId",
+    ("received", 2, 3): "the router refuses the router ID {router_id}; set routerId",
+    ("received", 2, 6): "the router refuses the hold time of {hold_seconds} s; set holdTime",
+    ("received", 2, 7): "the router accepts none of the address families; set families",
+    ("sent", 4, 0): "the router was silent for the hold time",
+    ("received", 4, 0): "the router heard nothing of this node for the hold time",
+    ("received", 6, 1): "the router's limit of prefixes is exceeded",
+    ("received", 6, 2): "the peering was shut down on the router",
+    ("received", 6, 3): "the peering was removed from the router",
+    ("received", 6, 4): "the peering was reset on the router",
+    ("received", 6, 5): "the router rejects this node; is {source} its neighbor?",
+}
+_OPEN_ERROR = 2
+
+
+class Peering:
+    """One session. `families` are those that it carries, empty while it is not up; `problem` says why it is not."""
+
+    def __init__(self, session: Session) -> None:
+        self.session = session
+        self.families: tuple[str, ...] = ()
+        self.is_up = False
+        self.problem = ""
+        self.changed: dict[str, None] = {}
+        """The prefixes that may differ from those that the router has."""
+        self._fsm = "IDLE"
+        self._is_refused = False  # for a stated reason, which says more than the closed connections that follow
+        self._negotiated: tuple[str, ...] = ()
+        self._sent: dict[str, str] = {}  # the attributes of each prefix
+        self._last_sent: list[str] = []
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether there is a TCP connection."""
+        return self._fsm not in ("IDLE", "ACTIVE")
+
+    @property
+    def routes_sent(self) -> int:
+        """The number of prefixes that the router has of this node."""
+        return len(self._sent)
+
+    def take_event(self, kind: str, event: Mapping[str, Any], table: RouteTable) -> None:  # Any: ExaBGP's JSON
+        """Follow one event of ExaBGP."""
+        match kind, event.get("state"):
+            case "fsm", state:
+                self._fsm = str(state)
+            case "negotiated", _:
+                agreed = event["negotiated"]
+                lacks_next_hop = self.session.has_extended_next_hop and "ipv4 unicast ipv6" not in agreed["nexthop"]
+                offered = [it for it in self.session.next_hops if not (it == "ipv4" and lacks_next_hop)]
+                self._negotiated = tuple(it for it in offered if f"{it} unicast" in agreed["families"])
+            case "state", "up":
+                self._go_up(table)
+            case "state", "down":
+                self._explain(str(event.get("reason")))
+                self.go_down()
+            case _:
+                pass
+
+    def go_down(self) -> None:
+        """Forget the connection and its routes."""
+        self.is_up, self.families, self._fsm = False, (), "IDLE"
+        self._sent, self.changed = {}, {}
+
+    def next_command(self, table: RouteTable) -> str:
+        """Return a command that brings the router closer to the table, and count it as sent; "" if none is needed."""
+        while self.changed:
+            head, prefixes = "", list[str]()
+            for prefix in tuple(islice(self.changed, _SEARCHED_PREFIXES)):
+                wanted, sent = self._attributes(prefix, table), self._sent.get(prefix, "")
+                if wanted != sent:
+                    # ExaBGP queues changes by their attributes: only equal ones keep their order.
+                    words = f"announce attributes {wanted}" if wanted else f"withdraw attributes {sent}"
+                    if head and (words != head or family_of(prefix) != family_of(prefixes[0])):
+                        continue
+                    head = words
+                    prefixes.append(prefix)
+                    self._note_sent(prefix, wanted)
+                del self.changed[prefix]
+                if prefixes and len(prefixes) == self._most_prefixes(prefixes[0]):
+                    break
+            if prefixes:
+                self._last_sent = prefixes
+                return f"{self.session.selector} {head} nlri {' '.join(prefixes)}"
+        return ""
+
+    def _note_sent(self, prefix: str, attributes: str) -> None:
+        if attributes:
+            self._sent[prefix] = attributes
+        else:
+            del self._sent[prefix]
+
+    def _most_prefixes(self, prefix: str) -> int:
+        return _GROUPED_PREFIXES if family_of(prefix) == "ipv4" else _SINGLE_PREFIXES
+
+    def _attributes(self, prefix: str, table: RouteTable) -> str:
+        """Return the attributes that the router should have for a prefix; "" for no route. Several routes merge."""
+        family, name = family_of(prefix), self.session.name
+        wanted = [(route, rank) for route, rank in table.wanted(prefix) if not route.peers or name in route.peers]
+        if not wanted or family not in self.families:
+            return ""
+        words = [f"next-hop {self.session.next_hops[family]}"]
+        communities = {it for route, _ in wanted for it in route.communities}.union(table.communities)
+        preference = max((it.local_preference for it, _ in wanted if it.local_preference is not None), default=None)
+        ranks = [rank for _, rank in wanted if rank is not None]
+        if len(ranks) == len(wanted):
+            words.append(f"med {WORST_MED - max(ranks) % WORST_MED}")
+            if max(ranks) == 0:
+                communities.add(GRACEFUL_SHUTDOWN)
+                preference = 0
+        if preference is not None:
+            words.append(f"local-preference {preference}")
+        for word, colons in (("community", 1), ("large-community", 2)):
+            if some := sorted(it for it in communities if it.count(":") == colons):
+                words.append(f"{word} [ {' '.join(some)} ]")
+        return " ".join(words)
+
+    def _go_up(self, table: RouteTable) -> None:
+        self.is_up, self.families, self.problem, self._is_refused = True, self._negotiated, "", False
+        # The last command may have reached ExaBGP after the connection ended, and goes out now: correct its prefixes.
+        self._sent = {it: f"next-hop {self.session.next_hops[family_of(it)]} origin egp" for it in self._last_sent}
+        self.changed = dict.fromkeys((*self._sent, *table.prefixes))
+
+    def _explain(self, reason: str) -> None:
+        """Put ExaBGP's reason for the end of a connection into words with a remedy."""
+        if found := _NOTIFICATION.match(reason):
+            way, code, subcode = found[1], int(found[2]), int(found[3])
+            words = _NOTIFICATIONS.get((way, code, subcode), f"{found[0]}, see RFC 4271 4.5")
+            self.problem, self._is_refused = words.format_map(self.session._asdict()), code == _OPEN_ERROR
+        elif self._is_refused or reason.startswith("stop"):
+            pass
+        elif self._fsm == "CONNECT":
+            self.problem = f"no connection to port {self.session.port}: refused, or the router cannot be reached"
+        elif self.is_up:
+            self.problem = "the connection broke"
+        else:
+            self.problem = f"the router closes the connection; is {self.session.source} its neighbor?"

@@ -1,0 +1,1 @@
+"""The programs that keep routes outside the control process. They import nothing of kubevip, to stay small."""

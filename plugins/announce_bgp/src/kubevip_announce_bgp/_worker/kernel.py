@@ -1,0 +1,126 @@
+"""The worker of the announcer "route": keeps a table of the kernel equal to the routes whose lease is valid."""
+
+from __future__ import annotations
+
+import errno
+import os
+import select
+import socket
+import time
+from itertools import islice
+from typing import TYPE_CHECKING, Any
+
+from pyroute2 import IPRoute, NetlinkError
+
+from kubevip_announce_bgp._rules.table import RouteTable
+from kubevip_announce_bgp._worker.confinement import die_with_parent
+from kubevip_announce_bgp._worker.leftovers import Owner, find_routes
+from kubevip_announce_bgp._worker.link import connect
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+#: The kernel's table is compared this often, to put back routes that others have deleted.
+_REPAIR_SECONDS = 2.0
+
+#: Orders are read again after so many routes.
+_ROUTES_PER_TURN = 50
+
+#: The scope of each type of route, as `ip route` chooses it: link, host, universe.
+_SCOPES = {"unicast": 253, "local": 254, "blackhole": 0}
+
+
+class KernelWriter:
+    """Writes the routes, and reports those that the kernel refuses as {prefix: reason}."""
+
+    def __init__(self, netlink: Any) -> None:  # Any: pyroute2 has no annotations
+        self._netlink, self._link, self._table = netlink, connect(), RouteTable()
+        self._owner, self._type = Owner(0, 0, 0), ""  # the first order has them
+        self._written: dict[str, str] = {}  # the device of each prefix
+        self._changed: dict[str, None] = {}
+        self._refused: dict[str, str] = {}
+        self._repair_at = time.monotonic() + _REPAIR_SECONDS
+        self._sync: int | None = None
+
+    def run(self) -> None:
+        """Work until the control process is gone, which deletes the routes by its last will.
+
+        :raises EOFError: then.
+        """
+        while True:
+            due = 0 if self._changed else min(self._table.next_expiry, self._repair_at)
+            writers = [self._link.socket] if self._link.unsent else []
+            select.select([self._link.socket], writers, [], max(due - time.monotonic(), 0))
+            self._link.flush()
+            now = time.monotonic()
+            for order in self._link.receive():
+                self._obey(order, now)
+            self._changed.update(dict.fromkeys(self._table.take_changes(now)))
+            if now >= self._repair_at:
+                self._find_damage()
+                self._repair_at = now + _REPAIR_SECONDS
+            for prefix in tuple(islice(self._changed, _ROUTES_PER_TURN)):
+                del self._changed[prefix]
+                self._write(prefix)
+            if self._sync is not None and not self._changed:
+                self._link.send({"status": self._refused, "synced": self._sync})
+                self._sync = None
+
+    def _obey(self, order: Mapping[str, Any], now: float) -> None:
+        match order["do"]:
+            case "ping":
+                self._link.send({"status": self._refused})
+            case "sync":
+                self._sync = order["number"]
+            case "configure":
+                self._owner, self._type = Owner(*order["owner"]), order["type"]
+            case _:
+                self._table.obey(order, now)
+
+    def _find_damage(self) -> None:
+        missing = self._written.keys() - find_routes(self._owner).keys()
+        for prefix in missing:
+            del self._written[prefix]
+        self._changed.update(dict.fromkeys((*missing, *self._refused)))
+
+    def _write(self, prefix: str) -> None:
+        device = next((route.device for route, _ in self._table.wanted(prefix)), "")
+        self._refused.pop(prefix, None)
+        if device == self._written.get(prefix, ""):
+            return
+        table, protocol, metric = self._owner
+        fields = {"table": table, "proto": protocol, "priority": metric, "type": self._type}
+        fields |= {"dst": prefix, "scope": _SCOPES[self._type]}
+        try:
+            if not device:
+                self._netlink.route("del", **fields)
+            elif self._type == "blackhole":
+                self._netlink.route("replace", **fields)
+            else:
+                self._netlink.route("replace", oif=socket.if_nametoindex(device), **fields)
+        except (NetlinkError, OSError) as error:
+            number = getattr(error, "code", errno.ENODEV)
+            if device or number != errno.ESRCH:
+                self._refused[prefix] = (
+                    f"the kernel refuses its route on {device or 'any device'}: {os.strerror(number)}"
+                )
+                return
+        if device:
+            self._written[prefix] = device
+        else:
+            del self._written[prefix]
+
+
+def main() -> None:
+    """Run the worker."""
+    die_with_parent()
+    make: Any = IPRoute
+    with make(groups=0) as netlink:  # no events: nobody would read them
+        try:
+            KernelWriter(netlink).run()
+        except EOFError:
+            pass
+
+
+if __name__ == "__main__":
+    main()

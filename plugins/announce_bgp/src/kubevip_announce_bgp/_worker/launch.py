@@ -1,0 +1,79 @@
+"""The program that runs ExaBGP, with few rights and without sessions. ExaBGP starts the worker, which adds them."""
+
+from __future__ import annotations
+
+import logging
+import os
+import pwd
+import select
+import socket
+import stat
+import sys
+from typing import Any
+
+from kubevip_announce_bgp._worker import confinement
+from kubevip_announce_bgp._worker.configuration_file import FILE_NAME, configure
+
+_SETTINGS = {
+    "EXABGP_ENVFILE": os.devnull,
+    "exabgp_api_cli": "false",
+    "exabgp_api_respawn": "false",
+    "exabgp_api_terminate": "true",
+    "exabgp_daemon_umask": "0077",
+    "exabgp_log_enable": "false",  # its errors quote the configuration, with passwords
+    "exabgp_reactor_speed": "5",  # an idle loop turns every 50 ms; commands and packets wake it
+}
+
+
+class _Poller:
+    """ExaBGP's poll object, which mends two delays of a takeover.
+
+    ExaBGP leaves Nagle's algorithm on, so an update can wait 40 ms for the router's acknowledgement. And it leaves
+    closed sockets registered, takes them for a busy loop, and sleeps through every turn.
+    """
+
+    def __init__(self) -> None:
+        self._poll = select.poll()
+        self.unregister = self._poll.unregister
+
+    def register(self, descriptor: int, events: int) -> None:
+        self._poll.register(descriptor, events)
+        if stat.S_ISSOCK(os.fstat(descriptor).st_mode):  # else the worker's pipe
+            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy:
+                copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+
+    def poll(self, milliseconds: int) -> list[tuple[int, int]]:
+        events = self._poll.poll(milliseconds)
+        for descriptor, event in events:
+            if event & select.POLLNVAL:
+                self._poll.unregister(descriptor)
+        return [it for it in events if not it[1] & select.POLLNVAL]
+
+
+def main() -> int:
+    """Run ExaBGP until it is killed."""
+    confinement.keep_only(confinement.CAP_DAC_OVERRIDE, confinement.CAP_NET_BIND_SERVICE, confinement.CAP_NET_RAW)
+    confinement.die_with_parent()
+    for name in [name for name in os.environ if name.lower().startswith("exabgp")]:
+        del os.environ[name]
+    os.environ.update(_SETTINGS, exabgp_daemon_user=pwd.getpwuid(0).pw_name)  # no other user may enter the directory
+    configure(())
+
+    from exabgp.configuration.configuration import Configuration
+    from exabgp.environment import getenv
+    from exabgp.logger import log
+    from exabgp.reactor.loop import Reactor
+
+    exabgp: Any = (log, getenv, Configuration, Reactor)  # Any: it has no annotations
+    logger, settings, configuration, make_reactor = exabgp
+    logger.init(settings())
+    logging.disable()  # some lines ignore the setting
+    folder = os.getcwd()
+    reactor = make_reactor(configuration([FILE_NAME]))
+    os.chdir(folder)  # the reactor has left it, and the worker needs it
+    reactor._poller = _Poller()
+    return int(reactor.run())
+
+
+if __name__ == "__main__":
+    sys.exit(main())
