@@ -6,7 +6,7 @@ from contextlib import suppress
 from tests.cluster.cluster import CommandError, documented
 
 #: These want answers from two endpoints under the policy Local, but the holder serves only its own. They pass when it
-#: has two, or when the address moves meanwhile.
+#: has two, or when the address moves meanwhile. `test_routing.py` passes the first through a router.
 MAY_FAIL = (
     "should target all nodes with endpoints",
     "should be able to switch session affinity for LoadBalancer service with Local traffic policy",

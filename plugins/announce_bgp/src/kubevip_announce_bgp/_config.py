@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Mapping
 from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
-from typing import Literal
+from typing import Any, Literal
 
 from attrs import field, frozen
 
@@ -74,7 +74,7 @@ def _check_communities(_: object, __: object, communities: tuple[str, ...]) -> N
         read_community(community)
 
 
-def _check_asn(_: object, __: object, asn: object) -> None:
+def _check_asn(_: object, __: object, asn: Any) -> None:  # Any: the fields differ in what else they take
     if isinstance(asn, int) and (not 0 < asn <= _LARGEST or asn == _AS_TRANS):
         raise ValueError(f"expected the number of an AS (1 to {_LARGEST}, but not {_AS_TRANS}), got {asn}")
 
@@ -161,7 +161,7 @@ class PeerConfig:
         if not re.fullmatch(r"[A-Za-z0-9_.@-]{0,15}", self.interface):
             raise ValueError(f'interface: expected the name of a network device, got "{self.interface[:40]}"')
         addresses: list[IPAddress | None] = [self.address, self.source, *self.next_hops]
-        for address in filter(None, addresses):
+        for address in [it for it in addresses if it is not None]:
             if (
                 address.is_unspecified
                 or address.is_multicast

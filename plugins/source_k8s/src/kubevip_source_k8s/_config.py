@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import re
+from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 
@@ -132,6 +133,10 @@ class K8sSourceConfig(ApiOptions):
     """Device of the addresses where a Service names none; auto: the one whose subnet holds the address."""
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
+    bgp: Mapping[str, object] | None = field(default=None, repr=False)
+    """The section of the announcer `bgp`, in the place of `announcers.bgp`. The source adds the Node's labels to it."""
+    peer_annotations: str | None = None
+    """The prefix of the Node's annotations that name further peers, as kube-vip reads them."""
     group: str | None = None
     """The group of the configuration that holds the addresses. Default: one of the source's own, "services"."""
     election: str | None = None
@@ -177,6 +182,12 @@ class K8sSourceConfig(ApiOptions):
             raise ValueError("drainWhen: use it with mode services, and with election in the place of group")
         if not self.last_resort and not self.drain_when:
             raise ValueError("lastResort: also set drainWhen, which names the nodes that are to hold nothing")
+        if self.bgp is not None and (self.mode is Mode.CONFIG_MAP or "bgp" not in self.announce):
+            raise ValueError("bgp: use it with mode services, and with announce: [address, bgp]")
+        if self.peer_annotations is not None and (
+            self.bgp is None or not re.fullmatch(SUBDOMAIN, self.peer_annotations)
+        ):
+            raise ValueError("peerAnnotations: expected a prefix such as bgp.example.com, and a section bgp beside it")
         if not self.announce:
             raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
 

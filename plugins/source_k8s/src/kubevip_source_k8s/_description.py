@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Description, Desired, LoadBalancer, Place, Problem, Severity, VirtualIP
 from kubevip_source_k8s._config import Mode
+from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.terms import PLACES, terms_of
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ def foresee(config: K8sSourceConfig) -> Desired:
         name=vip.name, protocol="tcp", proxy=config.proxy or "tcp", port=1, bind_to=(vip.name,), places=PLACES
     )
     return Desired(
-        instances=terms.instances,
+        instances=terms.instances if config.bgp is None else (*terms.instances, make_announcer(config, {}, {})[0]),
         groups=terms.groups,
         vips=(vip,),
         load_balancers=(listener,) if config.balances else (),

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from kubevip_control_plane._installers import INSTALLERS, TALOS
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
+from kubevip_control_plane._manifest.routing import add_options, read_routing
 from kubevip_control_plane._manifest.wanted import (
     API_PORT,
     BALANCES,
@@ -62,6 +63,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         else:
             _add_metrics(it)
             _add_cluster(it)
+            add_options(it, is_static=kind == "pod")
         if kind == "pod":
             _add_vip(it)
             _add_interface(it)
@@ -75,13 +77,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def _add_common(parser: argparse.ArgumentParser, kind: str, version: str) -> None:
     namespace = "default" if kind == "deployment" else "kube-system"
+    with_bgp = "; with --bgp-as: anycast, all fit nodes" if kind in ("pod", "daemonset") else ""
     parser.add_argument(
         "--namespace", metavar="NAME", default=namespace, help=f"the namespace of the objects (default: {namespace})"
     )
     parser.add_argument(
         "--election",
-        choices=[each.value for each in ElectionKind],
-        help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {_WAYS[kind].value})",
+        choices=[it.value for it in ElectionKind if it is not ElectionKind.ANYCAST or kind in ("pod", "daemonset")],
+        help=f"how the nodes elect: raft among themselves, k8s by a Lease (default: {_WAYS[kind].value}{with_bgp})",
     )
     image = f"kubevip:{version}"
     of_no_use = "no effect: rights name no image"
@@ -209,7 +212,9 @@ def run(args: argparse.Namespace, client: Client) -> int:
         return USAGE_STATUS
     if args.kind == "pod":
         where = "each node that has an /etc/kubevip/config.yaml"
-        if wanted.vips:
+        if wanted.election is ElectionKind.ANYCAST:
+            where = "each node of the control plane"
+        elif wanted.vips:
             where = "the first node of the control plane" if wanted.is_first else "a further node of the control plane"
         print(f"# Put this file into {wanted.way.static_pods} of {where}.")
     print(render(*make[args.kind](wanted)), end="")
@@ -222,7 +227,9 @@ def _wanted(args: argparse.Namespace) -> ManifestOptions:
         raise ValueError("--local-policy: use it together with --services")
     if args.kind == "daemonset" and args.balance and not args.services:
         raise ValueError("--balance: use it together with --services")
-    election = ElectionKind(args.election) if args.election is not None else _WAYS[args.kind]
+    routing, interface = read_routing(args), getattr(args, "interface", "auto")
+    usual = _WAYS[args.kind] if routing is None else ElectionKind.ANYCAST
+    election = ElectionKind(args.election) if args.election is not None else usual
     if args.kind == "deployment" and election is ElectionKind.RAFT:
         raise ValueError(
             "--election raft: leave it out, or print a daemonset or pod. The Pods of a Deployment run on any node, and "
@@ -244,7 +251,7 @@ def _wanted(args: argparse.Namespace) -> ManifestOptions:
         timing=getattr(args, "timing", None),
         api_port=getattr(args, "api_port", API_PORT),
         shared_key=getattr(args, "shared_key", None),
-        interface=getattr(args, "interface", "auto"),
+        interface="lo" if routing is not None and interface == "auto" else interface,
         members=tuple(_members(getattr(args, "members", None) or "")),
         config_map=getattr(args, "configmap", "plndr"),
         replicas=getattr(args, "replicas", 3),
@@ -259,6 +266,7 @@ def _wanted(args: argparse.Namespace) -> ManifestOptions:
         is_local_policy=getattr(args, "local_policy", False),
         is_last_resort=getattr(args, "last_resort", False),
         metrics=metrics,
+        routing=routing,
     )
 
 

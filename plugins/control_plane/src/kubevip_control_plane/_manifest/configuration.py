@@ -10,6 +10,11 @@ from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, Manif
 #: kube-vip's names of the Leases, so that whoever replaces it does not get a second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
 
+#: With anycast only the cloud provider needs an election. Raft, if it ran before, has the usual Lease for good.
+PROVIDER_LEASE = "kubevip-cloud-provider"
+
+_BY_BGP = ("address", "bgp")
+
 #: The Secret with the key of the nodes that elect among themselves for Services; and their port, since on a node of the
 #: control plane another kubevip has the usual one.
 GROUP_SECRET, SERVICES_PORT = "kubevip-services", 10001
@@ -20,6 +25,10 @@ def configuration(wanted: ManifestOptions) -> Json:
     written: Json = {"apiVersion": "kubevip/v1"}
     if wanted.vips:
         written |= _control_plane(wanted)
+    elif wanted.election is ElectionKind.ANYCAST:
+        written["elections"] = {"anycast": {}}
+    if wanted.vips and wanted.routing is not None:
+        written["announcers"] = {"bgp": wanted.routing.section()}
     if wanted.finds_nodes:
         file = f"{STATE_FOLDER}/group.json"
         written["elections"] = {"raft": {"groupFile": file, "port": SERVICES_PORT, **_timing(wanted)}}
@@ -41,6 +50,9 @@ def _control_plane(wanted: ManifestOptions) -> Json:
     elif wanted.election is ElectionKind.RAFT:
         members = [{"name": name, "address": str(address)} for name, address in wanted.members]
         election = {"raft": {"members": members, "pki": "/etc/kubevip-keys", **_timing(wanted)}}
+    elif wanted.election is ElectionKind.ANYCAST:
+        # A node without an API server must not keep the address: its kubelet, and `kubeadm join`, need the others.
+        election = {"anycast": {"whenUnfit": "withdraw"}}
     else:
         # controlPlane: not through the virtual IP that this is about, nor the cluster IP, which comes after it
         election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
@@ -54,11 +66,12 @@ def _control_plane(wanted: ManifestOptions) -> Json:
         str(vip) if length is None else f"{vip}/{length}" for vip, length in zip_longest(wanted.vips, wanted.prefixes)
     ]
     names = [f"api{index or ''}" for index in range(len(wanted.vips))]
+    announce = {} if wanted.routing is None else {"announce": list(_BY_BGP)}
     return {
         "elections": election,
         "groups": {"api": {"election": wanted.election.value, "healthCheck": check}},
         "virtualIPs": [
-            {"name": name, "address": address, "interface": wanted.interface, "group": "api"}
+            {"name": name, "address": address, "interface": wanted.interface, "group": "api", **announce}
             for name, address in zip(names, addresses, strict=True)
         ],
     }
@@ -76,9 +89,9 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
     """
     name, access = "cloud-provider", _own_server(wanted)
     by = "raft"
-    if wanted.election is ElectionKind.K8S:
-        by = name
-        election = {"type": "k8s", "lease": f"{wanted.namespace}/{SERVICES_LEASE}", **access}
+    if wanted.election is not ElectionKind.RAFT:
+        by, lease = name, SERVICES_LEASE if wanted.election is ElectionKind.K8S else PROVIDER_LEASE
+        election = {"type": "k8s", "lease": f"{wanted.namespace}/{lease}", **access}
         written.setdefault("elections", {})[name] = election
     written.setdefault("groups", {})[name] = {"election": by}
     pools = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
@@ -106,6 +119,8 @@ def _services(wanted: ManifestOptions) -> Json:
     lease = f"{wanted.namespace}/{SERVICES_LEASE}"
     if wanted.election is ElectionKind.K8S:
         source["lease"] = lease
+    elif wanted.election is ElectionKind.ANYCAST:
+        source["election"] = "anycast"
     else:
         source |= {"election": "raft", "formerLease": lease}
         # with virtual IPs the Pods run on the control plane alone, and kubeadm excludes all of its nodes
@@ -114,4 +129,18 @@ def _services(wanted: ManifestOptions) -> Json:
             source["lastResort"] = False
         if wanted.is_local_policy:
             source["formerLocalLeases"] = True
-    return source | _own_server(wanted)
+    return source | _routes_of_services(wanted) | _own_server(wanted)
+
+
+def _routes_of_services(wanted: ManifestOptions) -> Json:
+    """Return the source's keys for BGP. Beside virtual IPs the file has the announcer, which needs no API."""
+    if wanted.routing is None:
+        return {}
+    keys: Json = {"announce": list(_BY_BGP), "drainWhen": ["cordoned"] if wanted.vips else ["cordoned", "excluded"]}
+    if wanted.election is ElectionKind.ANYCAST or not (wanted.vips or wanted.is_last_resort):
+        keys["lastResort"] = False
+    if not wanted.vips:
+        keys["bgp"] = wanted.routing.section()
+    if wanted.routing.annotations is not None:
+        keys["peerAnnotations"] = wanted.routing.annotations
+    return keys

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from kubevip_control_plane._manifest.configuration import (
     CONTROL_PLANE_LEASE,
     GROUP_SECRET,
+    PROVIDER_LEASE,
     SERVICES_LEASE,
     configuration,
 )
@@ -143,13 +144,18 @@ def _service_roles(wanted: ManifestOptions, part: Installation, leases: Sequence
     """
     is_raft = wanted.election is ElectionKind.RAFT
     to_elect = takeover_rights(SERVICES_LEASE) if is_raft else election_rights(*leases, SERVICES_LEASE)
+    if wanted.election is ElectionKind.ANYCAST:
+        to_elect = election_rights(PROVIDER_LEASE) if wanted.gives_addresses else ()
     in_namespace = (
         *(any_lease_rights() if wanted.is_local_policy else to_elect),
         *(group_rights(GROUP_SECRET) if wanted.finds_nodes else ()),
         *(POOL_RIGHTS if wanted.gives_addresses else ()),
     )
-    to_serve = _rights_to_services(wanted, follows_nodes=is_raft)
-    return (*_role(wanted, part, in_namespace), *_role(wanted, part, to_serve, is_cluster_wide=True))
+    to_serve = _rights_to_services(wanted, follows_nodes=is_raft or wanted.routing is not None)
+    return (
+        *(_role(wanted, part, in_namespace) if in_namespace else ()),
+        *_role(wanted, part, to_serve, is_cluster_wide=True),
+    )
 
 
 def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False) -> tuple[Right, ...]:

@@ -8,6 +8,7 @@ from typing import Any
 
 from kubevip_control_plane._installers import CLIENT_FOLDER
 from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SERVICES, STATIC_POD, Installation
+from kubevip_control_plane._manifest.routing import PASSWORD_FILE, PASSWORD_FOLDER
 from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
 #: The same as in the systemd unit; root without any other capability can do what the files of root allow.
@@ -145,6 +146,7 @@ def _spec(
     arguments: Sequence[str] = (),
     environment: dict[str, str] | None = None,
 ) -> Json:
+    volumes = [*volumes, *_bgp_password(wanted)]
     container: Json = {
         "name": "kubevip",
         **_image(wanted.image),
@@ -199,6 +201,8 @@ def _requests(wanted: ManifestOptions) -> Json:
     Raft uses far less of a processor than this. But the request is also the Pod's weight against busy neighbours, and a
     late heartbeat costs the address; so it weighs as much as kubeadm's API server. A Lease allows seconds of delay.
     """
+    if wanted.routing is not None:  # BFD must be on time, too, and ExaBGP needs its memory
+        return {"cpu": "250m", "memory": "192Mi"}
     return {"cpu": "250m" if wanted.election is ElectionKind.RAFT else "50m", "memory": "128Mi"}
 
 
@@ -224,6 +228,16 @@ def _configuration(part: Installation) -> Volume:
     """Return the volume of the ConfigMap. The kubelet never updates a subPath, so only a roll-out changes a Pod."""
     mount = _mount("config", f"{CONFIG_FOLDER}/config.yaml") | {"subPath": "config.yaml"}
     return {"name": "config", "configMap": {"name": part.name}}, mount
+
+
+def _bgp_password(wanted: ManifestOptions) -> list[Volume]:
+    """Return the volume with the peers' password, if there is one. The kubelet keeps that of a Secret up to date."""
+    if wanted.routing is not None and wanted.routing.secret is not None:
+        secret = {"secretName": wanted.routing.secret, "items": [{"key": "password", "path": "password"}]}
+        return [({"name": "bgp", "secret": secret}, _mount("bgp", PASSWORD_FOLDER))]
+    if wanted.routing is not None and wanted.routing.password_file is not None:
+        return [_host("bgp", wanted.routing.password_file, "File", at=PASSWORD_FILE)]
+    return []
 
 
 def _annotation() -> Volume:

@@ -12,6 +12,7 @@ from kubevip import IPAddress
 from kubevip_control_plane._installers import INSTALLERS, TALOS, Installer
 from kubevip_control_plane._manifest.parts import INSTANCES
 from kubevip_control_plane._manifest.pools import Network, Pool
+from kubevip_control_plane._manifest.routing import Routing
 
 #: The load balancers for Services.
 BALANCES = ("kube-proxy", "kubevip")
@@ -36,6 +37,7 @@ class ElectionKind(Enum):
 
     RAFT = "raft"
     K8S = "k8s"
+    ANYCAST = "anycast"
 
 
 @frozen(kw_only=True)
@@ -78,6 +80,8 @@ class ManifestOptions:
     """Cordoned and excluded nodes hold the addresses that no other node can hold."""
     metrics: str | None = None
     """The address and port at which each Pod serves metrics."""
+    routing: Routing | None = None
+    """The addresses are announced by BGP, and not by ARP."""
 
     def __attrs_post_init__(self) -> None:
         """Check that the options fit together.
@@ -96,13 +100,14 @@ class ManifestOptions:
                 f'--interface: expected auto or the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got '
                 f"{self.interface!r}"
             )
+        self._check_routing()
         if self.is_first and not self.finds_members:
             raise ValueError("--first: use it together with --vip and --election raft")
         if self.is_static and not self.vips and self.interface != "auto":
             raise ValueError("--interface: use it together with --vip")
         if self.vips and self.election is ElectionKind.RAFT and not self.members and not self.is_static:
             raise ValueError("--vip: with raft also name the members: --members n1=192.168.0.70,n2=...")
-        if self.members and (self.election is ElectionKind.K8S or not self.vips):
+        if self.members and (self.election is not ElectionKind.RAFT or not self.vips):
             raise ValueError("--members: belongs to --election raft together with --vip")
         self._check_members()
         if self.addresses and not self.is_services:
@@ -120,6 +125,22 @@ class ManifestOptions:
         self._check_metrics()
         if not 1 <= self.replicas <= 100:
             raise ValueError(f"--replicas: expected 1-100, got {self.replicas}")
+
+    def _check_routing(self) -> None:
+        """Check the options of BGP against the others.
+
+        :raises ValueError: naming the option and the remedy.
+        """
+        if self.election is ElectionKind.ANYCAST and self.routing is None:
+            raise ValueError("--election anycast: use it together with --bgp-as and --bgp-peer")
+        if self.election is ElectionKind.ANYCAST and self.is_local_policy:
+            raise ValueError("--local-policy: leave it out; with anycast the nodes with an endpoint announce anyway")
+        if self.routing is not None and not self.has_configuration:
+            raise ValueError("--bgp-as: use it together with --vip or --services")
+        if self.routing is not None and self.routing.reads_node and self.vips:
+            raise ValueError(
+                "--vip: its peers cannot depend on labels or annotations, which need the API; choose them by node=NAME"
+            )
 
     def _check_cluster(self) -> None:
         """Check the options that describe the control plane.

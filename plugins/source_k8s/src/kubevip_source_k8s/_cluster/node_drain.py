@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, move_on_after
@@ -34,11 +35,19 @@ def _kept(node: JsonObject) -> JsonObject:
     }
 
 
+def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
+    """Keep the labels, too, and the annotations with the prefix, without it."""
+    annotations = inner(node, "metadata", "annotations") if prefix is not None else {}
+    chosen = {key.partition("/")[2]: it for key, it in annotations.items() if key.partition("/")[0] == prefix}
+    return {**_kept(node), "labels": dict(inner(node, "metadata", "labels")), "annotations": chosen}
+
+
 class NodeDrain:
-    """Calls `on_change` when `reason` or `ban` changes. `reason` is one of `states`, "deleted", or "".
+    """Calls `on_change` when `reason`, `ban` or `own` changes. `reason` is one of `states`, "deleted", or "".
 
     :param is_last_resort: a drained node holds what no other can, so there is never a `ban`. The label then counts only
         while some node lacks it: in a cluster of control-plane nodes alone it would drain them all.
+    :param annotation_prefix: `own` has the annotations with this prefix.
     """
 
     def __init__(
@@ -51,12 +60,16 @@ class NodeDrain:
         rng: Random,
         memory: Memory | None,
         on_change: Callable[[], None],
+        annotation_prefix: str | None = None,
     ) -> None:
         self.reason = Latest("")
         self.ban: Ban | None = None
+        self.own: JsonObject = {}
+        """The "labels" and "annotations" of this node, as they were last known."""
         self._node, self._states, self._memory, self._on_change = node, states, memory, on_change
         self._is_last_resort = is_last_resort
-        self._own = remembering_reflector(api, NODES, _kept, rng, memory, field_selector=f"metadata.name={node}")
+        kept = partial(_kept_with_labels, prefix=annotation_prefix)
+        self._own = remembering_reflector(api, NODES, kept, rng, memory, field_selector=f"metadata.name={node}")
         self._all = remembering_reflector(api, NODES, _kept, rng, memory)
         self._needs_others = Event()
         self._was_listed = False
@@ -70,12 +83,18 @@ class NodeDrain:
     def problem(self) -> str:
         """Why the node's object is unknown; "" if it may be read."""
         why = self._own.refusal.value or self._all.refusal.value
-        return f"drainWhen has no effect, because Nodes cannot be read: {why}" if why else ""
+        what = "drainWhen has" if self._states else "the Node's labels and annotations have"
+        return f"{what} no effect, because Nodes cannot be read: {why}" if why else ""
 
     @property
     def is_known(self) -> bool:
         """Whether the `ban` is decided, or the API does not answer."""
-        return self._is_last_resort or self._own.synced.value or bool(self._own.problem)
+        return self._is_last_resort or self.is_read
+
+    @property
+    def is_read(self) -> bool:
+        """Whether the node's object is known, or the API does not answer."""
+        return self._own.synced.value or bool(self._own.problem)
 
     async def wait_until_allowed(self) -> None:
         """Return when this node may hold addresses."""
@@ -99,6 +118,9 @@ class NodeDrain:
             await self.wait_until_allowed()
 
     def _on_nodes(self, changes: Sequence[Change[JsonObject]]) -> None:
+        if (own := next(iter(self._own.objects.values()), self.own)) != self.own:
+            self.own = own
+            self._on_change()
         reason = self._find_reason()
         if reason != self.reason.value:
             self._set_reason(reason)

@@ -11,6 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import Latest
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
+from kubevip_k8s.fields import inner, text
 from kubevip_source_k8s._cluster.advice import Advice
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.memory import remembering_reflector
@@ -19,6 +20,7 @@ from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service
+from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
 from kubevip_source_k8s._objects.terms import PLACES, source_name, terms_of
 from kubevip_source_k8s._objects.translation import Translator
@@ -173,7 +175,10 @@ class ServicesSource:
             rng=rng,
             memory=memory,
             on_change=self._on_drain,
+            annotation_prefix=config.peer_annotations,
         )
+        self._peer_problems: Sequence[str] = ()
+        self._update_announcer()
 
     async def run(self, feed: Feed) -> None:
         """Publish the Services' addresses and listeners, now and after each change, until cancelled."""
@@ -188,7 +193,7 @@ class ServicesSource:
                 tg.start_soon(
                     self._former.run, partial(self._election_is_open, feed.status), self._drain.wait_until_allowed
                 )
-            if self._config.drain_when:
+            if self._config.drain_when or self._config.bgp is not None:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
             if self._memory is not None:
@@ -214,7 +219,13 @@ class ServicesSource:
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
         former = self._former.problem if self._former is not None else ""
-        own = (self._own_node.problem, self._drain.problem, former, *self._writer.retries.problems)
+        own = (
+            self._own_node.problem,
+            self._drain.problem,
+            former,
+            *self._peer_problems,
+            *self._writer.retries.problems,
+        )
         reflectors += [*self._drain.reflectors, *(self._former.reflectors if self._former is not None else ())]
         return {
             "mode": self._config.mode.value,
@@ -243,6 +254,8 @@ class ServicesSource:
 
     def _is_ready(self) -> bool:
         """Return whether each readable collection has been listed once, and there is such a collection."""
+        if self._config.bgp is not None and not self._drain.is_read:
+            return False
         if not self._drain.is_known or (self._former is not None and not self._former.is_known):
             return False
         return all(it.is_ready for it in self._scopes) and any(it.services.synced.value for it in self._scopes)
@@ -320,7 +333,17 @@ class ServicesSource:
 
     def _on_drain(self) -> None:
         self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban)
+        self._update_announcer()
         self._publication.touch()
+
+    def _update_announcer(self) -> None:
+        if self._config.bgp is not None:
+            own = self._drain.own
+            labels, annotations = (
+                {it: text(own, key, it) for it in inner(own, key)} for key in ("labels", "annotations")
+            )
+            announcer, self._peer_problems = make_announcer(self._config, labels, annotations)
+            self._translator.announcers = (announcer,)
 
     def _remember(self) -> None:
         if self._memory is not None:

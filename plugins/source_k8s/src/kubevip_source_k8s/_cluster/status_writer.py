@@ -40,6 +40,8 @@ REQUEST_SECONDS = 5.0
 #: Changes that come together are written together.
 GATHER_SECONDS = 0.2
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+#: Where every node holds, each waits up to so long more, and most then find the status written.
+SPREAD_SECONDS = 1.0
 #: Without a leader here a node waits so long before it clears a status: a leader elsewhere does it first.
 UNLED_SECONDS = 10.0
 #: An address that another machine answers for is tried for so long: a node may be about to give it up.
@@ -140,7 +142,8 @@ class StatusWriter:
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
             await self._wakeup.wait()
-            await sleep(GATHER_SECONDS)
+            is_shared = any(it.has_many_holders for it in self._seen.groups)
+            await sleep(GATHER_SECONDS + (SPREAD_SECONDS * self._rng.random() if is_shared else 0.0))
             self._wakeup = Event()
             try:
                 await self._settle_all()

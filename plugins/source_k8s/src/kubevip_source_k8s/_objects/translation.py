@@ -112,6 +112,8 @@ class Translator:
         :param may_hold: says whether an address may be held here that only some nodes may hold; None: all the others.
         """
         self._terms, self._may_hold = terms, may_hold
+        self.announcers: tuple[Instance, ...] = ()
+        """The announcers that the source configures itself."""
         self._is_drained = False
         self._ban: Ban | None = None
         self._subnets = Subnets()
@@ -223,7 +225,11 @@ class Translator:
         terms = self._terms
         return Translation(
             desired=Desired(
-                instances=(*terms.instances, *(terms.local_instances if self._together.with_groups else ())),
+                instances=(
+                    *self.announcers,
+                    *terms.instances,
+                    *(terms.local_instances if self._together.with_groups else ()),
+                ),
                 groups=tuple(self._shared_groups()),
                 parts=self._together.now,
             ),

@@ -1,0 +1,158 @@
+"""The options `--bgp-...` of `kubevip manifest`, and the announcer's section that they become."""
+
+from __future__ import annotations
+
+import re
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+
+if TYPE_CHECKING:
+    import argparse
+
+#: Where the container finds the password, of a Secret or of a file of the node.
+PASSWORD_FOLDER = "/etc/kubevip-bgp"
+PASSWORD_FILE = f"{PASSWORD_FOLDER}/password"
+
+_EXPECTED = "expected ROUTER=AS[,OPTION...], such as 192.168.0.1=65000,bfd or eth1=external"
+_OPTIONS = "bfd, dual, passive, multihop=N, port=N, hold=SECONDS, source=ADDRESS, node=NAME, label=KEY=VALUE"
+_NAME = r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?"
+_FLAGS: dict[str, dict[str, object]] = {
+    "bfd": {"bfd": {}},
+    "dual": {"families": ["ipv4", "ipv6"]},
+    "passive": {"passive": True},
+}
+_RANGES = {"multihop": (1, 255), "port": (1, 65535), "hold": (3, 65535)}
+
+
+@frozen(kw_only=True)
+class Routing:
+    """The BGP of a manifest. `peers` are as in a configuration."""
+
+    asn: int
+    peers: tuple[dict[str, Any], ...] = ()  # Any: YAML
+    communities: tuple[str, ...] = ()
+    secret: str | None = None
+    password_file: str | None = None
+    annotations: str | None = None
+
+    @property
+    def reads_node(self) -> bool:
+        """Whether the peers depend on the Node's labels or annotations."""
+        return self.annotations is not None or any("nodeSelector" in it for it in self.peers)
+
+    def section(self) -> dict[str, object]:
+        """Return the section of the announcer."""
+        password = {"passwordFile": PASSWORD_FILE} if self.secret or self.password_file else {}
+        communities = {"communities": list(self.communities)} if self.communities else {}
+        return {"asn": self.asn, "peers": [it | password for it in self.peers], **communities}
+
+
+def add_options(parser: argparse.ArgumentParser, *, is_static: bool) -> None:
+    """Add the options; a static Pod can refer to no Secret, and reads no Node."""
+    purpose = "announce the addresses by BGP from this AS; every fit node announces, unless --election is given"
+    parser.add_argument("--bgp-as", metavar="N", help=purpose)
+    purpose = f"a router by address, or by device if unnumbered, and its AS; may be repeated. Options: {_OPTIONS}"
+    parser.add_argument("--bgp-peer", action="append", metavar="ROUTER=AS[,OPTION...]", help=purpose)
+    purpose = "a community of all routes, such as 65000:100; may be repeated"
+    parser.add_argument("--bgp-community", action="append", metavar="COMMUNITY", help=purpose)
+    parser.add_argument("--bgp-password-file", metavar="FILE", help="a file of each node with the peers' password")
+    if not is_static:
+        parser.add_argument("--bgp-secret", metavar="NAME", help="a Secret whose key password is the peers' password")
+        purpose = "with --services alone: also peer as kube-vip's annotations PREFIX/peer-ip and so on of each Node say"
+        parser.add_argument("--bgp-annotations", metavar="PREFIX", help=purpose)
+
+
+def read_routing(args: argparse.Namespace) -> Routing | None:
+    """Return the BGP that the options ask for; None if they ask for none.
+
+    :raises ValueError: naming the option and the remedy.
+    """
+    given: dict[str, Any] = {key: it for key, it in vars(args).items() if key.startswith("bgp_") and it is not None}
+    if not given:
+        return None
+    if "bgp_as" not in given:
+        raise ValueError(f"--{next(iter(given)).replace('_', '-')}: also name the AS of the nodes with --bgp-as")
+    if "bgp_peer" not in given and "bgp_annotations" not in given:
+        raise ValueError("--bgp-as: also name a router, such as --bgp-peer 192.168.0.1=65000")
+    if "bgp_secret" in given and "bgp_password_file" in given:
+        raise ValueError("--bgp-secret: use it or --bgp-password-file, not both")
+    for key, pattern, expected in (
+        ("bgp_secret", _NAME, "the name of a Secret"),
+        ("bgp_annotations", _NAME, "a prefix such as bgp.example.com"),
+        ("bgp_password_file", r"(/[\w@+-][\w.@+-]*)+", "an absolute path"),
+    ):
+        if key in given and not re.fullmatch(pattern, given[key], re.ASCII):
+            raise ValueError(f"--{key.replace('_', '-')}: expected {expected}, got {given[key]!r}")
+    peers = tuple(map(_read_peer, given.get("bgp_peer", ())))
+    for_all = [it.get("address") or it["interface"] for it in peers if not {"nodes", "nodeSelector"} & it.keys()]
+    if twice := [it for at, it in enumerate(for_all) if it in for_all[:at]]:
+        raise ValueError(f"--bgp-peer: {twice[0]} is given twice; leave one out")
+    return Routing(
+        asn=_read_asn("--bgp-as", given["bgp_as"]),
+        peers=peers,
+        communities=tuple(map(_read_community, given.get("bgp_community", ()))),
+        secret=given.get("bgp_secret"),
+        password_file=given.get("bgp_password_file"),
+        annotations=given.get("bgp_annotations"),
+    )
+
+
+def _read_peer(text: str) -> dict[str, Any]:
+    first, *options = text.split(",")
+    router, _, asn = first.partition("=")
+    peer: dict[str, Any] = {}
+    if re.fullmatch(r"[A-Za-z][A-Za-z0-9_.-]{0,14}", router) and asn:
+        peer["interface"] = router
+    elif asn:
+        peer["address"] = _read_address(router)
+    else:
+        raise ValueError(f"--bgp-peer: {_EXPECTED}, got {text!r}")
+    peer["asn"] = asn if asn in ("internal", "external") else _read_asn("--bgp-peer", asn)
+    for option in options:
+        match option.split("=", 2):
+            case [flag] if flag in _FLAGS:
+                peer |= _FLAGS[flag]
+            case [key, value] if key in _RANGES:
+                least, most = _RANGES[key]
+                if not (value.isdecimal() and least <= int(value) <= most):
+                    raise ValueError(f"--bgp-peer: {key}: expected {least}-{most}, got {value!r}")
+                peer |= {"holdTime": f"{int(value)}s"} if key == "hold" else {key: int(value)}
+            case ["source", value]:
+                peer["source"] = _read_address(value)
+            case ["node", value] if re.fullmatch(_NAME, value):
+                peer.setdefault("nodes", []).append(value)
+            case ["label", key, value] if key:
+                peer.setdefault("nodeSelector", {})[key] = value
+            case _:
+                raise ValueError(f"--bgp-peer: there is no option {option!r} (options: {_OPTIONS})")
+    if "interface" in peer and {"passive", "multihop"} & peer.keys():
+        raise ValueError(f"--bgp-peer: {router} is unnumbered, and can be neither passive nor multihop")
+    if "source" in peer and (":" in peer["source"]) != (":" in peer.get("address", ":")):
+        raise ValueError(f"--bgp-peer: the source {peer['source']} is of another family than the peering with {router}")
+    return peer
+
+
+def _read_address(text: str) -> str:
+    try:
+        address = ip_address(text)
+    except ValueError:
+        raise ValueError(f"--bgp-peer: expected an IPv4 or IPv6 address, got {text!r}") from None
+    if address.is_unspecified or address.is_multicast or (address.version == 6 and address.is_link_local):
+        raise ValueError(f"--bgp-peer: {text} is no plain address of a machine; name an unnumbered peer by its device")
+    return str(address)
+
+
+def _read_asn(option: str, text: str) -> int:
+    if not text.isdecimal() or not 0 < int(text) < 1 << 32 or int(text) == 23456:
+        raise ValueError(f"{option}: expected the number of an AS, such as 65001, got {text!r}")
+    return int(text)
+
+
+def _read_community(text: str) -> str:
+    parts = text.split(":")
+    limit = {2: 1 << 16, 3: 1 << 32}.get(len(parts), 0)
+    if text != "no-export" and not all(it.isascii() and it.isdecimal() and int(it) < limit for it in parts):
+        raise ValueError(f"--bgp-community: expected 65000:100, 65000:1:2 or no-export, got {text!r}")
+    return text
