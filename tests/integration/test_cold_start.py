@@ -210,8 +210,12 @@ def test_lease_holds_the_address_after_the_api_server_starts(
     def body() -> dict[str, Any]:
         seen: dict[str, Any] = {}
         with cold(tmp_path, "k8s") as (rig, client):
-            waits = eventually(lambda: rig.status("n2")["elections"][0].get("waiting"), "a reason to wait")
-            seen["waits for"] = "waiting for the API: " in waits and "127.0.0.1:6443" in waits
+
+            def names_the_server() -> bool:  # the first reason may be that the kubeconfig is still being read
+                waits = rig.status("n2")["elections"][0].get("waiting") or ""
+                return "waiting for the API: " in waits and "127.0.0.1:6443" in waits
+
+            seen["waits for"] = eventually(names_the_server, "a reason to wait")
             eventually(lambda: all(rig.status(node)["groups"] for node in NODES), "all nodes to run")
             seen["holds nothing"] = rig.holder()
             rig.server.start()

@@ -180,7 +180,7 @@ def test_kubevip_plugins_lists_exactly_the_chosen_ones(machine: Path) -> None:
     shown = command(machine, "plugins").stdout
     present = {name for _, project in PROJECTS.values() for name in project.get("entry-points", {}).get("kubevip", {})}
     words = set(shown.split())
-    assert {name for name in present if name in words} == {"raft", "arp", "file"}
+    assert {name for name in present if name in words} == {"raft", "arp", "file", "commands"}
 
 
 def test_command_prints_its_version(machine: Path) -> None:

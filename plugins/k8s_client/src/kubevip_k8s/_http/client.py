@@ -91,7 +91,8 @@ class HttpApi:
                     return _decoded(what, text) if each is None else await _decode_items(what, text, each)
         except TimeoutError:
             self._sessions.record_outcome(is_answered=False)
-            raise TimedOut(f"{what}: no complete answer within {round(timeout_seconds, 1):g} s") from None
+            why = "" if self.credentials is not None else "; the credentials are still being read"
+            raise TimedOut(f"{what}: no complete answer within {round(timeout_seconds, 1):g} s{why}") from None
 
     @asynccontextmanager
     async def watch(
