@@ -37,7 +37,7 @@ def _kept(node: JsonObject) -> JsonObject:
 
 def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
     """Keep the labels, too, and the annotations with the prefix, without it."""
-    annotations = inner(node, "metadata", "annotations") if prefix is not None else {}
+    annotations = inner(node, "metadata", "annotations") if prefix is not None else dict[str, object]()
     chosen = {key.partition("/")[2]: it for key, it in annotations.items() if key.partition("/")[0] == prefix}
     return {**_kept(node), "labels": dict(inner(node, "metadata", "labels")), "annotations": chosen}
 
