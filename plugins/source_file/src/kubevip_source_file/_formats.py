@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING, cast
 
@@ -25,6 +26,23 @@ _POOLS_ADVICE = (
     "these are address pools, which belong into the cluster's ConfigMap kube-system/plndr and not into a "
     "configuration: apply that with kubectl, and `kubevip pools` shows what is wrong with them"
 )
+
+#: Lines by which files of other products are known.
+_FOREIGN = {
+    "keepalived": re.compile(rb"^[ \t]*(global_defs|vrrp_instance|vrrp_script|virtual_server)[\s{]", re.MULTILINE),
+    "HAProxy": re.compile(rb"^[ \t]*((global|defaults)[ \t\r]*$|(frontend|backend|listen)[ \t]+\w)", re.MULTILINE),
+}
+
+
+def refuse_foreign(data: bytes, file: str) -> None:
+    """Refuse a file of keepalived or HAProxy, and name the command that converts it.
+
+    :raises ConfigError: for such a file.
+    """
+    for product, sign in _FOREIGN.items() if b"apiVersion" not in data else ():
+        if sign.search(data):
+            message = f"this is a file of {product}: `kubevip import {file}` prints a configuration that replaces it"
+            raise ConfigError([Problem(place=Place(file=file), message=message)])
 
 
 def read_format(

@@ -13,7 +13,7 @@ from attrs import evolve, frozen
 from kubevip import Desired, Place, Problem, Severity
 from kubevip.errors import ConfigError
 from kubevip_source_file._agreement import digest_of_agreement
-from kubevip_source_file._formats import read_format
+from kubevip_source_file._formats import read_format, refuse_foreign
 from kubevip_source_file._text.text import look_alike, may_have_hints, placeholder
 from kubevip_source_file._text.yaml import LARGEST_BYTES, read_yaml
 
@@ -77,6 +77,7 @@ def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -
     :param file: how messages call it.
     :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
     """
+    refuse_foreign(data, file)
     document = read_yaml(data, file)
     value = document.value
     if value is None:

@@ -160,6 +160,8 @@ class _Reader:
                 election = text_at(data or {}, "election")
                 yield Group(name=name, election=election, places=self.places.below("groups", name))
             else:
+                if group.fail_back != "never" and not group.prefer and not _has_priorities(file, group.election):
+                    self._problem("failBack without prefer: there is nowhere to return to", "groups", name)
                 checks = tuple(self._health_checks(name, group.health_check))
                 yield Group(
                     name=name,
@@ -394,3 +396,11 @@ def text_at(data: Mapping[str, object], key: str) -> str:
 def is_list(value: object) -> bool:
     """Return whether a value is a list of YAML."""
     return isinstance(value, list)
+
+
+def _has_priorities(file: NativeFile, election: str) -> bool:
+    """Return whether an election ranks its nodes itself: its section, or one of its members, has a `priority`."""
+    section = file.elections.get(election or next(iter(file.elections), "")) or {}
+    members = section.get("members")
+    entries = [section, *(cast("list[object]", members) if isinstance(members, list) else ())]
+    return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)

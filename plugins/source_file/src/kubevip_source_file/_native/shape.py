@@ -49,8 +49,6 @@ class NativeGroup:
     def __attrs_post_init__(self) -> None:
         if twice := sorted({name for name in self.prefer if self.prefer.count(name) > 1}):
             raise ValueError(f"prefer names {', '.join(twice)} more than once")
-        if self.fail_back != "never" and not self.prefer:
-            raise ValueError("failBack without prefer: there is nowhere to return to")
         if not 1 <= self.weight <= 256:
             raise ValueError(f"expected a weight of 1-256, got {self.weight}")
 
