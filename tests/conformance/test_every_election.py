@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 from tests.plugins.election_k8s.leases import LoopClock
+from tests.plugins.election_vrrp.segment import Segment, config_of
 
 from kubevip import Duration, Port
 from kubevip._plugins.builtin import SINGLE, SingleConfig
@@ -89,6 +90,17 @@ def anycast(folder: Path, nodes: int) -> Sequence[Make]:
 
 
 ANYCAST_RIG = Rig(name="anycast", open=anycast, is_virtual=True)
+
+
+def vrrp(folder: Path, nodes: int) -> Sequence[Make]:
+    """Nodes on a segment in memory, with a router for each group of the checks."""
+    groups = enumerate(("check", "check-a", "check-b"), 1)
+    config = config_of(routers=[{"id": number, "interface": "e0", "group": group} for number, group in groups])
+    segment = Segment(folder)
+    return [partial(segment.open, f"n{number}", config) for number in range(1, nodes + 1)]
+
+
+VRRP_RIG = Rig(name="vrrp", open=vrrp, is_virtual=True)
 LEASE_RIG = Rig(name="k8s", open=lease, is_virtual=True)
 ETCD_RIG = Rig(name="etcd", open=partial(etcd, ""), is_asyncio_only=True)
 SINGLE_RIG, RAFT_RIG = Rig(name="single", open=single, is_virtual=True), Rig(name="raft", open=raft)
@@ -113,13 +125,13 @@ def anyio_backend(rig: Rig, virtual_time: tuple[str, dict[str, Any]]) -> tuple[s
 
 
 @pytest.mark.parametrize(
-    "rig", [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name
+    "rig", [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, VRRP_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name
 )
 async def test_election_keeps_its_duties_when_it_wins(rig: Rig, tmp_path: Path) -> None:
     (make,) = rig.open(tmp_path, 1)
     await check_election(make)
 
 
-@pytest.mark.parametrize("rig", [RAFT_RIG, LEASE_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
+@pytest.mark.parametrize("rig", [RAFT_RIG, LEASE_RIG, VRRP_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
 async def test_competing_nodes_hand_over_one_at_a_time(rig: Rig, tmp_path: Path) -> None:
     await check_handover(rig.open(tmp_path, 3))

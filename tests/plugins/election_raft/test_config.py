@@ -148,7 +148,7 @@ def test_keys_that_cannot_be_meant_are_refused(options: dict[str, Any], complain
     [
         ((), "at least one"),
         (tuple(evolve(member(n), witness=True) for n in (1, 2, 3)), "all are witnesses"),
-        ((member(1), member(2)), "two cannot fail over.*add a third member.*witness"),
+        ((member(1), member(2)), "two cannot fail over.*add a third member.*witness.*`vrrp`"),
         ((member(1), member(2), member(2)), "n2 is there more than once"),
         ((member(1), member(2), MemberConfig(name="x", address=member(1).address)), "address of more than one member"),
         ((member(1), member(2), MemberConfig(name="x", address=ip_address("2001:db8::1"))), "one family"),

@@ -1,0 +1,196 @@
+"""Stands for one group: feeds the router with adverts, time and fitness, sends its adverts, and reports to the core."""
+
+from __future__ import annotations
+
+import itertools
+import logging
+import zlib
+from contextlib import ExitStack
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, create_task_group, current_time, get_cancelled_exc_class, sleep, sleep_forever
+
+from kubevip import Cause, Following, Latest, Leading
+from kubevip_election_vrrp._network import neighbours, raw
+from kubevip_election_vrrp._port import Port
+from kubevip_election_vrrp._protocol.router import GOODBYE, UPGRADED, Heard, Router, State, rank_of
+
+if TYPE_CHECKING:
+    from kubevip import Candidacy, Host, IPAddress, VirtualIP
+    from kubevip_election_vrrp._config import VrrpConfig
+    from kubevip_election_vrrp._port import Network
+
+logger = logging.getLogger("kubevip.vrrp")
+
+_TERMS = itertools.count(1)
+_FIRST_WILL = 1000  # a statement, which comes after all deeds
+#: The loser's last announcement may still be under way, and Linux ignores a second change within a second.
+_ANNOUNCE_AGAIN_SECONDS = 1.1
+
+
+class Candidate:
+    """This node's part in the election of one group. Call `wake` after changing `config` or `is_cut_off`."""
+
+    def __init__(self, candidacy: Candidacy, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
+        routers = config.routers_of(candidacy.group)
+        self.config, self.is_cut_off = config, False
+        self.ports = [Port(router, config, password, network) for router in routers]
+        self.router = Router(
+            version=config.version,
+            interval_seconds=config.interval_seconds,
+            fail_back_seconds=candidacy.placement.fail_back_seconds,
+            now=current_time(),
+        )
+        self._candidacy, self._host, self._network = candidacy, host, network
+        self._vips: tuple[VirtualIP, ...] = ()
+        self._reported: Leading | Following = Following()
+        self._timer, self._rivalries = CancelScope(), Latest(0)
+        self._will: bytes | None = b""  # unknown: the process before this one may have left one
+        self._will_order = _FIRST_WILL + zlib.crc32(candidacy.group.encode())  # the same after an upgrade
+
+    async def run(self, held_until: float) -> None:
+        """Stand until cancelled; a holder then says goodbye. The core has silenced the addresses by that time.
+
+        :param held_until: the process before this one has asked the backups to wait until then.
+        """
+        with ExitStack() as stack:
+            stack.callback(self._leave_will, None)
+            self._follow_vips()
+            for port in self.ports:
+                stack.callback(port.close)
+                await port.open()
+            for cell in (self._candidacy.fitness, self._candidacy.is_drained):
+                stack.callback(cell.follow(lambda _: self.wake()))
+            if held_until > current_time():
+                self.router.resume(held_until, current_time())
+            try:
+                async with create_task_group() as tg:
+                    for port in self.ports:
+                        tg.start_soon(port.run, self.step)
+                    tg.start_soon(self._announce_after_rivals)
+                    while True:
+                        self.step()
+                        with CancelScope(deadline=self.router.due) as self._timer:
+                            await sleep_forever()
+            except get_cancelled_exc_class():
+                if self.router.state is State.HOLDER:
+                    self._send(GOODBYE, self.config.interval_seconds)
+                raise
+
+    @property
+    def is_too_quick(self) -> bool:
+        """Whether a backup may take over before this node's addresses expire, as they must where there is no fence."""
+        return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
+
+    def wake(self) -> None:
+        """Have `step` called soon."""
+        self._timer.cancel()
+
+    def step(self) -> None:
+        """Bring the router up to date, and do what follows from that."""
+        now, router = current_time(), self.router
+        self._follow_vips()
+        self._update_rank(now)
+        router.set_link(all([port.is_up() for port in self.ports]), now)
+        for port in self.ports:
+            for source, advert in port.receive():
+                # The first router alone breaks ties: each of two nodes may have the higher address on one device.
+                wins_tie = port is self.ports[0] and port.site is not None and source.packed > port.site.source.packed
+                name, interval = self._name_of(source), advert.interval_seconds
+                router.hear(
+                    Heard(sender=name, priority=advert.priority, interval_seconds=interval, wins_tie=wins_tie), now
+                )
+        priority = router.tick(now)
+        if router.state is not State.HOLDER:
+            self._report_following()
+        if priority is not None and not self._send(priority, router.interval_at(now)):
+            router.set_link(False, now)
+            self._report_following()
+        elif priority is not None and router.state is State.HOLDER:
+            self._report_leading(now)
+        if router.rivalries != self._rivalries.value:
+            self._rivalries.set(router.rivalries)
+        self._timer.deadline = router.due
+
+    def _follow_vips(self) -> None:
+        vips = tuple(self._candidacy.vips())
+        if vips and vips != self._vips:  # a group that is being removed says goodbye with its last addresses
+            self._vips = vips
+            for port in self.ports:
+                port.set_vips(vips)
+
+    def _update_rank(self, now: float) -> None:
+        config, prefer = self.config, self._candidacy.placement.prefer
+        own = config.member(self._host.node_name)
+        others = [
+            rank_of(config.priority_of(it, prefer), weight=config.weight) for it in config.members if it is not own
+        ]
+        self.router.other_priorities = None if own is None else tuple(it.priority for it in others)
+        is_excused = self.is_cut_off or self._candidacy.is_drained.value
+        fitness = self._candidacy.fitness.value
+        rank = rank_of(config.priority_of(own, prefer), weight=config.weight, fitness=fitness, is_excused=is_excused)
+        self.router.set_rank(rank, now)
+
+    def _name_of(self, source: IPAddress) -> str:
+        """Return the name of the member that sends from an address; the address itself if that is not known."""
+        others = [it for it in self.config.members if not it.is_node(self._host.node_name)]
+        if len(others) == 1 and len(self.config.members) == 2 and others[0].address is None:
+            return others[0].name
+        return next((it.name for it in others if it.address == source), str(source))
+
+    def _send(self, priority: int, interval_seconds: float) -> bool:
+        return all([port.send(priority, interval_seconds) for port in self.ports])
+
+    def _report_following(self) -> None:
+        holder = self.router.holder  # yielding to it is no fault, though it leaves no time to withdraw
+        following = Following() if holder is None else Following(leader=holder.sender, valid_until=current_time())
+        if following != self._reported:
+            self._reported = following
+            self._candidacy.report(following)
+            self._leave_will(None)
+
+    def _report_leading(self, now: float) -> None:
+        takeover, before = self.router.takeover, self._reported
+        if isinstance(before, Leading) and now < before.valid_until:
+            term, cause, needs_probes = before.term, before.cause, True
+        else:
+            cause = Cause(kind=takeover.kind, why=takeover.why, silent_since=takeover.silent_since, stood_at=now)
+            term, needs_probes = next(_TERMS), takeover is not UPGRADED
+        self._reported = Leading(term=term, valid_until=self.router.valid_until, cause=cause, needs_probes=needs_probes)
+        self._candidacy.report(self._reported)
+        goodbyes = (
+            (port.site.device, it.source.packed, it.destination.packed, it.payload)
+            for port in self.ports
+            for it in port.make_packets(GOODBYE, self.config.interval_seconds)
+            if port.site is not None
+        )
+        self._leave_will(raw.make_will(goodbyes))
+
+    def _leave_will(self, will: bytes | None) -> None:
+        if will != self._will:
+            self._will = will
+            self._host.will(self._will_order, raw.WILL_FUNCTION, will)
+
+    def _holds(self) -> bool:
+        return self.router.state is State.HOLDER and current_time() < self.router.valid_until
+
+    async def _announce_after_rivals(self) -> None:
+        """Win back the clients that learned another holder's hardware address."""
+        seen = self._rivalries.value
+        while True:
+            seen = await self._rivalries.wait_for_change(seen)
+            for _ in range(2):
+                machine = await self._network.read_machine()
+                held = [
+                    (device, vip.address)
+                    for vip in self._vips
+                    if "arp" in vip.announcers
+                    and (device := machine.device_of(vip.address))  # not while the probes are still answered
+                    and device == machine.device_for(vip.address, vip.interface)
+                ]
+                try:
+                    if held:
+                        await neighbours.announce(held, self._holds)
+                except OSError as error:
+                    logger.warning("group %s is not announced again: %s", self._candidacy.group, error.strerror)
+                await sleep(_ANNOUNCE_AGAIN_SECONDS)

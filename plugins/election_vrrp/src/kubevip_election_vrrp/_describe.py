@@ -1,0 +1,140 @@
+"""Tells `kubevip check` and `plan` what the election would do here, and `doctor` what it hears on the segment."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, move_on_after
+
+from kubevip import Description, Finding, Machine, Place, Problem, Severity
+from kubevip.errors import NotPermittedError
+from kubevip_election_vrrp._config import PASSWORD_BYTES
+from kubevip_election_vrrp._network.link import Link
+from kubevip_election_vrrp._port import Network, Port
+from kubevip_election_vrrp._protocol.router import rank_of
+from kubevip_election_vrrp._site import NoSite, find_site, list_addresses
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip import Outlook, VirtualIP
+    from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
+
+#: `doctor` listens for two adverts of keepalived's default, or of this interval, within its own time limit.
+_LEAST_LISTENING_SECONDS, _MOST_LISTENING_SECONDS = 2.2, 12.0
+
+
+def describe(config: VrrpConfig, outlook: Outlook) -> Description:
+    """Say what each router would advertise, and what is wrong with the keys."""
+    priority = rank_of(config.priority_of(config.member(outlook.node_name)), weight=config.weight).priority
+    lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
+    firewall: list[str] = []
+    problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config)]
+    for index, router in enumerate(config.all_routers):
+        path, vips = ("routers", index) if config.routers else (), _vips_of(router, outlook)
+        listed = list_addresses(router, config, vips, outlook.machine)
+        if config.version == 2 and listed and listed[0].version == 6:
+            problems.append(_problem("version 2 has no IPv6; use version 3", "version"))
+        if unknown := {it.packed for it in router.addresses} - {it.address.packed for it in vips}:
+            stranger = next(it for it in router.addresses if it.packed in unknown)
+            problems.append(
+                _warning(f"{stranger} is no virtual IP of the group, so nobody holds it", *path, "addresses")
+            )
+        try:
+            site = find_site(router, config, vips, outlook.machine)
+        except NoSite as error:
+            problems.append(_warning(f"{error}; {outlook.node_name} will not take part", *path, "interface"))
+            continue
+        shown = " ".join(map(str, listed)) if len(listed) <= 4 else f"{len(listed)} addresses"
+        to = ", ".join(map(str, site.destinations))
+        lines.append(f"router {router.id} on {site.device}: {site.source} to {to}, lists {shown or 'no address'}")
+        sender = f"from {to}" if site.peers else f"to {to}"
+        firewall.append(f"in and out IP protocol 112 (VRRP) on {site.device}, {sender}")
+    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems))
+
+
+def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
+    groups = list(dict.fromkeys(vip.group for vip in outlook.vips))
+    if len(groups) > 1 and not config.all_routers[0].group:
+        yield _problem(
+            f"one router elects for one group, and there are {groups[0]!r} and {groups[1]!r}: give all virtual IPs the "
+            "same `group`, or write `routers` with an `id` and a `group` each"
+        )
+    for group in groups:
+        if not config.routers_of(group):
+            yield _problem(f"no router is for group {group!r}: add one", "routers")
+
+
+def _check_priorities(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:
+    if stranger := config.explain_stranger(outlook.node_name):
+        yield _warning(stranger, "members")
+    if config.weight and len(config.members) > 1:
+        best, second, *_ = sorted((config.priority_of(it) for it in config.members), reverse=True)
+        unfit, fit = rank_of(best, weight=config.weight, fitness=0), rank_of(second, weight=config.weight)
+        if unfit.priority >= fit.priority:
+            yield _warning(
+                f"a failed check moves nothing: the best member keeps priority {unfit.priority}, and the next has "
+                f"{fit.priority}; remove `weight`",
+                "weight",
+            )
+
+
+def _check_password(config: VrrpConfig) -> Iterator[Problem]:
+    key = "password" if config.password_file is None else "passwordFile"
+    try:
+        if len(config.read_password()) > PASSWORD_BYTES:
+            yield _warning(f"only its first {PASSWORD_BYTES} bytes are used, as by keepalived", key)
+    except OSError as error:
+        yield _warning(f"{config.password_file}: {error.strerror}; the election waits for it", key)
+
+
+async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Listen for the adverts of each router, and compare them with those that this node would send."""
+    findings: list[Finding] = []
+    seconds = min(max(2.2 * config.interval_seconds, _LEAST_LISTENING_SECONDS), _MOST_LISTENING_SECONDS)
+
+    async def read_machine() -> Machine:
+        return outlook.machine
+
+    async def listen(router: RouterConfig, password: bytes) -> None:
+        with closing(Port(router, config, password, Network(read_machine=read_machine, open_link=Link))) as port:
+            port.set_vips(_vips_of(router, outlook))
+            try:
+                await port.open()
+            except NotPermittedError:
+                findings.append(Finding(fact=f"router {router.id}: this user may not listen for adverts"))
+                return
+            heard: dict[object, int] = {}
+            with move_on_after(seconds if port.is_up() else 0):
+                await port.run(lambda: heard.update((source, advert.priority) for source, advert in port.receive()))
+            if problems := port.problems():
+                findings.extend(
+                    Finding(fact=it.message, consequence=it.consequence, remedy=it.remedy) for it in problems
+                )
+            elif heard:
+                senders = ", ".join(f"{source} (priority {priority})" for source, priority in heard.items())
+                findings.append(Finding(fact=f"router {router.id}: the adverts of {senders} match this file"))
+            else:
+                findings.append(Finding(fact=f"router {router.id}: no peer advertises; only a holder does"))
+
+    try:
+        password = config.read_password()
+    except OSError:  # `describe` has warned of it
+        return ()
+    async with create_task_group() as tg:
+        for router in config.all_routers:
+            tg.start_soon(listen, router, password)
+    return sorted(findings, key=lambda it: it.fact)
+
+
+def _vips_of(router: RouterConfig, outlook: Outlook) -> list[VirtualIP]:
+    return [vip for vip in outlook.vips if router.group in ("", vip.group)]
+
+
+def _problem(message: str, *path: str | int, severity: Severity = Severity.ERROR) -> Problem:
+    return Problem(place=Place(file="", path=path), message=message, severity=severity)
+
+
+def _warning(message: str, *path: str | int) -> Problem:
+    return _problem(message, *path, severity=Severity.WARNING)

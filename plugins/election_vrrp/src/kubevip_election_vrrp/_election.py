@@ -1,0 +1,194 @@
+"""An open election "vrrp": its candidates, its gateway, its status, and its part in an upgrade."""
+
+from __future__ import annotations
+
+import logging
+import math
+import time
+from collections import Counter
+from contextlib import asynccontextmanager, nullcontext
+from typing import TYPE_CHECKING, cast
+
+from anyio import create_task_group, current_time, sleep
+from attrs import evolve
+
+from kubevip import Handover, in_background
+from kubevip.errors import Awaited, ElectionError, Permanent
+from kubevip.status import ProblemDetail
+from kubevip_election_vrrp._candidate import Candidate
+from kubevip_election_vrrp._network import neighbours
+from kubevip_election_vrrp._network.link import Link
+from kubevip_election_vrrp._port import Network
+from kubevip_election_vrrp._protocol.router import State
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Mapping
+    from ipaddress import IPv4Address
+
+    from kubevip import Candidacy, Host
+    from kubevip_election_vrrp._config import VrrpConfig
+
+logger = logging.getLogger("kubevip.vrrp")
+
+#: Up to this interval a busy machine would cost the lease, so the process asks for the lowest real-time priority.
+_LONGEST_URGENT_SECONDS, _FIFO_PRIORITY = 0.2, 1
+_TOO_QUICK = "a keepalived may take over before this node has withdrawn; lengthen `interval`"
+_HANDOVER_MARGIN_SECONDS = 2.0  # for the other services to get ready
+
+
+class NoPassword(Awaited, ElectionError):
+    """The file of the password cannot be read yet."""
+
+
+class NoRouter(Permanent, ElectionError):
+    """A group has no router of its own."""
+
+
+@asynccontextmanager
+async def open_election(config: VrrpConfig, host: Host, network: Network | None = None) -> AsyncGenerator[Vrrp]:
+    """Open the election; sockets are opened for each group that it stands for.
+
+    :param network: None: this machine's.
+    :raises NoPassword: naming the file.
+    """
+    try:
+        password = config.read_password()
+    except OSError as error:
+        raise NoPassword(f"passwordFile {config.password_file}: {error.strerror}") from error
+    network = network or Network(read_machine=lambda: in_background(host.machine), open_link=Link)
+    election = Vrrp(config, password, host, network)
+    host.on_reconfigure(election.reconfigure)
+    is_urgent = config.interval_seconds <= _LONGEST_URGENT_SECONDS
+    async with host.urgent(_FIFO_PRIORITY) if is_urgent else nullcontext(), create_task_group() as tg:
+        if config.gateway is not None:
+            tg.start_soon(election.watch_gateway, config.gateway)
+        yield election
+        tg.cancel_scope.cancel()
+
+
+class Vrrp:
+    """The election; see `kubevip.abc.Election`. It is not exclusive, so every tenure `needs_probes`."""
+
+    follows_fitness = True
+
+    def __init__(self, config: VrrpConfig, password: bytes, host: Host, network: Network) -> None:
+        self._config, self._password, self._host, self._network = config, password, host, network
+        self._candidates: dict[str, Candidate] = {}
+        self._gateway_problem = ""
+        before = cast("Mapping[str, float]", {} if host.handed_over is None else host.handed_over.state["held_until"])
+        self._held_until = {group: until - time.monotonic() + current_time() for group, until in before.items()}
+
+    async def campaign(self, candidacy: Candidacy) -> None:
+        """Stand for a group until cancelled.
+
+        :raises NoRouter: when no router is for the group, or another group has its routers.
+        """
+        group, routers = candidacy.group, self._config.routers_of(candidacy.group)
+        if not routers:
+            raise NoRouter(f"no router is for group {group!r}: add one to `routers`")
+        if rival := next((it for it in self._candidates if self._config.routers_of(it) == routers), None):
+            raise ElectionError(f"router {routers[0].id} elects for group {rival!r}: give {group!r} one of its own")
+        candidate = self._candidates[group] = Candidate(
+            candidacy, self._config, self._password, self._host, self._network
+        )
+        candidate.is_cut_off = bool(self._gateway_problem)
+        try:
+            await candidate.run(self._held_until.pop(group, -math.inf))
+        finally:
+            del self._candidates[group]
+
+    def reconfigure(self, config: VrrpConfig) -> bool:
+        """Take other priorities without giving a group up; return False if anything else has changed."""
+        old = self._config
+        if evolve(config, priority=old.priority, weight=old.weight, members=old.members) != old:
+            return False
+        if {it.address for it in config.members} != {it.address for it in old.members}:
+            return False
+        self._config = config
+        for candidate in self._candidates.values():
+            candidate.config = config
+            candidate.wake()
+        return True
+
+    async def watch_gateway(self, configured: IPv4Address | str) -> None:
+        """Keep this node unfit while its gateway does not answer, until cancelled."""
+        while True:
+            try:
+                device, source, gateway = neighbours.find_gateway(await self._network.read_machine(), configured)
+                await neighbours.watch_gateway(device, source, gateway, self._host.keep_open, self._set_gateway_problem)
+                self._set_gateway_problem(f"this node is unfit: its gateway {gateway} on {device} does not answer")
+            except OSError as error:
+                self._set_gateway_problem(f"this node is unfit: its gateway cannot be asked: {error.strerror}")
+                await sleep(neighbours.ASK_EVERY_SECONDS)
+
+    def _set_gateway_problem(self, problem: str = "") -> None:
+        if problem != self._gateway_problem:
+            logger.log(logging.WARNING if problem else logging.INFO, "%s", problem or "the gateway answers again")
+            self._gateway_problem = problem
+            for candidate in self._candidates.values():
+                candidate.is_cut_off = bool(problem)
+                candidate.wake()
+
+    @asynccontextmanager
+    async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
+        """Make the backups wait for `seconds`, by a long interval; see `kubevip.abc.SupportsHandover`.
+
+        :raises ElectionError: for a holder of version 2, whose interval is fixed.
+        """
+        if self._config.version == 2 and self._held():
+            raise ElectionError(
+                "a holder of VRRP version 2 cannot make its backups wait: run `kubevip drain` first, or restart"
+            )
+        self._pause(current_time() + seconds + _HANDOVER_MARGIN_SECONDS)
+
+        def tell() -> Handover:
+            offset = time.monotonic() - current_time()
+            return Handover(state={"held_until": {group: until + offset for group, until in self._held().items()}})
+
+        try:
+            yield tell
+        finally:
+            self._pause(-math.inf)
+
+    def _pause(self, until: float) -> None:
+        for candidate in self._candidates.values() if self._config.version == 3 else ():
+            candidate.router.pause(until, current_time())
+            candidate.step()
+
+    def _held(self) -> dict[str, float]:
+        """Return the end of the lease of each group that this node holds."""
+        return {
+            group: it.router.valid_until for group, it in self._candidates.items() if it.router.state is State.HOLDER
+        }
+
+    def why_nobody_leads(self, group: str) -> str:
+        """Say why this node knows no holder; see `kubevip.abc.SupportsReasons`."""
+        if (candidate := self._candidates.get(group)) is None:
+            return ""
+        return next((problem.message for port in candidate.ports for problem in port.problems()), "")
+
+    def status(self) -> Mapping[str, object]:
+        """Return each router's state, the problems, and the counts of ignored packets by reason."""
+        ports = [(group, it.router, port) for group, it in self._candidates.items() for port in it.ports]
+        stranger = self._config.explain_stranger(self._host.node_name)
+        problems = [
+            ProblemDetail("vrrp-gateway", (), self._gateway_problem, "any peer takes its groups", "see to that path"),
+            ProblemDetail("vrrp-stranger", (self._host.node_name,), stranger, "another node may be preferred"),
+        ]
+        problems += [problem for _, _, port in ports for problem in port.problems()]
+        return {
+            "routers": [
+                {
+                    "id": port.advert.router_id,
+                    "group": group,
+                    "device": None if port.site is None else port.site.device,
+                    "state": router.state.value,
+                    "priority": router.rank.priority,
+                    "holder_priority": None if router.holder is None else router.holder.priority,
+                }
+                for group, router, port in ports
+            ],
+            "warnings": [_TOO_QUICK] if any(it.is_too_quick for it in self._candidates.values()) else [],
+            "ignored": dict(sum((port.ignored for _, _, port in ports), Counter[str]())),
+            "problem_details": [problem._asdict() for problem in problems if problem.message],
+        }

@@ -1,0 +1,96 @@
+"""The socket by which one router hears and sends adverts."""
+
+from __future__ import annotations
+
+import fcntl
+import socket
+import struct
+from ipaddress import IPv4Address, IPv6Address
+from typing import TYPE_CHECKING
+
+from anyio import wait_readable
+
+from kubevip_election_vrrp._network import raw
+from kubevip_election_vrrp._protocol.advert import MULTICAST, Packet
+
+if TYPE_CHECKING:
+    from kubevip_election_vrrp._site import Site
+
+#: More than piles up while a process hangs, so a thawed backup reads the newest advert before it looks at its timer.
+_READ_AT_ONCE = 256
+_LONGEST_BYTES = 60 + 8 + 255 * 16
+_GET_FLAGS, _GET_INDEX, _RUNNING = 0x8913, 0x8933, 0x40  # netdevice(7)
+
+
+class Link:
+    """A raw socket on one device. It hears multicast also in unicast mode, to tell of a peer that uses the wrong one.
+
+    :raises OSError: without the device, or without CAP_NET_RAW.
+    """
+
+    def __init__(self, site: Site) -> None:
+        self._index, self._request = socket.if_nametoindex(site.device), struct.pack("40s", site.device.encode())
+        self._socket = raw.open_socket(site.device, site.source.version)
+        membership = MULTICAST[site.source.version].packed
+        try:
+            if site.source.version == 4:
+                request = struct.pack("=4s4xi", membership, self._index)
+                self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_ADD_MEMBERSHIP, request)
+            else:
+                request = struct.pack("=16si", membership, self._index)
+                self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_JOIN_GROUP, request)
+                self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+                self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
+        except OSError:
+            self.close()
+            raise
+
+    def close(self) -> None:
+        """Close the socket; no task may wait for it."""
+        self._socket.close()
+
+    def has_carrier(self) -> bool:
+        """Return whether the device is up and has a link.
+
+        :raises OSError: when the device is gone, or another one has its name.
+        """
+        (index,) = struct.unpack_from("=i", fcntl.ioctl(self._socket, _GET_INDEX, self._request), 16)
+        if index != self._index:
+            raise OSError(0, "the device was replaced")
+        (flags,) = struct.unpack_from("=H", fcntl.ioctl(self._socket, _GET_FLAGS, self._request), 16)
+        return bool(flags & _RUNNING)
+
+    def send(self, packet: Packet) -> None:
+        """Send a packet.
+
+        :raises OSError: when the kernel refuses.
+        """
+        raw.send(self._socket, self._index, packet.source.packed, packet.destination.packed, packet.payload)
+
+    async def wait(self) -> None:
+        """Return when a packet has come."""
+        await wait_readable(self._socket)
+
+    def receive(self) -> list[Packet]:
+        """Return the packets that have come, up to a limit."""
+        packets: list[Packet] = []
+        for _ in range(_READ_AT_ONCE):
+            try:
+                packets.append(self._read4() if self._socket.family == socket.AF_INET else self._read6())
+            except OSError:  # nothing more, or an error that ICMP reported of an earlier packet
+                break
+        return packets
+
+    def _read4(self) -> Packet:
+        data = self._socket.recv(_LONGEST_BYTES)  # with the IP header, which the kernel has checked
+        source, destination = IPv4Address(data[12:16]), IPv4Address(data[16:20])
+        return Packet(source=source, destination=destination, hops=data[8], payload=data[(data[0] & 0xF) * 4 :])
+
+    def _read6(self) -> Packet:
+        payload, ancillary, _, sender = self._socket.recvmsg(_LONGEST_BYTES, 128)
+        told = {kind: data for _, kind, data in ancillary}
+        (hops,) = struct.unpack("=i", told.get(socket.IPV6_HOPLIMIT, bytes(4)))
+        destination = IPv6Address(told.get(socket.IPV6_PKTINFO, bytes(16))[:16])
+        return Packet(
+            source=IPv6Address(sender[0].partition("%")[0]), destination=destination, hops=hops, payload=payload
+        )

@@ -1,0 +1,120 @@
+"""Speaks ARP and neighbour discovery for the election: asks the gateway, and announces again after a rival."""
+
+from __future__ import annotations
+
+import socket
+import struct
+from contextlib import closing, suppress
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, move_on_after, sleep, to_thread, wait_readable
+
+from kubevip import in_turns
+from kubevip_election_vrrp._network import raw
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from kubevip import IPAddress, Machine
+
+_AF_PACKET, _ARP, _BROADCAST = 17, 0x0806, b"\xff" * 6
+_REQUEST = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1)  # RFC 826: Ethernet, IPv4
+_ADVERTISEMENT = struct.pack("!BBHI", 136, 0, 0, 1 << 29)  # RFC 4861 4.4, with the flag "override"
+_ALL_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1")
+_ROUTES = Path("/proc/thread-self/net/route")
+
+ASK_EVERY_SECONDS, MISSES = 1.0, 3
+
+
+def find_gateway(machine: Machine, gateway: IPv4Address | str) -> tuple[str, IPv4Address, IPv4Address]:
+    """Return the device, this machine's address there, and the address of the gateway.
+
+    :raises OSError: when the machine has no way to it.
+    """
+    if not isinstance(gateway, IPv4Address):
+        rows = [line.split() for line in _ROUTES.read_text().splitlines()[1:]]
+        found = [int(row[2], 16) for row in rows if int(row[7], 16) == 0 and int(row[2], 16)]
+        if not found:
+            raise OSError(0, "this machine has no default route of IPv4")
+        gateway = IPv4Address(struct.pack("=I", found[0]))
+    for device in machine.interfaces:
+        for own in device.addresses:
+            if isinstance(own.ip, IPv4Address) and own.ip != gateway and gateway in own.network:
+                return device.name, own.ip, gateway
+    raise OSError(0, f"no device has a subnet with {gateway}")
+
+
+async def watch_gateway(
+    device: str,
+    source: IPv4Address,
+    gateway: IPv4Address,
+    keep_open: Callable[[int], Callable[[], None]],
+    answered: Callable[[], None],
+) -> None:
+    """Ask the gateway again and again, and call `answered` for each answer; return after `MISSES` misses in a row.
+
+    :raises OSError: when the device cannot ask.
+    """
+    arp = socket.socket(_AF_PACKET, socket.SOCK_DGRAM)
+    let_go = keep_open(arp.fileno())
+    try:
+        arp.setblocking(False)
+        misses = 0
+        while misses < MISSES:
+            misses += 1
+            arp.bind((device, _ARP))
+            question = _REQUEST + arp.getsockname()[4] + source.packed + bytes(6) + gateway.packed
+            arp.sendto(question, (device, _ARP, 0, 0, _BROADCAST))
+            with move_on_after(ASK_EVERY_SECONDS):
+                await _hear_from(arp, gateway)
+                misses = 0
+                answered()
+                await sleep(ASK_EVERY_SECONDS)
+            with suppress(BlockingIOError):  # old frames prove nothing
+                for _ in range(1000):
+                    arp.recv(1)
+    finally:
+        let_go()
+        await _close(arp)
+
+
+async def _hear_from(arp: socket.socket, neighbour: IPv4Address) -> None:
+    while True:
+        await wait_readable(arp)
+        with suppress(BlockingIOError):
+            if arp.recv(64)[14:18] == neighbour.packed:
+                return
+
+
+async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[], bool]) -> None:
+    """Tell the neighbours on each device that an address is here, as long as `may_send` agrees.
+
+    :raises OSError: when a device cannot send.
+    """
+    arp = socket.socket(_AF_PACKET, socket.SOCK_DGRAM)
+    try:
+        arp.setblocking(False)
+        async for device, address in in_turns(held):
+            arp.bind((device, 0))
+            hardware_address: bytes = arp.getsockname()[4]
+            if not may_send():
+                return
+            if address.version == 4:
+                frame = _REQUEST + hardware_address + address.packed + bytes(6) + address.packed  # RFC 5227 2.3
+                arp.sendto(frame, (device, _ARP, 0, 0, _BROADCAST))
+                continue
+            with closing(socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)) as icmp:
+                icmp.setblocking(False)
+                icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
+                icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
+                message = _ADVERTISEMENT + address.packed + b"\2\1" + hardware_address
+                raw.send(icmp, socket.if_nametoindex(device), address.packed, _ALL_NODES, message)
+    finally:
+        await _close(arp)
+
+
+async def _close(arp: socket.socket) -> None:
+    with CancelScope(shield=True):  # bounded: the kernel needs some 12 ms, for which no advert should wait
+        await to_thread.run_sync(arp.close)

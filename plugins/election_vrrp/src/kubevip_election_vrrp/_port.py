@@ -1,0 +1,216 @@
+"""One router ID on one device: keeps its socket open, sends its adverts, and sorts the packets that come."""
+
+from __future__ import annotations
+
+import errno
+import logging
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, current_time, sleep
+from attrs import evolve, frozen
+
+from kubevip.errors import NotPermittedError
+from kubevip.status import ProblemDetail
+from kubevip_election_vrrp._protocol.advert import Malformed, decode, encode
+from kubevip_election_vrrp._protocol.mismatch import find_mismatch, is_foreign
+from kubevip_election_vrrp._site import NoSite, find_site, list_addresses, make_advert
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Iterator
+
+    from kubevip import IPAddress, Machine, VirtualIP
+    from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
+    from kubevip_election_vrrp._network.link import Link
+    from kubevip_election_vrrp._protocol.advert import Advert, Packet
+    from kubevip_election_vrrp._site import Site
+
+logger = logging.getLogger("kubevip.vrrp")
+
+_RETRY_SECONDS = 1.0
+_REST_SECONDS = 0.002  # after each reading, so that a flood leaves the processor to others
+#: A mismatch is shown until so many of its intervals, and so many seconds, have passed without it. keepalived puts
+#: its next advert off whenever it drops one, so it is silent for seconds.
+_SHOWN_INTERVALS, _SHOWN_SECONDS = 4, 20.0
+#: With these errors the socket is sound: a firewall, or a peer that is away. The probes keep a second holder out.
+_PASSING = (errno.EPERM, errno.EAGAIN, errno.ENOBUFS, errno.EHOSTUNREACH)
+
+
+@frozen(kw_only=True)
+class Network:
+    """The election's access to the machine."""
+
+    read_machine: Callable[[], Awaitable[Machine]]
+    open_link: Callable[[Site], Link]
+
+
+class Port:
+    """One virtual router on this machine.
+
+    `site` is None while there is no socket. `advert` is this node's own, with priority 0. `ignored` counts packets by
+    the reason for which they did not count.
+    """
+
+    def __init__(self, router: RouterConfig, config: VrrpConfig, password: bytes, network: Network) -> None:
+        self.site: Site | None = None
+        self.advert = make_advert(router, config, (), password)
+        self.ignored = Counter[str]()
+        self._router, self._config, self._network = router, config, network
+        self._link: Link | None = None
+        self._machine: Machine | None = None
+        self._vips: Collection[VirtualIP] = ()
+        self._in_use, self._trouble, self._is_refused = CancelScope(), "", False
+        self._mismatches: dict[str, tuple[ProblemDetail, float]] = {}  # by key, and until when each is shown
+
+    async def open(self) -> None:
+        """Try to open the socket; `problems` tells of a failure.
+
+        :raises NotPermittedError: without CAP_NET_RAW.
+        """
+        self._machine = await self._network.read_machine()
+        try:
+            site = find_site(self._router, self._config, self._vips, self._machine)
+            self._link = self._network.open_link(site)
+        except PermissionError as error:
+            raise NotPermittedError(
+                "election vrrp needs CAP_NET_RAW: run as root, or grant it (systemd: AmbientCapabilities=CAP_NET_RAW)"
+            ) from error
+        except NoSite as error:
+            self._set_trouble(str(error))
+        except OSError as error:
+            self._set_trouble(self._explain(error))
+        else:
+            self.site = site
+            self._list_addresses()
+
+    async def run(self, step: Callable[[], None]) -> None:
+        """Call `step` whenever packets have come, and replace a socket that is of no use, until cancelled."""
+        while True:
+            with CancelScope() as self._in_use:
+                while self.site is not None and self._link is not None:
+                    await self._link.wait()
+                    step()
+                    await sleep(_REST_SECONDS)
+            self.close()
+            await sleep(_RETRY_SECONDS)
+            await self.open()
+
+    def close(self) -> None:
+        """Close the socket."""
+        if self._link is not None:
+            self._link.close()
+        self.site = self._link = None
+
+    def set_vips(self, vips: Collection[VirtualIP]) -> None:
+        """Take note of the group's virtual IPs."""
+        self._vips, before = vips, self.advert
+        if self.site is None:
+            return
+        self._list_addresses()
+        if any(len(it) != len(self.site.source.packed) for it in self.advert.addresses):
+            self.advert = before
+            self._drop_link(f"router {self._router.id}: the addresses are of another IP version now")
+        elif self.advert != before:
+            logger.warning(
+                "router %d lists other addresses now: keepalived will ignore these adverts until it has the same list",
+                self._router.id,
+            )
+
+    def is_up(self) -> bool:
+        """Return whether adverts can be sent and heard now."""
+        if self.site is None or self._link is None:
+            return False
+        try:
+            has_carrier = self._link.has_carrier()
+        except OSError as error:
+            self._drop_link(self._explain(error))
+            return False
+        if not has_carrier:
+            self._set_trouble(f"router {self._router.id}: {self.site.device} has no link")
+        elif not self._is_refused:
+            self._set_trouble("")
+        return has_carrier
+
+    def make_packets(self, priority: int, interval_seconds: float) -> list[Packet]:
+        """Return an advert for each destination; none while there is no socket."""
+        if self.site is None:
+            return []
+        advert = evolve(self.advert, priority=priority, interval_seconds=interval_seconds)
+        return [encode(advert, self.site.source, destination) for destination in self.site.destinations]
+
+    def send(self, priority: int, interval_seconds: float) -> bool:
+        """Advertise; return False if the socket is of no use any more."""
+        errors: list[OSError] = []
+        packets = self.make_packets(priority, interval_seconds)
+        for packet in packets:
+            try:
+                assert self._link is not None  # there is a site
+                self._link.send(packet)
+            except OSError as error:
+                errors.append(error)
+        self._is_refused = any(it.errno == errno.EPERM for it in errors)
+        if self._is_refused:
+            self._set_trouble(f"router {self._router.id}: this machine's firewall drops adverts; let protocol 112 out")
+        elif errors and sum(it.errno not in _PASSING for it in errors) == len(packets):
+            self._drop_link(self._explain(errors[0]))
+        return self.site is not None
+
+    def receive(self) -> Iterator[tuple[IPAddress, Advert]]:
+        """Yield the source and the advert of each packet that has come and counts."""
+        if self._link is None or self.site is None:
+            return
+        for packet in self._link.receive():
+            try:
+                advert = decode(packet, self.advert.checksum)
+            except Malformed as error:
+                if not self.ignored[str(error)]:
+                    logger.warning("router %d ignores packets from %s: %s", self._router.id, packet.source, error)
+                self.ignored[str(error)] += 1
+                continue
+            if is_foreign(advert, self.advert):
+                self.ignored["other router"] += 1
+                continue
+            if (mismatch := find_mismatch(packet, advert, self.advert, self.site.peers)) is not None:
+                self._show_mismatch(mismatch.key, mismatch.explain(str(packet.source)), advert.interval_seconds)
+                if not mismatch.is_obeyed:
+                    self.ignored[mismatch.key] += 1
+                    continue
+            yield packet.source, advert
+
+    def problems(self) -> list[ProblemDetail]:
+        """Return everything that is wrong now."""
+        found = [problem for problem, until in self._mismatches.values() if current_time() < until]
+        if self._trouble:
+            consequence, remedy = "the peers do not hear this node", "see to the device, its address and the firewall"
+            found.insert(0, ProblemDetail("vrrp-unheard", (str(self._router.id),), self._trouble, consequence, remedy))
+        return found
+
+    def _show_mismatch(self, key: str, explanation: str, interval_seconds: float) -> None:
+        problem = ProblemDetail(
+            kind="vrrp-mismatch",
+            objects=(str(self._router.id), key),
+            message=f"router {self._router.id}: {explanation}",
+            consequence="keepalived ignores such adverts, and holds the addresses as well",
+            remedy="make both alike; if that is another cluster, choose another ID",
+        )
+        if key not in self._mismatches or self._mismatches[key][1] <= current_time():
+            logger.warning("%s; %s", problem.message, problem.consequence)
+        self._mismatches[key] = problem, current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
+
+    def _list_addresses(self) -> None:
+        assert self._machine is not None  # it was read before the socket was opened
+        listed = list_addresses(self._router, self._config, self._vips, self._machine)
+        self.advert = make_advert(self._router, self._config, listed, self.advert.password)
+
+    def _explain(self, error: OSError) -> str:
+        return f"router {self._router.id} cannot send adverts: {error.strerror or error}"
+
+    def _drop_link(self, why: str) -> None:
+        self.site = None
+        self._in_use.cancel()
+        self._set_trouble(why)
+
+    def _set_trouble(self, trouble: str) -> None:
+        if trouble and trouble != self._trouble:
+            logger.warning("%s", trouble)
+        self._trouble = trouble

@@ -1,0 +1,78 @@
+"""Compares a peer's advert with this node's own. keepalived drops an advert for any difference, and holds as well."""
+
+from __future__ import annotations
+
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_election_vrrp._protocol.advert import HOPS, NO_AUTHENTICATION
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from kubevip import IPAddress
+    from kubevip_election_vrrp._protocol.advert import Advert, Packet
+
+_MOST_SHOWN = 4  # addresses in one message
+
+
+@frozen(kw_only=True)
+class Mismatch:
+    """A field that differs between two routers: `key` is its name in the configuration.
+
+    `is_obeyed`: the advert counts all the same, so that a change can reach one machine after the other.
+    """
+
+    key: str
+    theirs: str
+    ours: str
+    is_obeyed: bool = False
+
+    def explain(self, sender: str) -> str:
+        """Return one line for people."""
+        return f"`{self.key}` differs: {sender} has {self.theirs}, this node has {self.ours}"
+
+
+def is_foreign(theirs: Advert, ours: Advert) -> bool:
+    """Return whether an advert is of another virtual router, which has neither this ID nor any of these addresses."""
+    return theirs.router_id != ours.router_id and set(ours.addresses).isdisjoint(theirs.addresses)
+
+
+def find_mismatch(packet: Packet, theirs: Advert, ours: Advert, peers: Collection[IPAddress]) -> Mismatch | None:
+    """Return the first difference between the advert in a packet and this node's own, or None.
+
+    :param peers: the unicast peers of this node; empty with multicast.
+    """
+    if theirs.router_id != ours.router_id:
+        return Mismatch(key="id", theirs=str(theirs.router_id), ours=str(ours.router_id))
+    if packet.destination.is_multicast == bool(peers):
+        kinds = ("multicast", "unicast") if peers else ("unicast", "multicast")
+        return Mismatch(key="unicast", theirs=kinds[0], ours=kinds[1])
+    if peers and packet.source not in peers:
+        return Mismatch(key="peers", theirs=f"the source {packet.source}", ours=", ".join(map(str, peers)))
+    if not peers and packet.hops != HOPS:  # RFC 9568 7.1; unicast may have passed routers
+        return Mismatch(key="TTL", theirs=str(packet.hops), ours=str(HOPS))
+    if theirs.version != ours.version:
+        return Mismatch(key="version", theirs=str(theirs.version), ours=str(ours.version))
+    if (theirs.authentication, theirs.password) != (ours.authentication, ours.password):
+        has_ours = ours.authentication != NO_AUTHENTICATION
+        other = "none" if theirs.authentication == NO_AUTHENTICATION else "another one" if has_ours else "one"
+        return Mismatch(key="password", theirs=other, ours="one" if has_ours else "none")
+    if ours.version == 2 and theirs.interval_seconds != ours.interval_seconds:
+        return Mismatch(key="interval", theirs=f"{theirs.interval_seconds:g} s", ours=f"{ours.interval_seconds:g} s")
+    listed, own = set(theirs.addresses), set(ours.addresses)
+    if listed != own:
+        is_obeyed = not listed.isdisjoint(own)  # else another cluster uses the same ID
+        return Mismatch(key="addresses", theirs=_show(listed, own), ours=_show(own, listed), is_obeyed=is_obeyed)
+    if theirs.checksum != ours.checksum:
+        return Mismatch(key="checksum", theirs=theirs.checksum, ours=ours.checksum, is_obeyed=True)
+    return None
+
+
+def _show(addresses: set[bytes], others: set[bytes]) -> str:
+    """Name the addresses that the other side lacks; if it lacks none, the common ones."""
+    shown = sorted(addresses - others or addresses)
+    text = ", ".join(str(ip_address(it)) for it in shown[:_MOST_SHOWN]) + (" ..." if len(shown) > _MOST_SHOWN else "")
+    return f"also {text}" if addresses > others and others else text or "none"

@@ -1,0 +1,55 @@
+"""The election "vrrp": for two machines, and beside keepalived. It is not exclusive."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from kubevip import Provider, hookimpl
+from kubevip_election_vrrp._config import VrrpConfig
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Iterable, Sequence
+
+    from kubevip import Description, ElectionProvider, Finding, Host, Outlook
+    from kubevip.abc import Election
+
+
+@asynccontextmanager
+async def open_vrrp(config: VrrpConfig, host: Host) -> AsyncGenerator[Election]:
+    """Open the election."""
+    from kubevip_election_vrrp._election import open_election
+
+    async with open_election(config, host) as election:
+        yield election
+
+
+def describe_vrrp(config: VrrpConfig, outlook: Outlook) -> Description:
+    """Say what each router would advertise."""
+    from kubevip_election_vrrp._describe import describe
+
+    return describe(config, outlook)
+
+
+async def examine_vrrp(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
+    """Compare the adverts on the segment with this node's."""
+    from kubevip_election_vrrp._describe import examine
+
+    return await examine(config, outlook)
+
+
+VRRP = Provider(
+    name="vrrp",
+    summary="VRRP: two machines are enough, one may run keepalived; not exclusive",
+    config=VrrpConfig,
+    open=open_vrrp,
+    describe=describe_vrrp,
+    examine=examine_vrrp,
+    is_exclusive=False,
+)
+
+
+@hookimpl
+def kubevip_elections() -> Iterable[ElectionProvider]:
+    """Provide the election."""
+    yield VRRP
