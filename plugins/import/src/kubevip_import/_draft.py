@@ -1,0 +1,170 @@
+"""The configuration that is being put together, the remarks on lines that were not kept, and values of both formats."""
+
+from __future__ import annotations
+
+import enum
+import json
+import re
+from collections import defaultdict
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+
+from attrs import define, field, frozen
+
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Container, Mapping, Sequence
+
+    from kubevip import IPAddress
+    from kubevip_import._files import File
+
+Section = dict[str, Any]  # Any: the values of YAML
+
+_SECRET = re.compile(r"(auth_pass|\bauth|authorization:?|password|secret|token) .*", re.IGNORECASE)
+_LONGEST_SHOWN = 160
+
+
+class Fate(enum.Enum):
+    """The fate of a line that was not kept as it is; the value is its heading in the result."""
+
+    LOST = "LOST: these lines decide who holds an address or where traffic goes, and are not kept."
+    CHANGED = "CHANGED: these lines are kept in another form."
+    LEFT_OUT = "LEFT OUT: these lines decide neither who holds an address nor where traffic goes."
+
+
+@frozen(kw_only=True)
+class Remark:
+    """Tells why a line was not kept as it is. `text` is the line, without secrets."""
+
+    fate: Fate
+    reason: str
+    file: str
+    line: int
+    text: str
+
+
+@frozen(kw_only=True)
+class Format:
+    """The reader of one foreign format. `convert` gets all files that `recognizes` accepted, and adds to the draft."""
+
+    name: str
+    recognizes: Callable[[str], bool]
+    convert: Callable[[Sequence[File], Draft], None]
+
+
+@define
+class Draft:
+    """A native configuration: `sections[TOP-LEVEL KEY][NAME]`, also for keys that are lists in the file.
+
+    `formats` names the formats of all `files`. `advice` has sentences for the top of the result.
+    """
+
+    formats: frozenset[str] = frozenset()
+    files: tuple[str, ...] = ()
+    sections: defaultdict[str, dict[str, Section]] = field(factory=lambda: defaultdict(dict))
+    remarks: list[Remark] = field(factory=list[Remark])
+    advice: list[str] = field(factory=list[str])
+    _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
+
+    def remark(self, fate: Fate, statement: Statement, reason: str) -> None:
+        """Say why one line is not kept as it is."""
+        statement.is_handled = True
+        text = " ".join(json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.words)
+        text = _SECRET.sub(r"\1 ...", text[:_LONGEST_SHOWN])
+        self.remarks.append(Remark(fate=fate, reason=reason, file=statement.file, line=statement.line, text=text))
+
+    def drop(self, fate: Fate, block: Statement, reason: str) -> None:
+        """Say why a line and all lines of its block are not kept."""
+        for statement in block.walk():
+            self.remark(fate, statement, reason)
+
+    def lose(self, block: Statement, reason: str) -> None:
+        """Drop lines that decide who holds an address or where traffic goes."""
+        self.drop(Fate.LOST, block, reason)
+
+    def drop_the_rest(self, block: Statement, reasons: Mapping[str, str], otherwise: str = "") -> None:
+        """Remark on every line inside a block that nobody has handled.
+
+        :param reasons: why a line is left out, by a pattern for its first words.
+        :param otherwise: the same for all other lines; empty: they are lost.
+        """
+        for statement in block.children:
+            if statement.is_handled:
+                self.drop_the_rest(statement, reasons, otherwise)
+                continue
+            text = " ".join(statement.words)
+            if reason := next((why for start, why in reasons.items() if re.match(f"({start})( |$)", text)), otherwise):
+                self.drop(Fate.LEFT_OUT, statement, reason)
+            else:
+                self.lose(statement, "kubevip has nothing like it, or does not know the word")
+
+    def read_number(self, statement: Statement | None, low: float, high: float, *, at: int = -1) -> float | None:
+        """Return a word of a line as a number; None without the line, or for a bad number, which is remarked on."""
+        if statement is None:
+            return None
+        text = statement.word(at % len(statement.words))
+        if re.fullmatch(r"[-+]?[0-9]{1,9}(\.[0-9]{1,9})?", text) and low <= float(text) <= high:
+            return float(text)
+        self.remark(Fate.LOST, statement, f"expected a number from {low:.0f} to {high:.0f}")
+        return None
+
+    def read_integer(self, statement: Statement | None, low: int, high: int, *, at: int = -1) -> int | None:
+        """Do the same for a whole number."""
+        return None if (number := self.read_number(statement, low, high, at=at)) is None else int(number)
+
+    def limit_timeout(self, statement: Statement | None, seconds: float | None, interval: float) -> float | None:
+        """Return the timeout of a check, which is at most its interval; remark on a line that is cut."""
+        if statement is None or seconds is None or seconds <= interval:
+            return seconds
+        self.remark(Fate.CHANGED, statement, "a check has at most its interval to answer")
+        return interval
+
+    def find_vip(self, address: IPAddress | None) -> str:
+        """Return the name of the virtual IP with an address; "" if there is none."""
+        vips = self.sections["virtualIPs"].items()
+        return next((name for name, vip in vips if vip["address"].partition("/")[0] == str(address)), "")
+
+    def add_balancer(self, name: str, balancer: Section, origin: Statement) -> None:
+        """Add a load balancer, unless an earlier one listens there."""
+        wanted = {"all"} if balancer["bindTo"] == "all" else set[str](balancer["bindTo"])
+        taken = self._ports.setdefault((balancer["type"] == "udp", balancer["port"]), set())
+        if taken and ("all" in taken | wanted or taken & wanted):
+            self.remark(Fate.LOST, origin, f"another load balancer has port {balancer['port']} there")
+            return
+        taken |= wanted
+        self.sections["loadBalancers"][make_name(name, self.sections["loadBalancers"])] = balancer
+
+
+def make_name(text: str, taken: Container[str] = ()) -> str:
+    """Return a name that kubevip accepts, is not taken, and is as near to a text as possible."""
+    name = base = re.sub(r"[^A-Za-z0-9._-]+", "-", text).strip("._-")[:56] or "unnamed"
+    number = 1
+    while name in taken or name == "all":
+        name = f"{base}-{(number := number + 1)}"
+    return name
+
+
+def parse_address(text: str) -> IPAddress | None:
+    """Return the IP address that a text is, or None."""
+    try:
+        return ip_address(text.strip("[]"))
+    except ValueError:
+        return None
+
+
+def write_duration(seconds: float) -> str:
+    """Write a time as kubevip reads it."""
+    return f"{seconds:.0f}s" if seconds % 1 == 0 else f"{max(seconds * 1000, 1):.0f}ms"
+
+
+def write_pace(interval: float, timeout: float | None, *, rise: int, fall: int) -> Section:
+    """Return the keys that all health checks share, within kubevip's limits; no timeout means the interval."""
+    interval = min(max(interval, 0.1), 3600)
+    timeout = min(max(timeout or interval, 0.01), interval)
+    return {"interval": write_duration(interval), "timeout": write_duration(timeout), "rise": rise, "fall": fall}
+
+
+def without_empty(section: Section) -> Section:
+    """Return a section without the keys that have no value."""
+    return {key: value for key, value in section.items() if value not in (None, "", [], {}) and value is not False}

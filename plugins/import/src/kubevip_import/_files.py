@@ -1,0 +1,48 @@
+"""Reads a file as people save it: in UTF-8, UTF-16 or Latin-1, with any line ends and typographic quotes."""
+
+from __future__ import annotations
+
+import codecs
+import re
+from pathlib import Path
+
+from attrs import frozen
+
+from kubevip import Place, Problem
+from kubevip.errors import ConfigError
+
+LARGEST_BYTES = 4 << 20
+_STRAIGHT = {0x201C: '"', 0x201D: '"', 0x2018: "'", 0x2019: "'", 0xA0: " ", 0x200B: None, 0xFEFF: None, 0x1A: None}
+
+
+@frozen(kw_only=True)
+class File:
+    """The text of a file; `machine` is the host that it belongs to, where the user said so."""
+
+    name: str
+    text: str
+    machine: str = ""
+
+
+def read_file(path: Path, machine: str = "") -> File:
+    """Return a file; "-" is standard input.
+
+    :raises ConfigError: when it cannot be read, or is too large.
+    """
+    try:
+        with open(0 if str(path) == "-" else path, "rb", closefd=str(path) != "-") as file:
+            data = file.read(LARGEST_BYTES + 1)
+    except OSError as error:
+        raise ConfigError([Problem(place=Place(file=str(path)), message=f"cannot be read: {error.strerror}")]) from None
+    if len(data) > LARGEST_BYTES:
+        raise ConfigError([Problem(place=Place(file=str(path)), message=f"is larger than {LARGEST_BYTES >> 20} MiB")])
+    return File(name=str(path), text=re.sub(r"\r+\n?", "\n", _decode(data)).translate(_STRAIGHT), machine=machine)
+
+
+def _decode(data: bytes) -> str:
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return data.decode("utf-16", errors="replace")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return data.decode("cp1252", errors="replace")

@@ -1,0 +1,1 @@
+"""Converts haproxy.cfg: frontends, backends, their checks and their rules."""

@@ -1,0 +1,58 @@
+"""Reads haproxy.cfg into sections with their lines (configuration manual, 2.1 and 2.2), and reads its times."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from kubevip_import._draft import Fate
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from kubevip_import._draft import Draft
+    from kubevip_import._files import File
+
+PROXIES = ("frontend", "backend", "listen")
+_OTHERS = ("global", "defaults", "resolvers", "userlist", "peers", "mailers", "cache", "program", "ring", "http-errors")
+
+_WORD = re.compile(r"""#.*|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|[^\s"'\\#])+""")
+_PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|(\\x[0-9a-fA-F]{2}|\\.?)""")
+_ESCAPE = re.compile(r"\\x[0-9a-fA-F]{2}|\\.?")
+_ESCAPED = {"\\r": "\r", "\\n": "\n", "\\t": "\t"}
+_UNITS = {"us": 1e-6, "ms": 1e-3, "": 1e-3, "s": 1, "m": 60, "h": 3600, "d": 86400}
+
+
+def read_sections(files: Iterable[File]) -> Statement:
+    """Return a statement whose children are the sections of all files; lines before any section stand beside them."""
+    root = block = Statement(())
+    for file in files:
+        for number, line in enumerate(file.text.split("\n"), 1):
+            words = [_PIECE.sub(_unquote, it) for it in _WORD.findall(line) if not it.startswith("#")]
+            if not words:
+                continue
+            statement = Statement(tuple(words), file.name, number)
+            if words[0] in PROXIES or words[0] in _OTHERS:
+                root.children.append(block := statement)
+            else:
+                block.children.append(statement)
+    return root
+
+
+def read_seconds(statement: Statement | None, draft: Draft) -> float | None:
+    """Return the time that ends a line, in seconds; None without the line, for 0, and for a bad time."""
+    if statement is None:
+        return None
+    if found := re.fullmatch(r"([0-9]{1,10})(us|ms|s|m|h|d|)", statement.words[-1]):
+        return round(int(found[1]) * _UNITS[found[2]], 6) or None
+    draft.remark(Fate.LOST, statement, "expected a time like 5s")
+    return None
+
+
+def _unquote(piece: re.Match[str]) -> str:
+    return piece[2] if piece[2] is not None else _ESCAPE.sub(_unescape, piece[1] or piece[3] or "")
+
+
+def _unescape(escape: re.Match[str]) -> str:
+    return chr(int(escape[0][2:], 16)) if len(escape[0]) == 4 else _ESCAPED.get(escape[0], escape[0][1:])

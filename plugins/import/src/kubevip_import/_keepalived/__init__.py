@@ -1,0 +1,1 @@
+"""Converts keepalived.conf: VRRP instances, their scripts, and virtual servers."""

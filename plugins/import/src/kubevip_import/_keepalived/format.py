@@ -1,0 +1,154 @@
+"""Converts the keepalived.conf of each machine, and merges the results into one configuration for all of them."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, cast
+
+from attrs import evolve, frozen
+
+from kubevip_import._draft import Draft, Fate, Format, make_name
+from kubevip_import._keepalived.instances import convert_instances
+from kubevip_import._keepalived.syntax import TOP_LEVEL, Reader
+from kubevip_import._keepalived.virtual_servers import convert_virtual_servers
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip_import._draft import Section
+    from kubevip_import._files import File
+
+_SIGNS = re.compile(rf"^[ \t]*(@\S+[ \t]+)?({'|'.join(TOP_LEVEL)}|include[rmwba]?)[\s{{]", re.MULTILINE)
+_MOST_MACHINES = 16
+
+_LEFT_OUT = {
+    r"notification_email\w*|smtp_\w+|no_email_faults|no_checker_emails": (
+        "kubevip sends no mail; a hook can (observers.exec, observers.webhook)"
+    ),
+    r"(vrrp_)?(garp|gna|min_garp)\w*|(vrrp_)?(lower_prio_no|higher_prio_send)_advert": (
+        "kubevip announces three times and then every minute; see announcers.arp"
+    ),
+    r"enable_script_security|script_user|user": (
+        "commands run as kubevip's user, without capabilities, and are refused if another user may write them"
+    ),
+    r"track_src_ip|promote_secondaries|accept|native_ipv6|unicast_ttl|(vrrp_)?check_unicast_src|init_fail|alpha|omega"
+    r"|(vrrp_)?skip_check_adv_addr|linkbeat\w+|kernel_rx_buf_size|debug|vmac_xmit_base|ha_suspend|inhibit_on_failure"
+    r"|quorum [01]|hysteresis|nat_mask|ip_family|warmup|delay_before_retry|log_all_failures|mcast_src_ip|\w+_delay": (
+        "kubevip needs no such setting"
+    ),
+}
+#: The lines of `global_defs` that matter; all others tune keepalived's own processes.
+_GLOBALS_THAT_MATTER = r"vrrp_mcast_group[46]|vrrp_down_timer_adverts|\w*notify_fifo\w*|(startup|shutdown)_script"
+
+
+@frozen
+class _Machine:
+    """The result for one machine. `sources` has the address that it sends from, by election."""
+
+    name: str
+    file: str
+    draft: Draft
+    sources: dict[str, str]
+
+
+def convert(files: Sequence[File], draft: Draft) -> None:
+    """Add the elections, groups, virtual IPs, hooks and virtual servers of all machines."""
+    group_names: dict[tuple[int, int], str] = {}
+    machines: list[_Machine] = []
+    for file, name in _list_machines(files, draft):
+        own = Draft(formats=draft.formats, remarks=draft.remarks)
+        reader = Reader(file.machine, own)
+        reader.read(file)
+        machines.append(_Machine(name, file.name, own, _convert_machine(reader.root, own, group_names)))
+    # The best machine's word counts where they differ: only its preemption has an effect.
+    for machine in sorted(machines, key=lambda it: -max(_priorities(it.draft), default=0)):
+        for key, named in machine.draft.sections.items():
+            _merge(draft.sections[key], named, key, machine.file, draft)
+    for election, section in draft.sections["elections"].items() if len(machines) > 1 else ():
+        section.pop("priority", None)
+        section["members"] = _list_members(election, machines)
+    if len(machines) == 1 and draft.sections["elections"]:
+        draft.advice.append(
+            "The priority is that of one machine. Name the files of both, as HOST=FILE, for one file that serves both."
+        )
+
+
+def _convert_machine(root: Statement, draft: Draft, group_names: dict[tuple[int, int], str]) -> dict[str, str]:
+    settings = Statement((), children=[it for block in root.take("global_defs") for it in block.children])
+    sources = convert_instances(root, settings, draft, group_names)
+    convert_virtual_servers(root, draft)
+    for statement in settings.children:
+        if re.fullmatch(_GLOBALS_THAT_MATTER, statement.word(0)):
+            draft.lose(statement, "kubevip has nothing like it")
+    draft.drop_the_rest(settings, _LEFT_OUT, otherwise="a setting of keepalived's own processes")
+    for block in root.take("global_defs"):
+        block.children = []
+    draft.drop_the_rest(root, _LEFT_OUT)
+    return sources
+
+
+def _list_machines(files: Sequence[File], draft: Draft) -> Iterator[tuple[File, str]]:
+    """Yield the file and the name of each machine; one file with `@name` lines stands for several."""
+    readers = [Reader(file.machine, Draft()) for file in files]
+    for reader, file in zip(readers, files, strict=True):
+        reader.read(file)
+    if len(files) == 1 and not files[0].machine and 1 <= len(readers[0].machines) <= _MOST_MACHINES:
+        yield from ((evolve(files[0], machine=name), make_name(name)) for name in readers[0].machines)
+        return
+    router_ids = ["".join(it.value("router_id") for it in reader.root.take("global_defs")) for reader in readers]
+    paths = [Path(file.name).absolute() for file in files]
+    guesses = (router_ids, [it.stem for it in paths], [it.parent.name for it in paths], [it.name for it in paths])
+    guessed = next((it for it in guesses if all(it) and len(set(it)) == len(files)), ["node"] * len(files))
+    names: list[str] = []
+    for file, guess in zip(files, guessed, strict=True):
+        names.append(make_name(file.machine or guess, names).lower())
+        yield file, names[-1]
+    if len(files) > 1 and not all(file.machine for file in files):
+        draft.advice.append(f"The members are called {', '.join(names)}. Write the host names there, if those differ.")
+
+
+def _priorities(draft: Draft) -> list[int]:
+    return [it["priority"] for it in draft.sections["elections"].values()]
+
+
+def _list_members(election: str, machines: Sequence[_Machine]) -> list[Section]:
+    taking_part = [it for it in machines if election in it.draft.sections["elections"]]
+    sources = {it.sources.get(election) for it in taking_part}
+    has_addresses = None not in sources and len(sources) == len(machines)
+    return [
+        {"name": it.name, "priority": it.draft.sections["elections"][election]["priority"]}
+        | ({"address": it.sources[election]} if has_addresses else {})
+        for it in taking_part
+    ]
+
+
+def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -> None:
+    """Add one machine's keys to those of the machines before; remark on every difference that remains."""
+    for key, value in theirs.items():
+        known: Any = ours.get(key)
+        if key not in ours:
+            ours[key] = dict(cast("Section", value)) if isinstance(value, dict) else value
+        elif key == "routers" and [it["id"] for it in known] == [it["id"] for it in value]:
+            for index, router in enumerate(cast("list[Section]", value)):
+                _merge(known[index], router, f"{path}.routers[{index}]", file, draft)
+        elif isinstance(known, dict) and isinstance(value, dict):
+            _merge(cast("Section", known), cast("Section", value), f"{path}.{key}", file, draft)
+        elif key == "peers":
+            ours[key] = sorted({*known, *value})
+        elif known != value and key != "priority":
+            difference = Statement((f"{path}.{key}",), file)
+            if key == "interface":
+                ours[key] = "auto"
+                draft.remark(
+                    Fate.CHANGED, difference, "the machines' devices differ, so each finds its own by the subnet"
+                )
+            else:
+                fate = Fate.CHANGED if key == "failBack" else Fate.LOST
+                draft.remark(
+                    fate, difference, "this differs between the machines; that of the highest priority is kept"
+                )
+
+
+KEEPALIVED = Format(name="keepalived", recognizes=lambda text: bool(_SIGNS.search(text)), convert=convert)

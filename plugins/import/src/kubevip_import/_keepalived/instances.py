@@ -1,0 +1,229 @@
+"""Converts VRRP instances and sync groups: each becomes an election, a group and its virtual IPs."""
+
+from __future__ import annotations
+
+import re
+from ipaddress import ip_interface
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip import why_unusable
+from kubevip_import._draft import Fate, make_name, parse_address, without_empty, write_duration
+from kubevip_import._keepalived.scripts import Trackers, convert_hooks
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+    from ipaddress import IPv4Interface, IPv6Interface
+
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._statement import Statement
+
+_DEVICE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
+
+
+@frozen(kw_only=True)
+class _Instance:
+    """A `vrrp_instance`. `shared` has the keys that a sync group needs alike in all its instances."""
+
+    block: Statement
+    router: Section
+    shared: Section
+    listed: list[Section]
+    excluded: list[Section]
+    source: str
+
+
+def convert_instances(
+    root: Statement, settings: Statement, draft: Draft, group_names: dict[tuple[int, int], str]
+) -> dict[str, str]:
+    """Add an election, a group and virtual IPs for each instance or sync group; return each election's source address.
+
+    :param settings: the lines of `global_defs`.
+    :param group_names: the names that other machines' files gave, by router ID and IP version; new ones are added.
+    """
+    trackers, sources = Trackers(root, draft), dict[str, str]()
+    for head, blocks in _list_groups(root, draft):
+        instances = [it for block in blocks if (it := _read_instance(block, settings, draft))]
+        if not instances:
+            continue
+        first = instances[0]
+        identity = (first.router["id"], ip_interface(first.listed[0]["address"]).version)
+        name = make_name(group_names.setdefault(identity, head.word(1)), draft.sections["groups"])
+        for other in instances[1:]:
+            if differing := [
+                key for key in first.shared | other.shared if first.shared.get(key) != other.shared.get(key)
+            ]:
+                draft.remark(Fate.LOST, other.block, f"a sync group has one {differing[0]}: that of its first instance")
+        _add_vips(name, instances, draft)
+        shared, owners = dict(first.shared), list(dict.fromkeys([head, *(it.block for it in instances)]))
+        devices = {it.get("interface") for one in instances for it in (one.router, *one.listed, *one.excluded)}
+        checks, shared["priority"], shared["weight"] = trackers.convert(owners, shared["priority"], devices)
+        group = {"election": name, "failBack": shared.pop("failBack"), "healthCheck": checks}
+        routers = first.router if len(instances) == 1 else {"routers": [it.router for it in instances]}
+        draft.sections["elections"][name] = without_empty({"type": "vrrp", **routers, **shared})
+        draft.sections["groups"][name] = without_empty(group)
+        convert_hooks(name, owners, draft)
+        if first.source:
+            sources[name] = first.source
+    trackers.drop_unused()
+    return sources
+
+
+def _list_groups(root: Statement, draft: Draft) -> Iterator[tuple[Statement, list[Statement]]]:
+    """Yield each sync group with its instances, and each other instance with itself."""
+    alone = root.take("vrrp_instance")
+    for sync in root.take("vrrp_sync_group"):
+        blocks: list[Statement] = []
+        for entry in sync.entries("group"):
+            found = [block for block in alone if block.word(1) in entry.words]
+            if not found:
+                draft.remark(Fate.LEFT_OUT, entry, "no vrrp_instance has this name")
+            alone, blocks = [block for block in alone if block not in found], blocks + found
+        yield sync, blocks
+    yield from ((block, [block]) for block in alone)
+
+
+def _read_instance(block: Statement, settings: Statement, draft: Draft) -> _Instance | None:
+    router_id = draft.read_integer(block.last("virtual_router_id"), 1, 255)
+    device = _read_device(block.last("interface"), 1, draft)
+    virtual_mac = block.last("use_vmac", "use_ipvlan")
+    if virtual_mac:
+        draft.remark(Fate.CHANGED, virtual_mac, "the holder answers with its own hardware address, and announces that")
+    aliases = {virtual_mac.word(1): device} if virtual_mac else {}
+    listed, excluded = (
+        [vip for entry in block.entries(key) for vip in _read_vips(entry, device, aliases, draft)]
+        for key in ("virtual_ipaddress", "virtual_ipaddress_excluded")
+    )
+    if router_id is None or not listed:
+        draft.lose(block, "an instance needs a virtual_router_id and a virtual_ipaddress")
+        return None
+    ip_version = ip_interface(listed[0]["address"]).version
+    others = [it for it in listed if ip_interface(it["address"]).version != ip_version]
+    listed, excluded = [it for it in listed if it not in others], excluded + others
+    source, peers = _read_unicast(block, ip_version, draft)
+    router = without_empty({"id": router_id, "interface": device, "peers": peers})
+    if excluded or any(it.get("interface") != device for it in listed):
+        router["addresses"] = [it["address"].partition("/")[0] for it in listed]
+    shared = _read_protocol(block, settings, ip_version, draft)
+    return _Instance(block=block, router=router, shared=shared, listed=listed, excluded=excluded, source=source)
+
+
+def _read_protocol(block: Statement, settings: Statement, ip_version: int, draft: Draft) -> Section:
+    """Return the keys that decide the adverts and the preemption, with keepalived's defaults and corrections."""
+    named = [draft.read_integer(it, 2, 3) for it in (block.last("version"), settings.last("vrrp_version"))]
+    version = 3 if ip_version == 6 else named[0] or named[1] or 2
+    seconds = draft.read_number(block.last("advert_int"), 0, 255 if version == 2 else 40) or 1
+    seconds = max(int(seconds + 0.5), 1) if version == 2 else max(round(seconds, 2), 0.01)
+    named_priority = block.last("priority")
+    is_owner = named_priority is None and block.value("state") == "MASTER"
+    priority = draft.read_integer(named_priority, 1, 255) or (255 if is_owner else 100)
+    strict = block.last("strict_mode") or settings.last("vrrp_strict")
+    if strict and strict.word(1) in ("off", "false", "no"):
+        strict = None
+    elif strict:
+        draft.remark(Fate.CHANGED, strict, "adverts have no password, as in strict mode; the addresses accept traffic")
+    checksum = "rfc9568" if block.last("v3_checksum_as_v2") or settings.last("v3_checksum_as_v2") else ""
+    if (old := block.last("old_unicast_checksum")) and old.word(1) != "never":
+        checksum = "keepalived-1.3"
+    return {
+        "version": version,
+        "interval": write_duration(seconds),
+        "password": _read_password(block, draft, is_used=version == 2 and not strict),
+        "checksum": checksum,
+        "priority": priority,
+        "failBack": _read_preemption(block, priority, draft),
+    }
+
+
+def _read_password(block: Statement, draft: Draft, *, is_used: bool) -> str:
+    authentication = block.last("authentication")
+    if authentication is None:
+        return ""
+    kind, password = authentication.value("auth_type"), authentication.last("auth_pass")
+    if kind == "AH" and is_used:
+        draft.lose(authentication, "kubevip has no AH; change keepalived to PASS before both elect together")
+    elif kind != "PASS" or not is_used or password is None:
+        draft.drop(Fate.LEFT_OUT, authentication, "keepalived uses a password only with `auth_type PASS` and version 2")
+    else:
+        used = password.word(1).encode()[:8].decode(errors="ignore")
+        if used != password.word(1):
+            draft.remark(Fate.CHANGED, password, "cut to the 8 bytes that keepalived uses")
+        return used
+    return ""
+
+
+def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
+    state, switch, delay = block.last("state"), block.last("nopreempt", "preempt"), block.last("preempt_delay")
+    if state and state.word(1) not in ("MASTER", "BACKUP"):
+        draft.remark(Fate.LEFT_OUT, state, "keepalived knows no such state, and begins as BACKUP")
+    is_never = switch is not None and switch.begins("nopreempt")
+    if priority == 255 or (state and state.word(1) == "MASTER"):
+        for moot in filter(None, (switch if is_never else None, delay)):
+            draft.remark(Fate.LEFT_OUT, moot, "keepalived ignores it with state MASTER or priority 255; see `failBack`")
+        return "0s"
+    return "never" if is_never else write_duration(draft.read_number(delay, 0, 1000) or 0)
+
+
+def _read_unicast(block: Statement, ip_version: int, draft: Draft) -> tuple[str, list[str]]:
+    """Return the source of unicast, "" if none is named, and all peers with that source among them."""
+    source, entries = block.last("unicast_src_ip"), block.entries("unicast_peer")
+    if source and not entries:
+        draft.remark(Fate.LEFT_OUT, source, "without unicast_peer adverts are multicast")
+        return "", []
+    peers: dict[Statement, str] = {}
+    for entry in (*entries, *([source] if source else [])):
+        address = parse_address(entry.word(entry is source))
+        if address is None or address.version != ip_version or why_unusable(address):
+            draft.lose(entry, f"expected the IPv{ip_version} address of a machine")
+            continue
+        if entry.words[1 + (entry is source) :]:
+            draft.remark(Fate.CHANGED, entry, "only the first address of this line is kept")
+        peers[entry] = str(address)
+    return peers.get(source, "") if source else "", sorted(set(peers.values()))
+
+
+def _read_device(statement: Statement | None, at: int, draft: Draft) -> str:
+    if statement is not None and not _DEVICE.fullmatch(statement.word(at)):
+        draft.remark(Fate.LOST, statement, "expected the name of a device; the one with the address's subnet is taken")
+        return ""
+    return statement.word(at) if statement else ""
+
+
+def _read_vips(entry: Statement, device: str, aliases: dict[str, str], draft: Draft) -> Iterator[Section]:
+    """Yield the virtual IP of a line; several where the line has nothing but addresses."""
+    found = [_parse_vip(word) for word in entry.words]
+    options = () if all(found) else entry.words[1:]
+    if "dev" in options:
+        device = _read_device(entry, entry.words.index("dev") + 1, draft)
+    if options and not (len(options) == 2 and options[0] == "dev"):
+        draft.remark(Fate.CHANGED, entry, "of an address's options only `dev` is kept")
+    for address in found[:1] if options else found:
+        if address is None:
+            draft.remark(Fate.LOST, entry, "expected an address that a machine can have")
+            continue
+        has_prefix = address.network.prefixlen < address.max_prefixlen
+        yield without_empty(
+            {"address": str(address if has_prefix else address.ip), "interface": aliases.get(device, device)}
+        )
+
+
+def _parse_vip(text: str) -> IPv4Interface | IPv6Interface | None:
+    try:
+        address = ip_interface(text)
+    except ValueError:
+        return None
+    return None if why_unusable(address.ip) else address
+
+
+def _add_vips(group: str, instances: Sequence[_Instance], draft: Draft) -> None:
+    """Add the virtual IPs of a group. One has the group's name; several have their addresses in their names."""
+    vips = draft.sections["virtualIPs"]
+    owned = [(instance, vip) for instance in instances for vip in (*instance.listed, *instance.excluded)]
+    taken = {it["address"].partition("/")[0] for it in vips.values()}
+    for instance, vip in owned:
+        if (address := vip["address"].partition("/")[0]) in taken:
+            draft.remark(Fate.LOST, instance.block, f"{address} is listed twice; it stays with its first instance")
+            continue
+        taken.add(address)
+        vips[make_name(group if len(owned) == 1 else f"{group[:16]}-{address}", vips)] = {**vip, "group": group}

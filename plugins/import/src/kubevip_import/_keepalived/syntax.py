@@ -1,0 +1,130 @@
+"""Reads keepalived.conf(5) into statements: blocks, quotes, comments, includes, parameters and `@machine` lines."""
+
+from __future__ import annotations
+
+import glob
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kubevip.errors import ConfigError
+from kubevip_import._draft import Fate
+from kubevip_import._files import LARGEST_BYTES, read_file
+from kubevip_import._statement import Statement
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_import._draft import Draft
+    from kubevip_import._files import File
+
+TOP_LEVEL = ("global_defs", "vrrp_instance", "vrrp_script", "vrrp_sync_group", "vrrp_track_process", "virtual_server")
+
+_BEFORE_COMMENT = re.compile(r'(?:"(?:\\.|[^"\\])*"?|\\.?|[^"\\#!])*')
+_WORD = re.compile(r"""[{}]|(?:"(?:\\.|[^"\\])*"?|'[^']*'?|\\.?|\$\{\w*\}|[^\s"'\\{}])+""")
+_PIECE = re.compile(r""""((?:\\.|[^"\\])*)"?|'([^']*)'?|\\(.?)""")
+_CONDITION = re.compile(r"@(\^?)(\S+)\s*(.*)")
+_DEFINITION = re.compile(r"\$([A-Za-z_]\w*)=(.*)", re.DOTALL)
+_PARAMETER = re.compile(r"\$\{(\w+)\}|\$(\w+)(?=\s|$)")
+_DEEPEST, _LONGEST_LINE = 8, 1 << 14
+_LEAST_COST = 64  # of a line, in bytes of the budget that ends includes and parameters which multiply
+
+
+class Reader:
+    """Reads the file of one machine. `root` holds the statements; `machines` are the names that `@` lines have."""
+
+    def __init__(self, machine: str, draft: Draft) -> None:
+        self.root = Statement(())
+        self.machines: dict[str, None] = {}
+        self._machine, self._draft = machine.partition(".")[0], draft
+        self._open, self._parameters, self._budget = [self.root], dict[str, str](), 2 * LARGEST_BYTES
+        self._reading: list[Path] = []
+
+    def read(self, file: File, depth: int = 0) -> None:
+        """Add the statements of a file, and of the files that it includes."""
+        self._reading.append(Path(file.name).resolve())
+        for number, line in _join_lines(file.text):
+            self._read_line(line, Statement(tuple(line.split()), file.name, number), depth)
+        self._reading.pop()
+
+    def _read_line(self, line: str, place: Statement, depth: int) -> None:
+        self._budget -= max(len(line), _LEAST_COST)
+        if depth > _DEEPEST or len(line) > _LONGEST_LINE or self._budget < 0:
+            self._draft.lose(place, "too long, or includes and parameters nest too deeply")
+        elif condition := _CONDITION.fullmatch(line.partition("\n")[0]):
+            self.machines[condition[2]] = None
+            if (condition[2] == self._machine) != bool(condition[1]):
+                self._read_line(line[condition.start(3) :], place, depth)
+        elif definition := _DEFINITION.fullmatch(line):
+            self._parameters[definition[1]] = definition[2].strip()
+        elif (filled := _PARAMETER.sub(lambda it: self._parameters.get(it[1] or it[2], it[0]), line)) != line:
+            for part in filled.split("\n"):
+                if self._budget >= 0:
+                    self._read_line(part.strip(), place, depth + 1)
+        elif re.match(r"include[rmwba]?\s", line):
+            self._include(_unquote(line.split(None, 1)[1]), place, depth)
+        else:
+            self._add_words(_WORD.findall(line), place)
+
+    def _include(self, pattern: str, place: Statement, depth: int) -> None:
+        patterns = [pattern.replace("\0", "")]
+        if choice := re.fullmatch(r"(.*)\{([^{}]*)\}(.*)", patterns[0]):
+            patterns = [choice[1] + it + choice[3] for it in choice[2].split(",")]
+        folder = Path(place.file).parent
+        paths = [folder / name for it in patterns for name in sorted(glob.glob(it, root_dir=folder))]
+        if not paths:
+            fate = Fate.LEFT_OUT if "*" in pattern and Path(folder, pattern).parent.is_dir() else Fate.LOST
+            self._draft.remark(fate, place, "no such file here; run the import where the included files are")
+        for path in paths:
+            try:
+                if path.resolve() in self._reading:
+                    self._draft.lose(place, "the file includes itself")
+                elif path.is_file() and self._budget >= 0:
+                    self.read(read_file(path), depth + 1)
+            except ConfigError as error:
+                self._draft.lose(place, str(error))
+
+    def _add_words(self, tokens: list[str], place: Statement) -> None:
+        words: list[str] = []
+        for token in (*tokens, "\n"):
+            if token not in ("{", "}", "\n"):
+                words.append(_unquote(token))
+                continue
+            if words:
+                self._add_statement(words, place)
+                words = []
+            block = self._open[-1]
+            if token == "{" and block.children and len(self._open) <= _DEEPEST:  # it may have a line of its own
+                self._open.append(block.children[-1])
+            elif token == "}" and block is not self.root:
+                self._open.pop()
+            elif token != "\n":
+                self._draft.remark(Fate.LEFT_OUT, place, "this brace belongs to no block")
+
+    def _add_statement(self, words: list[str], place: Statement) -> None:
+        if not words[0].startswith("auth_"):  # keepalived takes a semicolon for a part of the password or its type
+            words = [*words[:-1], words[-1].removesuffix(";")] if words[-1] != ";" else words[:-1] or words
+        statement = Statement(tuple(words), place.file, place.line)
+        if statement.begins(*TOP_LEVEL) and len(self._open) > 1:
+            self._draft.remark(Fate.CHANGED, statement, "a brace is missing above this line; the block ends here")
+            statement.is_handled, self._open = False, [self.root]
+        self._open[-1].children.append(statement)
+
+
+def _join_lines(text: str) -> Iterator[tuple[int, str]]:
+    """Yield each line without its comment, and its number; a backslash at its end continues it."""
+    parts: list[str] = []
+    for number, whole in enumerate([*text.split("\n"), ""], 1):
+        line = found[0].strip() if (found := _BEFORE_COMMENT.match(whole)) else ""
+        parts.append(line.removesuffix("\\"))
+        if not line.endswith("\\"):
+            if any(parts):
+                yield (
+                    number - len(parts) + 1,
+                    ("\n" if "=" in parts[0] and "$" in parts[0] else " ").join(parts).strip(),
+                )
+            parts = []
+
+
+def _unquote(token: str) -> str:
+    return _PIECE.sub(lambda it: re.sub(r"\\(.)", r"\1", it[1]) if it[1] is not None else it[2] or it[3] or "", token)

@@ -1,0 +1,133 @@
+"""Converts `virtual_server` blocks into load balancers; where it can, of the proxy "nft", which works in the kernel."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_import._draft import Fate, parse_address, without_empty, write_pace
+
+if TYPE_CHECKING:
+    from kubevip_import._draft import Draft, Section
+    from kubevip_import._statement import Statement
+
+_CHECKS = {"TCP_CHECK": "tcp", "SMTP_CHECK": "tcp", "HTTP_GET": "http", "SSL_GET": "https"}
+_HEAVIEST = 256
+
+
+def convert_virtual_servers(root: Statement, draft: Draft) -> None:
+    """Add a load balancer for each virtual server that has an address and a port."""
+    for block in root.take("virtual_server"):
+        address, port = _read_endpoint(block)
+        protocol = (block.value("protocol") or "TCP").lower()
+        if not port or protocol not in ("tcp", "udp"):
+            draft.lose(block, "kubevip balances TCP or UDP for one address and port; no firewall marks, no groups")
+            continue
+        scheduler = block.last("lb_algo", "lvs_sched")
+        algorithm = scheduler.word(1) if scheduler else "wlc"
+        servers = [it for it in block.take("real_server", "sorry_server") if _is_server(it, draft)]
+        if not servers:
+            draft.lose(block, "a virtual server needs a real_server")
+            continue
+        if not (vip := draft.find_vip(parse_address(address))):
+            draft.remark(Fate.CHANGED, block, "this is no virtual IP, so the port is balanced on every address")
+        elif block.words[3:]:
+            draft.remark(Fate.CHANGED, block, "words after the port are left out")
+        proxy, options = _choose_proxy(block, scheduler or block, algorithm, protocol, draft)
+        balancer = {
+            "type": protocol,
+            "proxy": None if proxy == "tcp" else proxy,
+            "port": port,
+            "bindTo": [vip] if vip else "all",
+            "backends": _read_backends(block, servers, algorithm, draft),
+            "healthCheck": _read_common_check(block, servers, draft),
+            proxy: options,
+        }
+        draft.add_balancer(f"{vip or address}-{protocol}-{port}", without_empty(balancer), block)
+
+
+def _read_endpoint(statement: Statement) -> tuple[str, int]:
+    """Return the address and the port of a server; the port is 0 unless both are good."""
+    address, port = parse_address(statement.word(1)), statement.word(2)
+    is_good = address is not None and port.isascii() and port.isdecimal() and len(port) <= 5 and int(port) <= 65535
+    return str(address), int(port) if is_good else 0
+
+
+def _is_server(server: Statement, draft: Draft) -> bool:
+    if not (port := _read_endpoint(server)[1]):
+        draft.lose(server, "expected an address and a port")
+    return bool(port)
+
+
+def _read_backends(block: Statement, servers: list[Statement], algorithm: str, draft: Draft) -> list[Section]:
+    default = block.last("weight")
+    found = [draft.read_integer(it.last("weight") or default, 0, 65535) for it in servers]
+    weights = [1 if it is None else min(it, 1) if algorithm in ("rr", "lc") else it for it in found]
+    scale = min(_HEAVIEST / max(*weights, 1), 1)
+    backends: list[Section] = []
+    for server, weight in zip(servers, weights, strict=True):
+        address, port = _read_endpoint(server)
+        share = weight and max(round(weight * scale), 1)
+        backend = {"address": address, "port": port, "weight": None if share == 1 else share}
+        backends.append(without_empty(backend | {"backup": server.begins("sorry_server")}))
+    return backends
+
+
+def _choose_proxy(
+    block: Statement, scheduler: Statement, algorithm: str, protocol: str, draft: Draft
+) -> tuple[str, Section]:
+    """Return the proxy that can balance as the virtual server does, and its options."""
+    method, persistence = block.last("lb_kind", "lvs_method"), block.last("persistence_timeout")
+    is_nat = method is None or method.word(1) == "NAT"
+    if method and not is_nat:
+        draft.lose(method, "kubevip translates addresses: servers see the holder, and have to listen on their own")
+    if persistence:
+        draft.remark(Fate.CHANGED, persistence, "a client's address is hashed: it keeps its backend while that is up")
+    if persistence or algorithm in ("sh", "mh"):
+        return "nft", {"clientAffinity": True, "masquerade": not is_nat}
+    if algorithm in ("lc", "wlc") and protocol == "tcp":
+        draft.remark(
+            Fate.CHANGED, scheduler, f"for {algorithm} kubevip relays itself, so servers see the holder's address"
+        )
+        return "tcp", {"balance": "leastConnections"}
+    if algorithm not in ("rr", "wrr"):
+        draft.remark(Fate.LOST, scheduler, f"the kernel path has no {algorithm}: backends take turns by weight")
+    return "nft", {"balance": "roundRobin", "masquerade": not is_nat}
+
+
+def _read_common_check(block: Statement, servers: list[Statement], draft: Draft) -> Section | None:
+    """Return the first check of any real server; a load balancer has one for all its backends."""
+    checks = [(it, _read_check(block, server, it, draft)) for server in servers for it in server.take(*_CHECKS)]
+    for statement, check in checks:
+        if check != checks[0][1]:
+            draft.lose(statement, "all backends get the same check: the first of this virtual server")
+    for server in servers if checks else ():
+        if server.begins("real_server") and not server.take(*_CHECKS):
+            draft.remark(Fate.LOST, server, "all backends get the same check, also this one, which had none")
+    if not checks:
+        for moot in block.take("delay_loop", "retry", "connect_timeout", "virtualhost"):
+            draft.remark(Fate.LEFT_OUT, moot, "it paces checks, and none is converted")
+    return checks[0][1] if checks else None
+
+
+def _read_check(block: Statement, server: Statement, check: Statement, draft: Draft) -> Section:
+    def inherit(*words: str) -> Statement | None:
+        return next(filter(None, [it.last(*words) for it in (check, server, block)]), None)
+
+    kind, port = _CHECKS[check.word(0)], draft.read_integer(check.last("connect_port"), 1, 65535)
+    found: Section = {"type": kind, "port": None if port == _read_endpoint(server)[1] else port}
+    if check.begins("SMTP_CHECK"):
+        found["expect"] = "220"
+    if kind != "tcp" and (urls := check.take("url")):
+        for other in urls[1:]:
+            draft.lose(other, "a check requests one path")
+        host = urls[0].last("virtualhost") or inherit("virtualhost")
+        status = urls[0].last("status_code")
+        found |= {"path": urls[0].value("path"), "host": host and host.word(1)}
+        found["status"] = draft.read_integer(status, 200, 599, at=1)
+        if status and status.words[2:]:
+            draft.remark(Fate.LOST, status, "a check expects one status, or any of 200 to 399; the first is kept")
+    retries = draft.read_integer(inherit("retry", "nb_get_retry"), 0, 99)
+    interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
+    patience = inherit("connect_timeout")
+    timeout = draft.limit_timeout(patience, draft.read_number(patience, 0, 86400) or 5, interval)
+    return without_empty(found) | write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))

@@ -1,0 +1,57 @@
+"""A line of a foreign file, with the lines of its block. Each knows whether a reader has dealt with it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import define, field
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+
+@define(eq=False)
+class Statement:
+    """One line as words. Looking a line up marks it as handled; every line that stays unmarked gets a remark."""
+
+    words: tuple[str, ...]
+    file: str = ""
+    line: int = 0
+    children: list[Statement] = field(factory=list["Statement"])
+    is_handled: bool = False
+
+    def word(self, index: int) -> str:
+        """Return a word; "" beyond the last."""
+        return self.words[index] if index < len(self.words) else ""
+
+    def begins(self, *phrases: str) -> bool:
+        """Return whether the line begins with the words of one of the phrases."""
+        return any(self.words[: phrase.count(" ") + 1] == tuple(phrase.split(" ")) for phrase in phrases)
+
+    def take(self, *phrases: str) -> list[Statement]:
+        """Return the lines of the block that begin with one of the phrases, and mark them."""
+        found = [child for child in self.children if child.begins(*phrases)]
+        for child in found:
+            child.is_handled = True
+        return found
+
+    def last(self, *phrases: str) -> Statement | None:
+        """Return the last such line, which overrides the others; mark all of them."""
+        return next(reversed(self.take(*phrases)), None)
+
+    def value(self, phrase: str) -> str:
+        """Return the word after the phrase in the last such line; "" if there is none."""
+        return found.word(phrase.count(" ") + 1) if (found := self.last(phrase)) else ""
+
+    def entries(self, phrase: str) -> list[Statement]:
+        """Return the lines inside all blocks that begin with the phrase, and mark them."""
+        found = [entry for block in self.take(phrase) for entry in block.children]
+        for entry in found:
+            entry.is_handled = True
+        return found
+
+    def walk(self) -> Iterator[Statement]:
+        """Yield this line, and all lines inside its block."""
+        yield self
+        for child in self.children:
+            yield from child.walk()

@@ -1,0 +1,97 @@
+"""Writes a draft as YAML with its remarks as comments, and sums it up for people."""
+
+from __future__ import annotations
+
+import re
+import textwrap
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+import yaml
+
+from kubevip.status import printable
+from kubevip_import._draft import Fate
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from kubevip_import._draft import Draft, Remark
+
+_WIDTH = 120
+_KEYS = ("elections", "groups", "virtualIPs", "loadBalancers", "observers")
+_LISTS = {"virtualIPs": "virtual IP", "loadBalancers": "load balancer"}
+_EXTRAS = {"exec": "exec", "process": "checks", "vrrp": "vrrp"}  # by the type of a section
+_MOST_SUMMED = 10  # reasons for lost lines
+
+
+class _Dumper(yaml.SafeDumper):
+    """Writes YAML 1.1 that YAML 1.2 reads alike, without anchors."""
+
+    def ignore_aliases(self, data: object) -> bool:
+        return True
+
+    def represent_text(self, text: str) -> yaml.ScalarNode:
+        is_number = re.fullmatch(r"[-+.]?[0-9.]+([eE][-+]?[0-9]+)?|0o[0-7]+", text) and text.count(".") < 2
+        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style='"' if is_number else None)
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+
+
+def write_draft(draft: Draft) -> str:
+    """Return the text of the configuration: lost lines stand above it, the other remarks below."""
+    document: dict[str, object] = {"apiVersion": "kubevip/v1"}
+    for key in _KEYS:
+        if named := draft.sections[key]:
+            document[key] = [{"name": name, **it} for name, it in named.items()] if key in _LISTS else named
+    body = yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=_WIDTH)
+    top = [f"Converted from {', '.join(draft.files)}.", *_list_extras(draft), *draft.advice]
+    above = [line for sentence in top for line in textwrap.wrap(sentence, _WIDTH - 2)]
+    above += _list_remarks(draft, Fate.LOST)
+    below = [*_list_remarks(draft, Fate.CHANGED), *_list_remarks(draft, Fate.LEFT_OUT)]
+    return _comment(above) + body + _comment(below)
+
+
+def summarize(draft: Draft) -> list[str]:
+    """Return the lines that say what was converted, and what was not."""
+    counts = [_count(len(draft.sections[key]), noun) for key, noun in {"groups": "group", **_LISTS}.items()]
+    lost, changed, left_out = (len({(it.file, it.line) for it in draft.remarks if it.fate is fate}) for fate in Fate)
+    lines = [
+        f"converted: {', '.join(counts)}. {_count(lost, 'line')} lost, {changed} changed, {left_out} left out; "
+        "the comments name each"
+    ]
+    reasons = list(_by_reason(draft, Fate.LOST).items())
+    lines += [f"lost: {it[0].file}:{it[0].line}: {it[0].text}: {why}" for why, it in reasons[:_MOST_SUMMED]]
+    return [printable(line) for line in (*lines, *draft.advice)]
+
+
+def _list_extras(draft: Draft) -> list[str]:
+    extras = {"arp"} if draft.sections["virtualIPs"] else set[str]()
+    checks = [check for it in draft.sections["groups"].values() for check in it.get("healthCheck", ())]
+    for section in (*draft.sections["elections"].values(), *draft.sections["observers"].values(), *checks):
+        extras.add(_EXTRAS[section["type"]])
+    extras.update(it.get("proxy") or it["type"] for it in draft.sections["loadBalancers"].values())
+    return [f"It needs kubevip[{','.join(sorted(extras))}]."] if extras else []
+
+
+def _list_remarks(draft: Draft, fate: Fate) -> Iterator[str]:
+    for number, (reason, remarks) in enumerate(_by_reason(draft, fate).items()):
+        yield from ("", fate.value) if number == 0 else ()
+        yield from textwrap.wrap(f"- {reason}", _WIDTH - 2, subsequent_indent="  ")
+        yield from (f"    {it.file}:{it.line}: {it.text}" for it in remarks)
+
+
+def _by_reason(draft: Draft, fate: Fate) -> dict[str, list[Remark]]:
+    found = defaultdict[str, list["Remark"]](list)
+    for remark in sorted(dict.fromkeys(draft.remarks), key=lambda it: (it.file, it.line)):
+        if remark.fate is fate:
+            found[remark.reason].append(remark)
+    return found
+
+
+def _comment(lines: list[str]) -> str:
+    return "".join(f"# {printable(line)}".rstrip() + "\n" for line in lines)
+
+
+def _count(number: int, noun: str) -> str:
+    return f"{number} {noun}{'' if number == 1 else 's'}"

@@ -1,0 +1,307 @@
+"""`kubevip import`: whole files, single lines, both machines' files, and files that are spoilt at random."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from random import Random
+
+import pytest
+import yaml
+
+from kubevip._cli.main import main
+from kubevip.errors import ConfigError
+from kubevip_import._command import convert
+from kubevip_import._draft import Fate
+from kubevip_import._files import File, read_file
+from kubevip_import._writing import write_draft
+from kubevip_source_file._text.yaml import read_yaml
+
+FILES = Path(__file__).with_name("files")
+INSTANCE = "vrrp_instance web {\ninterface eth0\nvirtual_router_id 51\nvirtual_ipaddress {\n192.0.2.75\n}\n%s\n}\n"
+TRACKED = 'vrrp_script chk {\nscript "%s"\n%s\n}\n' + INSTANCE.replace("%s", "track_script {\nchk\n}")
+LISTEN = "listen shop\nbind :80\n%s\nserver s1 192.0.2.81:8080 %s\n"
+
+
+def run(*texts: str, machines=("", "", "")):
+    """Return the configuration, and the texts of the lines that are lost."""
+    files = [File(name=f"f{it}.conf", text=text, machine=machines[it]) for it, text in enumerate(texts)]
+    draft = convert(files)
+    return yaml.safe_load(write_draft(draft)), [it.text for it in draft.remarks if it.fate is Fate.LOST]
+
+
+def test_import_prints_the_expected_file(capsys, monkeypatch) -> None:
+    monkeypatch.chdir(FILES)
+    assert main(["import", "haproxy.cfg", "keepalived.conf"]) == 0  # so `check` accepts it
+    printed = capsys.readouterr()
+    assert printed.out == (FILES / "expected.yaml").read_text()
+    assert printed.err.startswith("converted: 1 group, 3 virtual IPs, 4 load balancers. 0 lines lost, ")
+
+
+def test_import_fails_and_names_a_line_that_is_lost(tmp_path, capsys) -> None:
+    (tmp_path / "k").write_text(INSTANCE % "virtual_routes {\n10.0.0.0/8 via 192.0.2.1\n}")
+    assert main(["import", str(tmp_path / "k")]) == 1
+    printed = capsys.readouterr()
+    assert f"lost: {tmp_path}/k:7: virtual_routes" in printed.err
+    assert f"#     {tmp_path}/k:8: 10.0.0.0/8 via 192.0.2.1\napiVersion" in printed.out
+
+
+@pytest.mark.parametrize(("text", "message"), [(None, "cannot be read"), ("a: b\n", "no configuration of keepalived")])
+def test_import_refuses_other_files(tmp_path, capsys, text, message) -> None:
+    if text:
+        (tmp_path / "k").write_text(text)
+    assert main(["import", str(tmp_path / "k")]) == 78
+    assert message in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])
+def test_check_names_import_for_a_foreign_file(capsys, name) -> None:
+    assert main(["check", str(FILES / name)]) == 78
+    assert f"`kubevip import {FILES / name}`" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    "save",
+    [
+        lambda text: text.replace("\n", "\r\n").encode("utf-8-sig"),
+        lambda text: text.replace("\n", "\r").encode("utf-16"),
+        lambda text: ("# caf\xe9\n" + text.replace(" ", "\xa0")).encode("cp1252"),
+        lambda text: re.sub('"(.*)"', "\u201c\\1\u201d", text).encode(),
+    ],
+)
+def test_import_reads_a_file_however_it_was_saved(tmp_path, save) -> None:
+    text = TRACKED % ("/bin/check now", "")
+    (tmp_path / "k").write_bytes(save(text))
+    assert yaml.safe_load(write_draft(convert([read_file(tmp_path / "k")]))) == run(text)[0]
+
+
+@pytest.mark.parametrize(
+    ("lines", "election", "fail_back"),
+    [
+        ("", {"version": 2, "interval": "1s", "priority": 100}, "0s"),
+        ("nopreempt", {}, "never"),
+        ("nopreempt\nstate MASTER\npriority 7", {"priority": 7}, "0s"),
+        ("state MASTER", {"priority": 255}, "0s"),
+        ("preempt_delay 300", {}, "300s"),
+        ("advert_int 0.3", {"interval": "1s"}, "0s"),
+        ("version 3\nadvert_int 0.25", {"version": 3, "interval": "250ms"}, "0s"),
+        ("authentication {\nauth_type PASS\nauth_pass 1e3\n}", {"password": "1e3"}, "0s"),
+        ("authentication {\nauth_type PASS\nauth_pass 123456789\n}", {"password": "12345678"}, "0s"),
+        ("authentication {\nauth_type PASS;\nauth_pass x\n}", {"password": None}, "0s"),
+        ("authentication {\nauth_type PASS\nauth_pass x\n}\nstrict_mode", {"password": None}, "0s"),
+        ("virtual_ipaddress {\n192.0.2.76 192.0.2.77\n}", {"addresses": None}, "0s"),
+        ("virtual_ipaddress {\n2001:db8::75\n}", {"addresses": ["192.0.2.75"]}, "0s"),
+    ],
+)
+def test_instance_gets_what_keepalived_makes_of_its_lines(lines, election, fail_back) -> None:
+    text = write_draft(convert([File(name="k", text=INSTANCE % lines)]))
+    config = read_yaml(text.encode(), "k").value
+    assert {key: config["elections"]["web"].get(key) for key in election} == election
+    assert config["groups"]["web"]["failBack"] == fail_back
+
+
+@pytest.mark.parametrize(
+    ("script", "check"),
+    [
+        ("killall -0 haproxy", {"type": "process", "name": "haproxy"}),
+        ("/usr/sbin/pidof nginx", {"type": "process", "name": "nginx"}),
+        ("/bin/systemctl is-active --quiet haproxy", {"type": "process", "name": "haproxy"}),
+        ("/etc/check.sh 'a b'", {"type": "exec", "command": ["/etc/check.sh", "a b"]}),
+        (
+            "ss -l | grep -q :514 &>/dev/null",
+            {"type": "exec", "command": ["bash", "-c", "ss -l | grep -q :514 &>/dev/null"]},
+        ),
+    ],
+)
+def test_script_becomes_a_check(script, check) -> None:
+    config, lost = run(TRACKED % (script, "weight -20\ninterval 3\ntimeout 10"))
+    assert config["groups"]["web"]["healthCheck"] == [check | {"interval": "3s", "timeout": "3s", "rise": 1, "fall": 1}]
+    assert (config["elections"]["web"]["weight"], lost) == (-20, [])
+
+
+def test_check_of_haproxy_goes_with_haproxy_and_its_weight_stays() -> None:
+    config, _ = run(TRACKED % ("killall -0 haproxy", "weight 2"), LISTEN % ("", ""))
+    assert ("healthCheck" in config["groups"]["web"], config["elections"]["web"]["weight"]) == (False, 2)
+
+
+def test_several_weights_give_the_priority_of_keepalived() -> None:
+    scripts = "vrrp_script a {\nscript /a\nweight 5\n}\nvrrp_script b {\nscript /b\n}\n"
+    config, _ = run(scripts + INSTANCE % "track_script {\na\nb weight 20\n}")
+    assert (config["elections"]["web"]["priority"], config["elections"]["web"]["weight"]) == (125, -20)
+
+
+def test_files_of_both_machines_become_one() -> None:
+    unicast = "unicast_src_ip 192.0.2.%d\nunicast_peer {\n192.0.2.%d\n}\n"
+    backup = (INSTANCE % (unicast % (2, 1) + "nopreempt")).replace("web", "other").replace("eth0", "ens3")
+    config, lost = run(backup, INSTANCE % (unicast % (1, 2) + "priority 150"), machines=("lb2", "lb1"))
+    assert config["elections"]["other"] == {
+        "type": "vrrp",
+        "id": 51,
+        "interface": "auto",
+        "peers": ["192.0.2.1", "192.0.2.2"],
+        "version": 2,
+        "interval": "1s",
+        "members": [
+            {"name": "lb2", "priority": 100, "address": "192.0.2.2"},
+            {"name": "lb1", "priority": 150, "address": "192.0.2.1"},
+        ],
+    }
+    assert (config["groups"], lost) == ({"other": {"election": "other", "failBack": "0s"}}, [])
+
+
+def test_difference_between_the_machines_is_lost() -> None:
+    assert run(INSTANCE % "advert_int 2", INSTANCE % "")[1] == ["elections.web.interval"]
+
+
+def test_conditional_lines_name_the_members() -> None:
+    config, _ = run("@lb1 $P=150\n@^lb1 $P=90\n" + INSTANCE % "priority $P\n@lb2 state BACKUP")
+    assert config["elections"]["web"]["members"] == [{"name": "lb1", "priority": 150}, {"name": "lb2", "priority": 90}]
+
+
+@pytest.mark.parametrize(
+    ("lines", "proxy", "options", "lost"),
+    [
+        ("", "tcp", {"balance": "leastConnections"}, []),
+        ("persistence_timeout 50", "nft", {"clientAffinity": True, "masquerade": False}, []),
+        ("lb_algo lc\nprotocol UDP", "nft", {"balance": "roundRobin", "masquerade": False}, ["lb_algo lc"]),
+        ("lb_algo rr\nlb_kind DR", "nft", {"balance": "roundRobin", "masquerade": True}, ["lb_kind DR"]),
+    ],
+)
+def test_virtual_server_gets_the_proxy_that_balances_alike(lines, proxy, options, lost) -> None:
+    config, found = run(
+        INSTANCE % "" + f"virtual_server 192.0.2.75 80 {{\n{lines}\nreal_server 192.0.2.81 80 {{\n}}\n}}"
+    )
+    assert (config["loadBalancers"][0][proxy], found) == (options, lost)
+
+
+def test_missing_brace_costs_no_instance() -> None:
+    second = (INSTANCE % "").replace("web", "db").replace("51", "52").replace(".75", ".76")
+    assert [*run((INSTANCE % "")[:-2] + second + "}")[0]["groups"]] == ["web", "db"]
+
+
+@pytest.mark.parametrize("text", ["include k\n" * 50, "$A=${A}${A}x\ninclude $A\n", "include missing.conf\n"])
+def test_endless_or_missing_include_is_lost(tmp_path, text) -> None:
+    (tmp_path / "k").write_text(text)
+    assert Fate.LOST in {it.fate for it in convert([read_file(tmp_path / "k")]).remarks}
+
+
+@pytest.mark.parametrize(
+    ("lines", "options", "check"),
+    [
+        ("option httpchk", "", None),
+        ("", "check port 8008 inter 500", {"type": "tcp", "port": 8008, "interval": "500ms", "timeout": "500ms"}),
+        ("option httpchk GET /z\nhttp-check expect status 200", "check check-ssl", {"type": "https", "status": 200}),
+        ("option httpchk\nhttp-check send meth GET uri /z hdr Host a.b", "check", {"path": "/z", "host": "a.b"}),
+        ("option httpchk GET /z\noption ssl-hello-chk", "check", {"type": "tls", "path": None}),
+        ("option redis-check", "check", {"send": "PING\r\n", "expect": "+PONG"}),
+    ],
+)
+def test_server_gets_the_check_that_haproxy_runs(lines, options, check) -> None:
+    config, lost = run(LISTEN % (lines, options))
+    found = config["loadBalancers"][0].get("healthCheck")
+    assert (found and {key: found.get(key) for key in check}, lost) == (check, [])
+
+
+@pytest.mark.parametrize("option", ["mysql-check user kubevip", "pgsql-check user postgres"])
+def test_database_checks_are_the_recipes_of_the_manual(option) -> None:
+    manual = re.sub(r'[\s"]', "", (FILES.parents[3] / "docs/load-balancing.md").read_text())
+    check = run(LISTEN % (f"option {option}", "check"))[0]["loadBalancers"][0]["healthCheck"]
+    assert check["sendHex"] in manual
+    assert f"expectHex:{check['expectHex']}" in manual
+
+
+def test_tcp_is_routed_by_server_name() -> None:
+    rule = "use_backend git if { req.ssl_sni -i git.example.org } or { req_ssl_sni -m end .apps.example.org }"
+    config, lost = run(LISTEN % (rule, "") + "backend git\nserver g 2001:db8::9:443\n")
+    names = ("git.example.org", "*.apps.example.org")
+    assert config["loadBalancers"][0]["tcp"]["routes"] == [
+        {"serverName": it, "backends": ["[2001:db8::9]:443"]} for it in names
+    ]
+    assert lost == []
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "bind 127.0.0.1:81",
+        "bind :443 ssl crt /etc/site.pem",
+        "bind :82 accept-proxy",
+        "bind :443 ssl",
+        "use_backend shop if !{ path_beg /x }",
+        "use_backend shop if { path_end .php }",
+        "http-request deny if { path_beg /admin }",
+        "server s2 192.0.2.82:<NodePort>",
+        "server s2 192.0.2.82:80 agent-check",
+        "server s2 192.0.2.82:80 check",
+        "balance uri",
+        "monitor-uri /up",
+        "timeout connect soon",
+        "frobnicate",
+    ],
+)
+def test_line_of_haproxy_is_lost_and_not_guessed_at(line) -> None:
+    config, lost = run(LISTEN % ("", "") + line)
+    assert (set(lost), len(config["loadBalancers"])) == ({line}, 1)
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "stats auth admin:hunter2",
+        "option httpchk GET / HTTP/1.1\\r\\nAuthorization:\\ Basic\\ hunter2",
+        "option httpchk\nhttp-check send hdr Authorization hunter2",
+        "tcp-check send AUTH\\ hunter2",
+        "userlist staff\nuser bob insecure-password hunter2",
+    ],
+)
+def test_comments_show_no_secret(line) -> None:
+    text = write_draft(convert([File(name="h", text=LISTEN % ("", "check") + line)]))
+    assert " ...\n" in text
+    assert "hunter2" not in text
+
+
+def test_second_backup_gets_no_connections_beside_the_first() -> None:
+    config, lost = run(LISTEN % ("", "backup") + "server s2 192.0.2.82:80 backup")
+    assert ([it.get("weight") for it in config["loadBalancers"][0]["backends"]], len(lost)) == ([None, 0], 1)
+
+
+@pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])
+def test_no_line_is_dropped_in_silence(name) -> None:
+    """An unknown line is put behind each line in turn."""
+    lines = (FILES / name).read_text().splitlines()
+    for number in range(len(lines)):
+        text = "\n".join([*lines[: number + 1], "frobnicate 7", *lines[number + 1 :]])
+        remarks = convert([File(name=str(FILES / name), text=text)]).remarks
+        assert number + 2 in {it.line for it in remarks}, lines[number]
+
+
+@pytest.mark.parametrize("name", ["keepalived.conf", "haproxy.cfg"])
+def test_spoilt_files_crash_nothing(name) -> None:
+    rng, words = Random(36), re.findall(r"\S+|\n", (FILES / name).read_text() + (FILES / "conf.d/dns.conf").read_text())
+    odd = [
+        "{",
+        "}",
+        '"',
+        "'",
+        "\\",
+        "\n",
+        "-1",
+        "0",
+        "1e9",
+        "9" * 30,
+        "\0",
+        "\u0663",
+        "::",
+        "$LAN",
+        "@a",
+        "#",
+        "\x85",
+        "",
+    ]
+    for _ in range(100):
+        spoilt = [rng.choice(odd + words[::9]) if rng.random() < 0.04 else it for it in words]
+        try:
+            draft = convert([File(name="spoilt", text=" ".join(spoilt))])
+        except ConfigError:
+            continue
+        assert read_yaml(write_draft(draft).encode(), "out").value["apiVersion"] == "kubevip/v1"
