@@ -1,0 +1,1 @@
+"""The command `kubevip listen`: shows who claims which address on a segment."""

@@ -1,0 +1,79 @@
+"""Captures the frames of ARP, neighbour discovery and VRRP on one device; the kernel leaves out all others."""
+
+from __future__ import annotations
+
+import ctypes
+import socket
+import struct
+import time
+from typing import TYPE_CHECKING
+
+from kubevip.errors import KubevipError, NotPermittedError
+from kubevip_listen._frames import dissect, make_question
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip import IPAddress
+    from kubevip_listen._frames import Frame
+
+_AF_PACKET, _EVERY_PROTOCOL, _ETHERNET = 17, 3, 1
+_SOL_PACKET, _ADD_MEMBERSHIP, _ALL_MULTICAST, _ATTACH_FILTER = 263, 1, 2, 26  # packet(7), socket(7)
+_ASK_EVERY_SECONDS, _LONGEST_BYTES = 1.0, 65535
+
+_WORD, _HALF, _BYTE, _IF_EQUAL, _RETURN = 0x20, 0x28, 0x30, 0x15, 0x06
+#: Classic BPF: an operation, how many to skip if its test holds and if not, and its operand.
+_FILTER = (
+    (_WORD, 0, 0, 0xFFFFF030),  # whether the frame has a VLAN tag: that is another segment
+    (_IF_EQUAL, 0, 13, 0),
+    (_HALF, 0, 0, 12),
+    (_IF_EQUAL, 10, 0, 0x0806),  # ARP
+    (_IF_EQUAL, 0, 2, 0x0800),  # IPv4
+    (_BYTE, 0, 0, 23),
+    (_IF_EQUAL, 7, 8, 112),  # VRRP
+    (_IF_EQUAL, 0, 7, 0x86DD),  # IPv6
+    (_BYTE, 0, 0, 20),
+    (_IF_EQUAL, 4, 0, 112),
+    (_IF_EQUAL, 0, 4, 58),  # ICMPv6
+    (_BYTE, 0, 0, 54),
+    (_IF_EQUAL, 1, 0, 135),  # a neighbour solicitation
+    (_IF_EQUAL, 0, 1, 136),  # an advertisement
+    (_RETURN, 0, 0, _LONGEST_BYTES),
+    (_RETURN, 0, 0, 0),
+)
+
+
+def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[Frame]:
+    """Yield the frames of a device for some time, this machine's own included; ask for some addresses meanwhile.
+
+    :raises KubevipError: when the device is missing, is no Ethernet, or fails.
+    """
+    try:
+        with socket.socket(_AF_PACKET, socket.SOCK_RAW) as ear, socket.socket(_AF_PACKET, socket.SOCK_RAW) as mouth:
+            program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *it) for it in _FILTER))
+            ear.setsockopt(
+                socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_FILTER), ctypes.addressof(program))
+            )
+            ear.bind((device, _EVERY_PROTOCOL))
+            _, _, _, kind, hardware_address = ear.getsockname()
+            if kind != _ETHERNET:
+                raise KubevipError(f"{device} is no Ethernet device; name one with --interface")
+            membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
+            ear.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
+            questions = [make_question(device, hardware_address.hex(":"), address) for address in ask]
+            ask_at, end = time.monotonic(), time.monotonic() + seconds
+            while (now := time.monotonic()) < end:
+                if now >= ask_at:
+                    ask_at = now + _ASK_EVERY_SECONDS
+                    for question in questions:
+                        mouth.sendto(question, (device, 0))  # another socket, so that the first one hears it
+                ear.settimeout(min(ask_at, end) - now)
+                try:
+                    data = ear.recv(_LONGEST_BYTES)
+                except TimeoutError:
+                    continue
+                yield dissect(data, time.time())  # noqa: TID251 -- for people, and for the capture file
+    except PermissionError as error:
+        raise NotPermittedError("listening needs CAP_NET_RAW: run it as root, or read a capture with --read") from error
+    except OSError as error:
+        raise KubevipError(f"cannot listen on {device}: {error.strerror or error}") from error

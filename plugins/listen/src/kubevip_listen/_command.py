@@ -1,0 +1,96 @@
+"""Runs `kubevip listen`: prints the news of a segment as they come, and a summary at the end."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import nullcontext, suppress
+from datetime import datetime
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+
+from attrs import asdict
+
+from kubevip.errors import KubevipError
+from kubevip_listen._capture import capture
+from kubevip_listen._frames import find_device, read_capture, read_frame, writing_capture
+from kubevip_listen._segment import Segment
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import Iterator, Sequence
+
+    from kubevip import IPAddress
+
+_LAST_SECOND = 1 << 35  # a broken capture file may name any time
+
+
+def listen(options: argparse.Namespace) -> int:
+    """Listen or read as the options say; return 1 if two machines claim one address.
+
+    :raises KubevipError: when the device or a file cannot be used.
+    """
+    if options.read is not None and (options.ask or options.interface or options.write):
+        raise KubevipError("--read takes no ADDRESS, --interface or --write")
+    if options.read is not None:
+        frames = read_capture(options.read)
+    else:
+        device = options.interface or find_device(next(iter(options.ask), None))
+        frames = capture(device, options.seconds, options.ask)
+        print(f"listening on {device}; Ctrl-C ends it", file=sys.stderr, flush=True)
+    segment = Segment()
+    with writing_capture(options.write) if options.write else nullcontext() as save, suppress(KeyboardInterrupt):
+        for frame in frames:
+            if save is not None:
+                save(frame)
+            for line in segment.hear(heard) if (heard := read_frame(frame)) else ():
+                if not options.json:
+                    print(f"{datetime.fromtimestamp(float(frame.time) % _LAST_SECOND):%T.%f}"[:-3], line, flush=True)
+    summary = summarize(segment, options.ask)
+    print(json.dumps(summary, indent=2) if options.json else "\n".join(_render(summary, segment)))
+    return int(bool(segment.conflicts))
+
+
+def summarize(segment: Segment, asked: Sequence[IPAddress]) -> dict[str, Any]:  # Any: JSON
+    """Return all that was heard, as JSON."""
+    addresses = sorted(segment.claimants, key=lambda it: (":" in it, ip_address(it).packed))
+    return {
+        "addresses": [
+            {"address": address, "hardware_address": hardware_address, **asdict(claimant)}
+            for address in addresses
+            for hardware_address, claimant in segment.claimants[address].items()
+        ],
+        "routers": [
+            asdict(it.advert, filter=lambda key, _: key.name != "password")
+            | {"has_password": bool(it.advert.password), "adverts": it.adverts}
+            for _, it in sorted(segment.speakers.items())
+        ],
+        "conflicts": [asdict(conflict) for conflict in segment.conflicts],
+        "unanswered": [str(it) for it in asked if str(it) not in segment.claimants],
+        "dropped": segment.dropped,
+    }
+
+
+def _render(summary: dict[str, Any], segment: Segment) -> Iterator[str]:
+    claims = [
+        (it["address"], it["hardware_address"], it["answers"], it["announcements"]) for it in summary["addresses"]
+    ]
+    yield from _align(("ADDRESS", "HARDWARE ADDRESS", "ANSWERS", "ANNOUNCEMENTS"), claims)
+    routers = [
+        (it.router_id, it.source, it.version, f"{it.interval_seconds:g} s", it.priority, " ".join(it.addresses))
+        for it in (speaker.advert for _, speaker in sorted(segment.speakers.items()))
+    ]
+    yield from _align(("VRRP ID", "SOURCE", "VERSION", "INTERVAL", "PRIORITY", "ADDRESSES"), routers)
+    yield from (f"no other machine answers for {address}" for address in summary["unanswered"])
+    yield from map(str, segment.conflicts)
+    if segment.dropped:
+        yield f"{segment.dropped} messages were not counted: too many addresses or routers"
+    if not (claims or routers or summary["unanswered"]):
+        yield "no answer, announcement or advert was heard; name an ADDRESS to ask for it"
+
+
+def _align(heading: Sequence[str], rows: Sequence[Sequence[object]]) -> Iterator[str]:
+    table = [[str(cell) for cell in row] for row in (heading, *rows)]
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    for row in [[""] * len(heading), *table] if rows else ():
+        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

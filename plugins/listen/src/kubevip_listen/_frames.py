@@ -1,0 +1,153 @@
+"""Everything that needs scapy: dissects frames, builds questions, and reads and writes capture files."""
+
+from __future__ import annotations
+
+import logging
+import os
+from contextlib import contextmanager
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, Any
+
+import scapy.arch
+import scapy.config
+import scapy.error
+import scapy.layers.inet6
+import scapy.layers.l2
+import scapy.layers.vrrp
+import scapy.utils
+
+from kubevip.errors import KubevipError
+from kubevip_listen._segment import Advert, Claim
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterator
+    from pathlib import Path
+
+    from kubevip import IPAddress
+    from kubevip_listen._segment import Verb
+
+Frame = Any  # Any, here and below: scapy makes its fields at run time
+_arch: Any = scapy.arch
+_conf: Any = scapy.config.conf
+_l2: Any = scapy.layers.l2
+_inet6: Any = scapy.layers.inet6
+_vrrp: Any = scapy.layers.vrrp
+_utils: Any = scapy.utils
+
+_ARP_REPLY, _ETHERNET, _BROADCAST = 2, 1, "ff:ff:ff:ff:ff:ff"
+
+logging.getLogger("scapy").setLevel(logging.ERROR)  # it warns of every odd frame
+
+
+def dissect(data: bytes, time: float) -> Frame:
+    """Return the Ethernet frame in some bytes, which have at least its header."""
+    frame = _l2.Ether(data)
+    frame.time = time
+    return frame
+
+
+def read_frame(frame: Frame) -> Claim | Advert | None:
+    """Return the claim or advert in a frame; None for any other frame, and for a broken one."""
+    time, sender = float(frame.time), frame.fields.get("src", "")
+    sender = sender[:6].hex(":") if isinstance(sender, bytes) else sender  # bytes: captured on the device "any"
+    try:
+        if arp := frame.getlayer(_l2.ARP):
+            if arp.op != _ARP_REPLY and arp.psrc != arp.pdst:
+                return Claim(time=time, address=str(ip_address(arp.pdst)), hardware_address=sender, verb="asks")
+            verb: Verb = "announces" if arp.psrc == arp.pdst or frame.fields.get("dst") == _BROADCAST else "answers"
+            if isinstance(arp.hwsrc, str) and isinstance(arp.psrc, str) and len(arp.original) >= 28:
+                return Claim(time=time, address=str(ip_address(arp.psrc)), hardware_address=arp.hwsrc, verb=verb)
+        elif question := frame.getlayer(_inet6.ICMPv6ND_NS):
+            return Claim(time=time, address=question.tgt, hardware_address=sender, verb="asks")
+        elif (answer := frame.getlayer(_inet6.ICMPv6ND_NA)) and len(answer.original) >= 24:
+            option = answer.getlayer(_inet6.ICMPv6NDOptDstLLAddr)
+            verb = "answers" if answer.S else "announces"
+            return Claim(time=time, address=answer.tgt, hardware_address=option.lladdr if option else sender, verb=verb)
+        elif advert := frame.getlayer(_vrrp.VRRPv3) or frame.getlayer(_vrrp.VRRP):
+            return _read_advert(advert, time, sender)
+    except ValueError:  # an address of another kind or length
+        pass
+    return None
+
+
+def _read_advert(advert: Frame, time: float, sender: str) -> Advert | None:
+    packet = advert.underlayer
+    if advert.version not in (2, 3) or len(advert.addrlist) != advert.ipcount or len(advert.original) < 8:
+        return None
+    has_password = advert.version == 2 and advert.authtype
+    return Advert(
+        time=time,
+        source=packet.src,
+        hardware_address=sender,
+        router_id=advert.vrid,
+        version=advert.version,
+        interval_seconds=advert.adv if advert.version == 2 else advert.adv / 100,
+        priority=advert.priority,
+        addresses=tuple(advert.addrlist),
+        is_unicast=not ip_address(packet.dst).is_multicast,
+        password=advert.auth1.to_bytes(4) + advert.auth2.to_bytes(4) if has_password else b"",
+    )
+
+
+def find_device(address: IPAddress | None) -> str:
+    """Return the device by which this machine reaches an address; without one, that of its default route."""
+    if address is not None:
+        routes = _conf.route if address.version == 4 else _conf.route6
+        neighbour = type(address)(int(address) ^ 1)  # the route to the address itself is "lo" on its holder
+        return str(routes.route(str(neighbour), verbose=0)[0])
+    return str(_conf.iface)
+
+
+def make_question(device: str, hardware_address: str, address: IPAddress) -> bytes:
+    """Return a frame that asks who has an address.
+
+    It comes from an address of the device, because a probe from none would look like a rival's claim (RFC 5227 2.1.1).
+
+    :raises KubevipError: when the device has no such address.
+    """
+    if address.version == 4:
+        source = _arch.get_if_addr(device)
+        frame = _l2.Ether(src=hardware_address, dst=_BROADCAST)
+        frame /= _l2.ARP(hwsrc=hardware_address, psrc=source, pdst=str(address))
+    else:
+        own = sorted((it for it, _, name in _arch.in6_getifaddr() if name == device), reverse=True)  # fe80:: first
+        source, tail = next(iter(own), "::"), address.packed[-3:]
+        group = ip_address(ip_address("ff02::1:ff00:0").packed[:-3] + tail)  # RFC 4291 2.7.1
+        frame = _l2.Ether(src=hardware_address, dst=f"33:33:ff:{tail.hex(':')}") / _inet6.IPv6(
+            src=source, dst=str(group)
+        )
+        frame /= _inet6.ICMPv6ND_NS(tgt=str(address)) / _inet6.ICMPv6NDOptSrcLLAddr(lladdr=hardware_address)
+    if ip_address(source).is_unspecified or ip_address(source) == address:
+        raise KubevipError(f"{device} has no other IPv{address.version} address, from which to ask for {address}")
+    return bytes(frame)
+
+
+def read_capture(path: Path) -> Iterator[Frame]:
+    """Yield the frames of a capture file.
+
+    :raises KubevipError: when it is none, or cannot be read.
+    """
+    try:
+        with path.open("rb") as file:
+            yield from _utils.PcapReader(file)
+    except (scapy.error.Scapy_Exception, EOFError) as error:
+        raise KubevipError(f"{path} is no capture file (pcap, pcapng)") from error
+    except OSError as error:
+        raise KubevipError(f"{path}: {error.strerror or error}") from error
+
+
+@contextmanager
+def writing_capture(path: Path) -> Generator[Callable[[Frame], None]]:
+    """Yield a function that saves a frame. Only this user may read a new file: adverts show their passwords.
+
+    :raises KubevipError: when it cannot be written.
+    """
+    try:
+        with open(path, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
+            writer = _utils.PcapWriter(file, linktype=_ETHERNET, sync=True)
+            writer.write_header(None)
+            yield writer.write
+    except BrokenPipeError:  # of the terminal's reader
+        raise
+    except OSError as error:
+        raise KubevipError(f"{path}: {error.strerror}") from error
