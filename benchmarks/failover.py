@@ -4,6 +4,7 @@
 Needs root and the package keepalived; 30 rounds of all faults take a quarter of an hour. Elected by a Lease and beside
 kube-vip: `make bench-failover ARGS="--election k8s --against kube-vip --rounds 3 --interval 10ms --hold 20s"`, with
 kube-vip on PATH; four faults take twenty minutes, since what it leaves behind shows only after its Lease has ended.
+A pair that elects by VRRP, beside two keepalived with the same interval: `make bench-failover ARGS="--election vrrp"`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from kubevip_lab.plugin import ELECTIONS, FAULT_NAMES, PEER_NAMES, TIMINGS
 FAULTS = tuple(name for name in FAULT_NAMES if name != "partition")  # clients still reach who is parted from its peers
 
 
-LEASE_FAULTS = ("term", "kill", "freeze", "cut")
+#: The faults of elections that take long, or cannot move a group.
+FEW_FAULTS = {"k8s": ("term", "kill", "freeze", "cut"), "vrrp": ("term", "kill", "killall", "freeze", "cut")}
 
 
 def run(rounds: int, faults: Sequence[str], arguments: Sequence[str]) -> tuple[list[Row], int]:
@@ -56,10 +58,11 @@ if __name__ == "__main__":
     parser.add_argument("--hold", default="0.5s", help="how long a fault lasts after somebody took over")
     options = parser.parse_args()
     passed = ("timing", "election", "against", "interval", "hold")
+    nodes = ["--nodes", "2"] if options.election == "vrrp" else []
     rows, status = run(
         options.rounds,
-        options.fault or (LEASE_FAULTS if options.election == "k8s" else FAULTS),
-        [word for name in passed for word in (f"--{name}", getattr(options, name))],
+        options.fault or FEW_FAULTS.get(options.election, FAULTS),
+        [word for name in passed for word in (f"--{name}", getattr(options, name))] + nodes,
     )
     publish(rows, options.json)
     sys.exit(status)

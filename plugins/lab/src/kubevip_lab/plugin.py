@@ -18,11 +18,11 @@ FAULT_NAMES = ("term", "kill", "killall", "freeze", "cut", "poweroff", "move", "
 MANY_FAULTS = ("kill", "crash", "term")
 PEER_NAMES = ("keepalived", "kube-vip")
 GROUPS = ("one", "own")
-ELECTIONS = ("raft", "k8s", "etcd")
+ELECTIONS = ("raft", "k8s", "etcd", "vrrp")
 TIMINGS = ("default", "fast", "relaxed")
 
 INTRODUCTIONS = {
-    "demo": "Three machines in network namespaces share one virtual IP address, and a client asks for it all the time."
+    "demo": "Machines in network namespaces share one virtual IP address, and a client asks for it all the time."
     "\nThe machine that holds the address is stopped, killed, frozen and cut off. This takes about half a minute.",
     "failover": "The machine that holds the address is hit by a fault, again and again; a client measures the outages.",
     "many": "Three machines hold many addresses. A client measures how fast they move when their machine is lost.",
@@ -170,8 +170,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
             "--election",
             choices=ELECTIONS,
             default="raft",
-            help="k8s: by a Lease of a Kubernetes API; etcd: by an etcd; default: raft",
+            help="k8s: by a Lease of a Kubernetes API; etcd: by an etcd; vrrp: by VRRP; default: raft",
         )
+    demo.add_argument(
+        "--election", choices=("raft", "vrrp"), default="raft", help="vrrp: two machines, not three; default: raft"
+    )
     for command in (demo, failover, idle, load, up):
         command.add_argument(
             "--format",
@@ -210,6 +213,8 @@ def run(args: argparse.Namespace, client: Client) -> int:
         if timing != "default":
             raise KubevipError("--timing is raft's: leave it out, or use --election raft")
         args.format = "native"
+    if election == "vrrp" and "move" in (getattr(args, "fault", None) or ()):
+        raise KubevipError("--fault move: VRRP cannot be told to hand over to a certain node")
     if getattr(args, "services", 0) and election != "k8s":
         raise KubevipError("--services needs a Kubernetes API: add --election k8s")
     if args.format is None:

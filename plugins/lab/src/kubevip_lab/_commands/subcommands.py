@@ -25,7 +25,7 @@ from kubevip_lab._rounds.failover import measure
 from kubevip_lab._rounds.many import DONE, Many, measure_many
 from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
 from kubevip_lab._subjects.etcd_server import open_etcd_server
-from kubevip_lab._subjects.keepalived import prepare_keepalived
+from kubevip_lab._subjects.keepalived import USUAL_SECONDS, prepare_keepalived
 from kubevip_lab._subjects.kubevip import prepare_kubevip
 from kubevip_lab._subjects.nginx import open_nginx
 from kubevip_lab._subjects.peers import PEERS
@@ -42,8 +42,7 @@ if TYPE_CHECKING:
     from kubevip_lab._subjects.api_server import ApiServer
     from kubevip_lab._subjects.etcd_server import EtcdServer
 
-_DEMO_NODES = 3
-_ADVERT_SECONDS = 0.1  # of keepalived beside many addresses: the quick setting that people use
+_DEMO_NODES = {"raft": 3, "vrrp": 2}
 
 
 def open_shell(lab: Lab, host: str, directory: Path) -> int:
@@ -104,7 +103,7 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    with _lab(args, plan(_DEMO_NODES), directory, show.report_progress) as lab:
+    with _lab(args, plan(_DEMO_NODES[args.election]), directory, show.report_progress) as lab:
         return demonstrate(lab, show)
 
 
@@ -160,7 +159,7 @@ def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         cases = [measure_case(lab, show, vips, faults=faults)]
     if args.against:
         faults = [fault for fault in faults if fault != "kill"]  # its parent process starts it again
-        with open_lab(what, lambda network, what: prepare_keepalived(network, what, directory, _ADVERT_SECONDS)) as lab:
+        with open_lab(what, lambda network, what: prepare_keepalived(network, what, directory, USUAL_SECONDS)) as lab:
             cases.append(measure_case(lab, show, vips, faults=faults))
     return Many(addresses=args.addresses, groups=args.groups, cases=tuple(cases))
 
@@ -223,12 +222,12 @@ def _lab(
     """Build a lab of kubevip or of a peer, and print its description."""
     stack = ExitStack()
     servers: list[ApiServer | EtcdServer] = []
-    what = evolve(what, is_filtered=args.br_netfilter)
+    election = getattr(args, "election", "raft")
+    what = evolve(what, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
     say(f"building a network of {len(what.nodes) + len(what.backends) + 2} hosts, each a network namespace")
 
     def make(network: Network, what: Plan) -> Subject:
         say(f"starting {peer or 'kubevip'} on {', '.join(what.nodes)}")
-        election = getattr(args, "election", "raft")
         kubeconfig = etcd = None
         if election == "k8s" if peer is None else PEERS[peer].needs_api:
             servers.append(api := stack.enter_context(open_api_server(network, directory, services=what.services)))

@@ -38,7 +38,8 @@ class Plan:
     balances nothing. `is_load`: the backends are a part of the load and run at ordinary priority. `services`: so many
     Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
     listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
-    follows an nginx on the nodes, by a health check.
+    follows an nginx on the nodes, by a health check. `uses_vrrp`: kubevip elects by VRRP, and keepalived has its
+    interval.
     """
 
     nodes: dict[str, IPv4Address]
@@ -53,6 +54,7 @@ class Plan:
     balances_services: bool = False
     observers: tuple[str, ...] = ()
     follows_nginx: bool = False
+    uses_vrrp: bool = False
 
 
 def plan(

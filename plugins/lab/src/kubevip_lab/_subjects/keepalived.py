@@ -22,6 +22,8 @@ if TYPE_CHECKING:
 
 ADVERT_SECONDS = 0.01
 """The least that VRRP version 3 can say (RFC 9568: centiseconds)."""
+USUAL_SECONDS = 0.1
+"""The quick setting that people use, and the default of kubevip's election vrrp."""
 
 _FIRST_PRIORITY = 254  # the higher, the less a backup waits beyond three adverts (RFC 9568 6.1, Skew_Time)
 

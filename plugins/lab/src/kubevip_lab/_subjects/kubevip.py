@@ -126,7 +126,7 @@ def prepare_kubevip(
     """Write the nodes' files below `directory` and return the subject, not started.
 
     With a `kubeconfig` the nodes elect by a Lease of the Kubernetes API to which it leads, with the URL of an `etcd` by
-    that, else by raft.
+    that, else by raft or, as the plan says, by VRRP.
 
     `timing` is raft's, for the native format: the original one has no word for it. `config` is a file to be used by
     all nodes instead of generated ones; it says itself where its keys are. The generated ones use keys that are made
@@ -135,10 +135,9 @@ def prepare_kubevip(
     :raises KubevipError: when no keys can be made.
     """
     subject = Kubevip(services=plan.services, listeners=plan.services if plan.balances_services else 0)
-    has_judge = kubeconfig is not None or etcd is not None
-    speaks_raft = config is None and not has_judge and len(plan.nodes) > 1
+    election = _choose_election(plan, kubeconfig, etcd)
+    speaks_raft = config is None and election == "raft" and len(plan.nodes) > 1
     keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
-    election = "k8s" if kubeconfig is not None else "etcd" if etcd is not None else "raft"
     plugins = ",".join((election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers))
     # Unbuffered, so that the log of a killed process is complete.
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
@@ -147,7 +146,7 @@ def prepare_kubevip(
         if config is None:
             pki = None if keys is None else keys / node
             nginx = pid_file(directory, node) if plan.follows_nginx else None
-            if form == "original" and not has_judge and nginx is None:  # it has no word for either
+            if form == "original" and election == "raft" and nginx is None:  # it has no word for either
                 file.write_text(original_file(plan, node, pki))
             else:
                 file.write_text(native_file(plan, timing, pki, kubeconfig, etcd, nginx))
@@ -158,12 +157,16 @@ def prepare_kubevip(
         arguments += ["--state-dir", str(place), "--node", node]
         if config is None:  # a file of somebody else may name any plugin
             arguments += ["--plugins", plugins]
-        if keys is None and not has_judge:
+        if keys is None and election == "raft":
             arguments.append("--insecure")
         subject.daemons[node] = Daemon(
             host=network.hosts[node], arguments=arguments, log=directory / f"{node}.log", environment=environment
         )
     return subject
+
+
+def _choose_election(plan: Plan, kubeconfig: Path | None, etcd: str | None) -> str:
+    return "k8s" if kubeconfig is not None else "etcd" if etcd is not None else "vrrp" if plan.uses_vrrp else "raft"
 
 
 def make_keys(plan: Plan, folder: Path) -> Path:
@@ -232,14 +235,17 @@ def native_file(
     process that the addresses follow.
     """
     check = "" if nginx is None else f", healthCheck: {{type: process, pidFile: {nginx}}}"
-    judge = "k8s" if kubeconfig is not None else "etcd" if etcd is not None else ""
-    election = judge or ("raft" if len(plan.nodes) > 1 else "single")
+    election = _choose_election(plan, kubeconfig, etcd)
+    if election == "raft" and len(plan.nodes) == 1:
+        election = "single"
     members = ", ".join(f"{{name: {name}, address: {address}}}" for name, address in plan.nodes.items())
     lines = ["apiVersion: kubevip/v1", "cluster: lab"]
     if election == "raft":
         lines += ["elections:", "  raft:", f"    members: [{members}]", f"    timing: {timing}"]
         if pki is not None:
             lines.append(f"    pki: {pki}")
+    if election == "vrrp":
+        lines += ["elections:", f"  vrrp: {{id: 77, members: [{members}]}}"]
     if etcd is not None:
         lines += ["elections:", f"  etcd: {{endpoints: {etcd}}}"]
     if kubeconfig is not None:
