@@ -98,6 +98,7 @@ def whole_files(page: str) -> Iterator[str]:
         "docs/control-plane.md",
         "docs/from-keepalived.md",
         "docs/getting-started.md",
+        "docs/pair.md",
         "docs/routing.md",
     ],
 )

@@ -166,9 +166,9 @@ def test_kubevip_without_extras_has_the_file_source(install: Callable[[str], Pat
 
 
 def test_extra_all_brings_every_plugin(install: Callable[[str], Path]) -> None:
-    """But Envoy, which is larger than all others together."""
+    """But Envoy, which is larger than all others together, and `listen`, whose scapy is under the GPL."""
     declared = {name for _, project in PROJECTS.values() for name in project.get("entry-points", {}).get("kubevip", {})}
-    assert set(plugins_of(install("kubevip[all]"))) == declared - {"envoy"}
+    assert set(plugins_of(install("kubevip[all]"))) == declared - {"envoy", "listen"}
 
 
 def test_installed_version_is_the_one_that_was_built(machine: Path) -> None:
