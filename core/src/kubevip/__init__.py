@@ -11,140 +11,76 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip._config.structuring.structure import structure
-    from kubevip._contract.backend_check import BackendCheck
-    from kubevip._contract.calls import (
-        CheckResult,
-        Description,
-        Event,
-        Feed,
-        Finding,
-        Host,
-        Listener,
-        Outlook,
-        Serving,
-        Socket,
-        Standby,
-        Target,
-        Will,
-    )
-    from kubevip._contract.desired import (
-        AgentItem,
-        Backend,
-        Desired,
-        Group,
-        Instance,
-        Kind,
-        LoadBalancer,
-        Member,
-        NodeCheck,
-        Placement,
-        Section,
-        VirtualIP,
-    )
-    from kubevip._contract.drained import DrainedBackends
-    from kubevip._contract.election import Candidacy, Following, Leadership, Leading
-    from kubevip._contract.handover import Handover
-    from kubevip._contract.health import BackendHealth, Health, Level, ListenerHealth, RequestCounts
-    from kubevip._contract.machine import Interface, Machine
-    from kubevip._contract.places import Place, Places, Problem, Severity
-    from kubevip._contract.scalars import Duration, IPAddress, Port
-    from kubevip._contract.snapshot import Snapshot
-    from kubevip._contract.tenure import Cause, Lease, Tenure
-    from kubevip._contract.toolbox.background import in_background
-    from kubevip._contract.toolbox.latencies import Latencies
-    from kubevip._contract.toolbox.latest import Latest
-    from kubevip._contract.toolbox.persistent_map import PersistentMap
-    from kubevip._contract.toolbox.turns import in_turns
-    from kubevip._contract.usable import why_unusable
-    from kubevip._plugins.builtin import StaticSource
-    from kubevip._version import __version__
-    from kubevip.abc import (
-        AgentProvider,
-        AnnouncerProvider,
-        CheckProvider,
-        Command,
-        ElectionProvider,
-        ObserverProvider,
-        Provider,
-        ProxyProvider,
-        SourceProvider,
-    )
-    from kubevip.hookspecs import hookimpl
-    from kubevip_keeper._backoff import Backoff
-
-__all__ = [
-    "AgentItem",
-    "AgentProvider",
-    "AnnouncerProvider",
-    "Backend",
-    "BackendCheck",
-    "BackendHealth",
-    "Backoff",
-    "Candidacy",
-    "Cause",
-    "CheckProvider",
-    "CheckResult",
-    "Command",
-    "Description",
-    "Desired",
-    "DrainedBackends",
-    "Duration",
-    "ElectionProvider",
-    "Event",
-    "Feed",
-    "Finding",
-    "Following",
-    "Group",
-    "Handover",
-    "Health",
-    "Host",
-    "IPAddress",
-    "Instance",
-    "Interface",
-    "Kind",
-    "Latencies",
-    "Latest",
-    "Leadership",
-    "Leading",
-    "Lease",
-    "Level",
-    "Listener",
-    "ListenerHealth",
-    "LoadBalancer",
-    "Machine",
-    "Member",
-    "NodeCheck",
-    "ObserverProvider",
-    "Outlook",
-    "PersistentMap",
-    "Place",
-    "Placement",
-    "Places",
-    "Port",
-    "Problem",
-    "Provider",
-    "ProxyProvider",
-    "RequestCounts",
-    "Section",
-    "Serving",
-    "Severity",
-    "Snapshot",
-    "Socket",
-    "SourceProvider",
-    "Standby",
-    "StaticSource",
-    "Target",
-    "Tenure",
-    "VirtualIP",
-    "Will",
-    "__version__",
-    "hookimpl",
-    "in_background",
-    "in_turns",
-    "structure",
-    "why_unusable",
-]
+    from kubevip._config.structuring.structure import structure as structure
+    from kubevip._contract.backend_check import BackendCheck as BackendCheck
+    from kubevip._contract.calls import CheckResult as CheckResult
+    from kubevip._contract.calls import Description as Description
+    from kubevip._contract.calls import Event as Event
+    from kubevip._contract.calls import Feed as Feed
+    from kubevip._contract.calls import Finding as Finding
+    from kubevip._contract.calls import Host as Host
+    from kubevip._contract.calls import Listener as Listener
+    from kubevip._contract.calls import Outlook as Outlook
+    from kubevip._contract.calls import Serving as Serving
+    from kubevip._contract.calls import Socket as Socket
+    from kubevip._contract.calls import Standby as Standby
+    from kubevip._contract.calls import Target as Target
+    from kubevip._contract.calls import Will as Will
+    from kubevip._contract.desired import AgentItem as AgentItem
+    from kubevip._contract.desired import Backend as Backend
+    from kubevip._contract.desired import Desired as Desired
+    from kubevip._contract.desired import Group as Group
+    from kubevip._contract.desired import Instance as Instance
+    from kubevip._contract.desired import Kind as Kind
+    from kubevip._contract.desired import LoadBalancer as LoadBalancer
+    from kubevip._contract.desired import Member as Member
+    from kubevip._contract.desired import NodeCheck as NodeCheck
+    from kubevip._contract.desired import Placement as Placement
+    from kubevip._contract.desired import Section as Section
+    from kubevip._contract.desired import VirtualIP as VirtualIP
+    from kubevip._contract.drained import DrainedBackends as DrainedBackends
+    from kubevip._contract.election import Candidacy as Candidacy
+    from kubevip._contract.election import Following as Following
+    from kubevip._contract.election import Leadership as Leadership
+    from kubevip._contract.election import Leading as Leading
+    from kubevip._contract.handover import Handover as Handover
+    from kubevip._contract.health import BackendHealth as BackendHealth
+    from kubevip._contract.health import Health as Health
+    from kubevip._contract.health import Level as Level
+    from kubevip._contract.health import ListenerHealth as ListenerHealth
+    from kubevip._contract.health import RequestCounts as RequestCounts
+    from kubevip._contract.machine import Interface as Interface
+    from kubevip._contract.machine import Machine as Machine
+    from kubevip._contract.places import Place as Place
+    from kubevip._contract.places import Places as Places
+    from kubevip._contract.places import Problem as Problem
+    from kubevip._contract.places import Severity as Severity
+    from kubevip._contract.scalars import Duration as Duration
+    from kubevip._contract.scalars import IPAddress as IPAddress
+    from kubevip._contract.scalars import Port as Port
+    from kubevip._contract.snapshot import Snapshot as Snapshot
+    from kubevip._contract.tenure import Cause as Cause
+    from kubevip._contract.tenure import Lease as Lease
+    from kubevip._contract.tenure import Tenure as Tenure
+    from kubevip._contract.toolbox.background import in_background as in_background
+    from kubevip._contract.toolbox.latencies import Latencies as Latencies
+    from kubevip._contract.toolbox.latest import Latest as Latest
+    from kubevip._contract.toolbox.persistent_map import PersistentMap as PersistentMap
+    from kubevip._contract.toolbox.turns import in_turns as in_turns
+    from kubevip._contract.usable import why_unusable as why_unusable
+    from kubevip._plugins.builtin import StaticSource as StaticSource
+    from kubevip._version import __version__ as __version__
+    from kubevip.abc import AgentProvider as AgentProvider
+    from kubevip.abc import AnnouncerProvider as AnnouncerProvider
+    from kubevip.abc import CheckProvider as CheckProvider
+    from kubevip.abc import Command as Command
+    from kubevip.abc import ElectionProvider as ElectionProvider
+    from kubevip.abc import ObserverProvider as ObserverProvider
+    from kubevip.abc import Provider as Provider
+    from kubevip.abc import ProxyProvider as ProxyProvider
+    from kubevip.abc import SourceProvider as SourceProvider
+    from kubevip.hookspecs import hookimpl as hookimpl
+    from kubevip_keeper._backoff import Backoff as Backoff
 
 #: Where the names above come from; a test compares it with the imports at the top.
 _HOMES = {
@@ -184,6 +120,8 @@ _HOMES = {
     }.items()
     for name in names.split()
 }
+if not TYPE_CHECKING:
+    __all__ = sorted(_HOMES)
 _MODULES = ("abc", "errors", "hookspecs")
 
 
@@ -197,4 +135,4 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__, *_MODULES})
+    return sorted({*globals(), *_HOMES, *_MODULES})

@@ -159,8 +159,9 @@ class SupportsPreparation(Protocol):
 class SupportsBatches(Protocol):
     """An announcer that raises and silences many addresses in one go.
 
-    The core does that first, for all addresses that move at the same moment. Then it enters or leaves `announce` for
-    each of them, which finds its work done. All announcers of an address need to have it.
+    The core raises and silences every address in a batch with all that move at the same moment. Afterwards it enters
+    `announce` to hold each address, and leaves it to take the address off. If an announcer of an address lacks these
+    methods, an adapter stands for all of them, and leaves the raising and withdrawing to their `announce`.
     """
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:

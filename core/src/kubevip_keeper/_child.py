@@ -158,7 +158,7 @@ class Child:
             self.wills.miss()
             self.ask_to_stop()
         if not data:
-            if self._owes():
+            if self._has_unsent():
                 self._log.error("%s: it had not sent all its clean-up orders pid=%d", _UNTOLD, self.pid)
                 self.wills.miss()
             elif self._lines.has_partial:  # it may have been a will
@@ -182,7 +182,7 @@ class Child:
                 self._log.error("a will is refused: %s", exc)
                 self.wills.miss()
 
-    def _owes(self) -> bool:
+    def _has_unsent(self) -> bool:
         """Return whether the child died with unsent messages."""
         try:
             return os.read(self._owed, 1) == protocol.OWES

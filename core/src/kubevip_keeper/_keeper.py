@@ -126,7 +126,7 @@ class Keeper:
             seconds = self._seconds_to_kill(child)
             self._signals.wait(child.watchdog.look_at - time.monotonic() if seconds is None else seconds, *child.fds)
             self._obey_signals(child)
-            child.read_messages(self._tell_ready)
+            child.read_messages(self._notify_ready)
             seconds = self._seconds_to_kill(child)
             if seconds is not None and seconds <= 0:
                 self._log.error("not stopped within %g s: killing it pid=%d", self._stop_seconds, child.pid)
@@ -166,7 +166,7 @@ class Keeper:
             self._log.error("something that it left hangs in the kernel, waiting for its end pid=%d", child.pid)
             if self._stops > 1:
                 return False  # which ends this process
-        while child.read_messages(self._tell_ready):  # its last messages; nobody else holds the pipe now
+        while child.read_messages(self._notify_ready):  # its last messages; nobody else holds the pipe now
             pass
         child.close()
         if has_stopped:
@@ -223,7 +223,7 @@ class Keeper:
             self._log.warning("stopping at once signal=%s", name)
             child.kill()
 
-    def _tell_ready(self) -> None:
+    def _notify_ready(self) -> None:
         self._notify.send(READY="1", STATUS="running")
 
 

@@ -4,13 +4,13 @@ A will is a function of the standard library's reach, "package.module:function",
 process of its own, so that none can hurt the keeper, and is bounded in time. Its module is imported when the will is
 left: every millisecond after a death is one without an answer, and an import may take ten of them.
 
-Orders below 100 are deeds on this machine: closing a fence, deleting addresses. Orders from 100 on are statements to
-others that rest on the deeds ("nothing of this node is up"), so they are left out when one of the deeds failed, or was
+Orders below 100 are clean-ups on this machine: closing a fence, deleting addresses. Orders from 100 on are notices to
+others that rest on the clean-ups ("nothing of this node is up"), so they are left out when a clean-up failed, or was
 never understood.
 
-Both may be generator functions, to save time. A deed that reaches its first `yield` has done what others are told of;
-the rest is tidying up, which goes on while they are told. A statement does beside the deeds what comes before its first
-`yield`, and must tell nobody anything yet (connect, say who it is).
+Both may be generator functions, to save time. A clean-up that reaches its first `yield` has done what others are told
+of; the rest is tidying up, which goes on while they are told. A notice does beside the clean-ups what comes before its
+first `yield`, and must tell nobody anything yet (connect, say who it is).
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ if TYPE_CHECKING:
 
     from kubevip_keeper._output.log import Log
 
-FIRST_STATEMENT = 100
+FIRST_NOTICE = 100
 
 #: The log's names for the two kinds.
-CLEAN_UP, TELL = "cleaning up after the dead process", "telling others that the process is dead"
+CLEAN_UP, NOTIFY = "cleaning up after the dead process", "telling others that the process is dead"
 COUNT_LIMIT = 256
 TOTAL_LIMIT = 1 << 22  # bytes of all payloads
-_GO = b"+"
+_ALLOW = b"+"
 _ENOUGH, _DONE = b"\1", b"\0"  # no text of an error begins with them
 _IS_GENERATOR = 0x20  # CO_GENERATOR; the module inspect is not worth its memory here
 
@@ -67,7 +67,7 @@ class Wills:
         return wills
 
     def miss(self) -> None:
-        """Note that a will was meant to be left and was not: it may have been a deed, so no statement is true."""
+        """Note that a will was meant to be left and was not: it may have been a clean-up, so no notice is true."""
         self._is_complete = False
 
     def leave(self, order: int, function: str, payload: bytes | None) -> None:
@@ -85,29 +85,29 @@ class Wills:
         self._payloads = kept
 
     def carry_out(self, log: Log, seconds: float) -> bool:
-        """Carry out all of them, lowest order first, and forget them; return whether every deed was done.
+        """Carry out all of them, lowest order first, and forget them; return whether every clean-up was done.
 
-        A statement that nobody heard leaves nothing behind, and keeps no other from being made.
+        A notice that nobody heard leaves nothing behind, and keeps no other from being made.
 
         :param seconds: how long each may take; it is killed then.
         """
         wills = sorted(self._payloads.items())
         self._payloads = {}
-        todo = [(key, payload) for key, payload in wills if key[0] < FIRST_STATEMENT]
-        deeds = [_Errand(*key, payload) for key, payload in todo[:1]]  # before all forks but its own
-        statements = [_Errand(*key, payload, is_statement=True) for key, payload in wills if key[0] >= FIRST_STATEMENT]
-        is_true = all([deed.has_done_enough(seconds) for deed in deeds]) and self._is_complete
+        todo = [(key, payload) for key, payload in wills if key[0] < FIRST_NOTICE]
+        cleanups = [_RunningWill(*key, payload) for key, payload in todo[:1]]  # before all forks but its own
+        notices = [_RunningWill(*key, payload, is_notice=True) for key, payload in wills if key[0] >= FIRST_NOTICE]
+        is_true = all([cleanup.has_done_enough(seconds) for cleanup in cleanups]) and self._is_complete
         for key, payload in todo[1:]:
-            deeds.append(_Errand(*key, payload))
-            is_true = deeds[-1].has_done_enough(seconds) and is_true
-        for statement in statements if is_true else ():
-            statement.go()
-        for statement in statements:
+            cleanups.append(_RunningWill(*key, payload))
+            is_true = cleanups[-1].has_done_enough(seconds) and is_true
+        for notice in notices if is_true else ():
+            notice.allow()
+        for notice in notices:
             if is_true:
-                statement.finish(log, seconds)
+                notice.finish(log, seconds)
             else:
-                statement.leave_out(log)
-        return all([deed.finish(log, seconds) for deed in deeds]) and self._is_complete
+                notice.leave_out(log)
+        return all([cleanup.finish(log, seconds) for cleanup in cleanups]) and self._is_complete
 
 
 def _prepare(function: str) -> None:
@@ -118,13 +118,13 @@ def _prepare(function: str) -> None:
         pass
 
 
-class _Errand:
+class _RunningWill:
     """A will that is being carried out, by a process of its own."""
 
-    def __init__(self, order: int, function: str, payload: bytes, *, is_statement: bool = False) -> None:
+    def __init__(self, order: int, function: str, payload: bytes, *, is_notice: bool = False) -> None:
         """Start the will's process; a notice waits for `allow` before it notifies the peers."""
         self._function, self._order, self._began = function, order, time.monotonic()
-        self._deed = TELL if is_statement else CLEAN_UP
+        self._action = NOTIFY if is_notice else CLEAN_UP
         self._pid = 0
         self._problem: str | None = None
         self._report, self._has_ended = b"", False
@@ -133,50 +133,50 @@ class _Errand:
             with blocked():
                 self._pid = os.fork()
                 if self._pid == 0:
-                    _call_and_exit(function, payload, reported, allowed if is_statement else None)
+                    _call_and_exit(function, payload, reported, allowed if is_notice else None)
         except OSError as exc:
             self._problem = f"no process for it: {exc.strerror}"
         for fd in fds[1:3]:
             os.close(fd)
 
-    def go(self) -> None:
+    def allow(self) -> None:
         """Let the will notify the peers now."""
         try:
-            os.write(self._allows, _GO)
+            os.write(self._allows, _ALLOW)
         except OSError:  # it has ended, and has said why
             pass
 
     def has_done_enough(self, seconds: float) -> bool:
-        """Wait, at most so long, until others may be told of a deed; return whether they may."""
-        if self._problem is None and not self._hears((_ENOUGH, _DONE), seconds):
+        """Wait, at most so long, until others may be told of a clean-up; return whether they may."""
+        if self._problem is None and not self._read_report((_ENOUGH, _DONE), seconds):
             self._problem = self._explain(seconds)
         return self._problem is None
 
     def finish(self, log: Log, seconds: float) -> bool:
         """Wait for its end, at most so long, and log it; return whether it worked."""
         if self._problem is None:
-            self._problem = "" if self._hears((_DONE, _ENOUGH + _DONE), seconds) else self._explain(seconds)
+            self._problem = "" if self._read_report((_DONE, _ENOUGH + _DONE), seconds) else self._explain(seconds)
         self._end()
         took_ms = (time.monotonic() - self._began) * 1000
         if self._problem:
             log.error(
                 "%s failed: %s function=%s order=%d took=%.0fms",
-                self._deed,
+                self._action,
                 self._problem,
                 self._function,
                 self._order,
                 took_ms,
             )
         else:
-            log.info("%s: done function=%s order=%d took=%.0fms", self._deed, self._function, self._order, took_ms)
+            log.info("%s: done function=%s order=%d took=%.0fms", self._action, self._function, self._order, took_ms)
         return not self._problem
 
     def leave_out(self, log: Log) -> None:
         """End the will's process before it has notified the peers."""
         self._end()
-        log.error("%s: left out, as cleaning up failed function=%s order=%d", self._deed, self._function, self._order)
+        log.error("%s: left out, as cleaning up failed function=%s order=%d", self._action, self._function, self._order)
 
-    def _hears(self, words: tuple[bytes, ...], seconds: float) -> bool:
+    def _read_report(self, words: tuple[bytes, ...], seconds: float) -> bool:
         """Read the will's report until it begins with one of `words`, or ends, or the time is over."""
         deadline, poll = time.monotonic() + seconds, select.poll()
         poll.register(self._received, select.POLLIN)
@@ -217,7 +217,7 @@ def _call_and_exit(function: str, payload: bytes, reported: int, allowed: int | 
         steps = call(payload) if code is not None and code.co_flags & _IS_GENERATOR else None
         if steps is not None:
             next(steps, None)
-        if allowed is not None and os.read(allowed, 1) != _GO:
+        if allowed is not None and os.read(allowed, 1) != _ALLOW:
             os._exit(1)
         if steps is None:
             call(payload)

@@ -14,7 +14,7 @@ from kubevip import Health, Level, Tenure, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
-from kubevip_announce_arp._address.occupants import OtherInstances
+from kubevip_announce_arp._address.local_conflicts import OtherInstances
 from kubevip_announce_arp._netlink.devices import Device
 from kubevip_announce_arp._upkeep.kernel import SHUT, Outcome, Work
 
@@ -108,7 +108,7 @@ def announcer(state_dir: Path, kernel: StuckKernel) -> AddressAnnouncer:
         table="t",
         unfenced="",
         renew_seconds=1.0,
-        inquiry=None,
+        conflict_probe=None,
         look=lambda addresses: OtherInstances(frozenset(), {}),
     )
 

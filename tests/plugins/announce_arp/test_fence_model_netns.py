@@ -60,9 +60,9 @@ def test_fence_passes_what_its_model_passes(wire, shell, seed: int) -> None:
                 gate_of[group] = gate
                 opened.discard(group)
             case "open" | "open gate":
-                opener = gate_of.get(group, group) if step == "open" else gate
-                assert fence.renew({opener: time.monotonic() + LONG_SECONDS}, LONG_SECONDS).opened == {opener}
-                opened.add(opener)
+                fence_key = gate_of.get(group, group) if step == "open" else gate
+                assert fence.renew({fence_key: time.monotonic() + LONG_SECONDS}, LONG_SECONDS).opened == {fence_key}
+                opened.add(fence_key)
             case "close" | "close gate":
                 name = group if step == "close" else gate
                 fence.close([name])

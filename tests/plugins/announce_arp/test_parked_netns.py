@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from anyio import create_task_group, fail_after, sleep
 from anyio.to_thread import run_sync
-from tests.plugins.announce_arp.test_occupants_netns import VIP4, VIP6, hold, instance, standing_by
+from tests.plugins.announce_arp.test_local_conflicts_netns import VIP4, VIP6, hold, instance, standing_by
 
 from kubevip_announce_arp._address.instance import cleanup
 

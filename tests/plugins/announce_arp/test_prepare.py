@@ -14,9 +14,9 @@ from kubevip import VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
-from kubevip_announce_arp._address.occupants import OtherInstances
+from kubevip_announce_arp._address.local_conflicts import OtherInstances
 from kubevip_announce_arp._netlink.devices import Device
-from kubevip_announce_arp._upkeep import belongings
+from kubevip_announce_arp._upkeep import owned
 from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
 
 if TYPE_CHECKING:
@@ -52,12 +52,12 @@ async def announcer(state_dir: Path) -> AsyncGenerator[AddressAnnouncer]:
         table="",
         unfenced="not needed here",
         renew_seconds=1.0,
-        inquiry=None,
+        conflict_probe=None,
         look=lambda addresses: OtherInstances(frozenset(), {}),
     )
     async with create_task_group() as tg:  # all of `run` that needs no kernel
-        tg.start_soon(address._occupants.run)
-        tg.start_soon(address._belongings.run)
+        tg.start_soon(address._local_conflicts.run)
+        tg.start_soon(address._owned_addresses.run)
         yield address
         tg.cancel_scope.cancel()
 
@@ -81,7 +81,7 @@ async def test_addresses_prepared_at_once_are_recorded_in_few_writes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     writes = Writes()
-    monkeypatch.setattr(belongings, "write_owned", writes)
+    monkeypatch.setattr(owned, "write_owned", writes)
     done, prepared = Event(), list[int]()
 
     async def prepare(number: int) -> None:

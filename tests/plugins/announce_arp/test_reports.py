@@ -28,7 +28,7 @@ async def told_at(addresses, *may_pass):
     async with create_task_group() as tg:
         tg.start_soon(reports.run)
         for each in may_pass:
-            reports.tell(addresses, may_pass=each)
+            reports.queue_reports(addresses, may_pass=each)
             await sleep(0.1)
         await sleep(2)
         tg.cancel_scope.cancel()

@@ -17,11 +17,11 @@ from tests.plugins.election_k8s.leases import Leases
 from tests.plugins.election_k8s.nodes import Node, opened
 
 from kubevip import Group, Health, Latest, Level, Tenure, VirtualIP
-from kubevip._runtime.board import Board
 from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.context import Context, Observers
-from kubevip._runtime.leadership.group import GroupTask, Standing
+from kubevip._runtime.leadership.group import GroupState, GroupTask
 from kubevip._runtime.slot import Slot
+from kubevip._runtime.status_store import StatusStore
 from kubevip._runtime.takeovers import Takeovers
 from kubevip._runtime.virtual_ip import VirtualIPTask
 from kubevip.abc import Announcer, Election
@@ -84,19 +84,19 @@ class Machine:
 
     def __init__(self, node: Node, ground: Ground, tasks: TaskGroup) -> None:
         self.name, self.ground = node.name, ground
-        self.board = Board(node=node.name, instance="test")
-        context = Context(board=self.board, observers=Observers(), rng=Random(1))
+        self.store = StatusStore(node=node.name, instance="test")
+        context = Context(store=self.store, observers=Observers(), rng=Random(1))
         takeovers = Takeovers(context.queue)
-        self.standing = Standing("g", takeovers)
+        self.group_state = GroupState("g", takeovers)
         election, announcer = Slot[Election](), Slot[Announcer]()
         election.put(node.election)
         announcer.put(ground)
         units: list[VirtualIPTask | GroupTask] = []
         for vip in VIPS:
             none: Latest[tuple[BoundListener, ...]] = Latest(())
-            fitness = self.standing.fitness
-            units.append(VirtualIPTask(vip, self.standing.campaign, [announcer], none, fitness, context))
-        units.append(GroupTask(Group(name="g", election="k8s"), self.standing, election, [announcer], context))
+            fitness = self.group_state.fitness
+            units.append(VirtualIPTask(vip, self.group_state.campaign, [announcer], none, fitness, context))
+        units.append(GroupTask(Group(name="g", election="k8s"), self.group_state, election, [announcer], context))
 
         async def run() -> None:
             async with takeovers.running(), create_task_group() as tg:
@@ -107,13 +107,13 @@ class Machine:
 
     @property
     def fitness(self) -> int:
-        return self.standing.fitness.value.value
+        return self.group_state.fitness.value.value
 
     def drain(self) -> None:
-        self.standing.fitness.report("drain", FAILED)
+        self.group_state.fitness.report("drain", FAILED)
 
     def check(self, health: Health) -> None:
-        self.standing.fitness.report("health check", health)
+        self.group_state.fitness.report("health check", health)
 
 
 class World:
@@ -246,7 +246,7 @@ async def test_group_leaves_a_drained_node_at_once(server: Leases, tmp_path: Pat
         _, successor = holders(server)
         assert it.ups("a") == ["n1", successor]
         assert it.silent_seconds("a") < 0.1
-        (vip, *_) = it.machines[successor].board.snapshot().vips
+        (vip, *_) = it.machines[successor].store.snapshot().vips
         assert vip.why == "n1 is unfit"
         assert (
             "annotations" not in server.objects[LEASE]["metadata"]
@@ -280,10 +280,10 @@ async def test_holder_withdraws_its_offer_when_it_is_fit_again(server: Leases, t
         it.machines["n1"].drain()
         await sleep(10)
         assert server.objects[LEASE]["metadata"]["annotations"] == {"kubevip.io/move-to": "*1"}
-        it.machines["n1"].standing.fitness.forget("drain")
+        it.machines["n1"].group_state.fitness.forget("drain")
         await sleep(0.1)
         assert server.objects[LEASE]["metadata"]["annotations"] == {}
-        it.machines["n2"].standing.fitness.forget("drain")
+        it.machines["n2"].group_state.fitness.forget("drain")
         await sleep(60)
         assert holders(server) == ["n1"]
 
@@ -310,7 +310,7 @@ async def test_new_holder_keeps_the_lease_for_a_while(server: Leases, tmp_path: 
         await sleep(60)
         it.machines["n1"].drain()
         await sleep(1)
-        it.machines["n1"].standing.fitness.forget("drain")
+        it.machines["n1"].group_state.fitness.forget("drain")
         it.machines["n2"].drain()
         await sleep(8)
         assert holders(server) == ["n1", "n2"]

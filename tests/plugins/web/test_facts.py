@@ -11,7 +11,7 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 from kubevip import Event
 from kubevip._cli.status import degraded
 from kubevip_web._facts.history import MOST_SAMPLES, MOST_TAKEOVERS, History, Led, Takeover, counted
-from kubevip_web._facts.overview import FEW_ROWS, Overview, Wish, overview
+from kubevip_web._facts.overview import FEW_ROWS, Filter, Overview, overview
 from kubevip_web._facts.report import Report, packed, report_of, unpacked
 from kubevip_web._facts.words import millis, moment, span
 
@@ -22,7 +22,7 @@ def event(name: str, **fields: object) -> Event:
 
 def seen(said: Any, *others: Report, words: str = "", history: History | None = None) -> Overview:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
-    return overview(said, report_of(said, past), others, past.led, past.takeovers, Wish(words=words))
+    return overview(said, report_of(said, past), others, past.led, past.takeovers, Filter(words=words))
 
 
 # Problems

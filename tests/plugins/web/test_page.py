@@ -10,7 +10,7 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 
 from kubevip import Event
 from kubevip_web._facts.history import History
-from kubevip_web._facts.overview import MOST_ROWS, Wish, overview
+from kubevip_web._facts.overview import MOST_ROWS, Filter, overview
 from kubevip_web._facts.report import report_of
 from kubevip_web._page.graphs import bars, line, phases
 from kubevip_web._page.markup import Markup, element, join
@@ -42,9 +42,9 @@ class Text(HTMLParser):
         self.text += f"{data}\n"
 
 
-def shown(said: Any, wish: Wish | None = None, history: History | None = None) -> str:
+def shown(said: Any, row_filter: Filter | None = None, history: History | None = None) -> str:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
-    seen = overview(said, report_of(said, past), (), past.led, past.takeovers, wish or Wish())
+    seen = overview(said, report_of(said, past), (), past.led, past.takeovers, row_filter or Filter())
     return "".join(page(seen, {"n2": "http://192.0.2.72:2113/"}, ASSETS, can_leave=True))
 
 
@@ -84,7 +84,7 @@ def test_page_escapes_whatever_others_say() -> None:
         elections=[election(member(EVIL, address=EVIL, state=EVIL, version=EVIL, problem=EVIL), waiting=EVIL)],
         services=[service(EVIL, EVIL, state=EVIL, problem=EVIL)],
     )
-    markup = shown(said, Wish(words=EVIL))
+    markup = shown(said, Filter(words=EVIL))
     assert "\x1b" not in markup
     assert Text(markup).tags.count("script") == 1  # its own
 
@@ -97,7 +97,7 @@ def test_page_has_a_bound_however_many_rows_there_are() -> None:
     many = range(3000)
     said = status(vips=[vip(number, None) for number in many], listeners=[listener(n, [backend(**DOWN)]) for n in many])
     assert len(shown(said)) < 100_000
-    markup = shown(said, Wish(most=MOST_ROWS))
+    markup = shown(said, Filter(most=MOST_ROWS))
     assert len(markup) < 1_000_000
     assert f"{MOST_ROWS} of 3,000 are shown" in markup
     assert "and 2,971 more" in markup  # problems

@@ -44,7 +44,7 @@ def run_as_process(arguments: Sequence[str]) -> int:
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Carry out a command line (default: this process's own); return the exit status."""
-    arguments = _without_habits(sys.argv[1:] if arguments is None else list(arguments))
+    arguments = _translate_aliases(sys.argv[1:] if arguments is None else list(arguments))
     if (reconfigure := getattr(sys.stdout, "reconfigure", None)) is not None:
         reconfigure(errors="backslashreplace")  # as on stderr: a terminal may lack a letter of a name
     parser = _make_parser()
@@ -85,7 +85,7 @@ def whole_parser() -> argparse.ArgumentParser:
     return parser.whole
 
 
-def _without_habits(arguments: list[str]) -> list[str]:
+def _translate_aliases(arguments: list[str]) -> list[str]:
     """Translate the spellings of other tools into kubevip's: `--version`, `help COMMAND`."""
     if arguments in (["--version"], ["-V"]):
         return ["version"]

@@ -50,14 +50,14 @@ def judge(known: Sequence[Desired], desired: Desired, registry: PluginRegistry) 
     """Judge `desired`, which comes after `known`."""
     resolved = resolve((*known, desired), registry)
     of_others = resolve(known, registry).causes if any(it.text_digest for it in known) else ()
-    told = {problem.place for problem in desired.problems}
+    reported = {problem.place for problem in desired.problems}
     wrong = [problem.place.path for problem in errors_of(desired.problems)]
     lists = {path[:-depth] for path in wrong for depth in range(1, len(path)) if isinstance(path[-depth], int)}
     refused: set[Place] = set()
     further: list[Problem] = []
     foreseen = _foresee(resolved, (*known, desired), registry)
     for problem in (*_each_once(resolved.causes), *foreseen, *_doubt_ports(desired)):
-        if problem.place in told:  # its source knows better why: a warning becomes the reason
+        if problem.place in reported:  # its source knows better why: a warning becomes the reason
             refused |= {problem.place} if problem.severity is Severity.ERROR else set()
         elif problem.place.path in lists:
             continue  # an entry of that list is told to be wrong
@@ -67,7 +67,7 @@ def judge(known: Sequence[Desired], desired: Desired, registry: PluginRegistry) 
     return Judgement(resolved=resolved, problems=tuple(in_file_order((*reasons, *further))))
 
 
-def problems_to_tell(resolved: Resolved) -> list[Problem]:
+def problems_to_log(resolved: Resolved) -> list[Problem]:
     """Return the problems for the log and the status of a daemon.
 
     Of a text, whose places have lines, the cause is enough. Each object of a cluster has somebody who waits for it, and
@@ -79,12 +79,12 @@ def problems_to_tell(resolved: Resolved) -> list[Problem]:
 
 def _each_once(causes: Iterable[Problem]) -> Iterator[Problem]:
     """Yield the causes, and the lack of any election only for the first group that needs one."""
-    is_told = False
+    is_reported = False
     for problem in causes:
         if problem.message != NO_ELECTION:
             yield problem
-        elif not is_told:
-            is_told = True
+        elif not is_reported:
+            is_reported = True
             yield problem
 
 

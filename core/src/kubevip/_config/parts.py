@@ -44,7 +44,7 @@ class Resolution:
         self._frame: Frame | None = None
         self._resolved: Resolved | None = None
         self._parts: PersistentMap[PartName, Resolved] = PersistentMap()
-        self._ill: dict[PartName, Resolved] = {}
+        self._with_problems: dict[PartName, Resolved] = {}
         """The parts of which something is wrong."""
         self._pool: frozenset[PartName] = frozenset()
         self._claims: dict[Hashable, dict[PartName, None]] = {}
@@ -137,7 +137,7 @@ class Resolution:
     def _resolve_part(self, name: PartName) -> None:
         assert self._frame is not None  # it is resolved first
         part = _part(self._snapshots, name)
-        had_problems = self._ill.pop(name, None) is not None
+        had_problems = self._with_problems.pop(name, None) is not None
         if part is None or name in self._pool:
             self._parts = self._parts.without(name)
             has_problems = False
@@ -146,14 +146,14 @@ class Resolution:
             if resolved != self._parts.get(name):
                 self._parts = self._parts.with_item(name, resolved)
             if has_problems := bool(resolved.problems):
-                self._ill[name] = resolved
+                self._with_problems[name] = resolved
         if had_problems or has_problems:
             self._resolved = None
 
     def _whole(self) -> Resolved:
         """Put the frame and the parts together."""
         assert self._frame is not None  # it is resolved first
-        frame, ill = self._frame.resolved, self._ill.values()
+        frame, ill = self._frame.resolved, self._with_problems.values()
         if self._resolved is not None:  # all but the parts is as it was
             return evolve(self._resolved, parts=self._parts)
         return evolve(

@@ -141,12 +141,12 @@ class _Resolver:
         places: Places,
         *path: str | int,
         severity: Severity = Severity.ERROR,
-        is_told: bool = False,
+        has_own_cause: bool = False,
     ) -> None:
-        """Note that an object is left out; `is_told`: for a reason that is noted at a place of its own."""
+        """Note that an object is left out; `has_own_cause`: for a reason that is noted at a place of its own."""
         message = f"{what} {name!r} is left out: {why}"
         self.problems.append(Problem(place=places.at(*path), message=message, severity=severity, reason=why))
-        if not is_told:
+        if not has_own_cause:
             self.causes.append(places.problem(why, *path, severity=severity))
 
     def _is_incomplete(self, what: str, name: str) -> bool:
@@ -213,13 +213,13 @@ class _Resolver:
             found = self.instance(Kind.ELECTION, election, group.places, "election")
             if found is None:
                 why = f"it needs election {election!r}"
-                self._leave_out("group", group.name, why, group.places, "election", is_told=True)
+                self._leave_out("group", group.name, why, group.places, "election", has_own_cause=True)
                 continue
             checks = [it.check for it in group.checks]
             if missing := [it for it in checks if self.instance(Kind.CHECK, it, group.places, "healthCheck") is None]:
                 # Never held unchecked: a node that should not have the address could keep it for ever.
                 why = f"it needs health check {missing[0]!r}"
-                self._leave_out("group", group.name, why, group.places, "healthCheck", is_told=True)
+                self._leave_out("group", group.name, why, group.places, "healthCheck", has_own_cause=True)
                 continue
             if not self._is_incomplete("group", group.name):
                 yield evolve(group, election=found.name, has_many_holders=found.provider.has_many_holders)
@@ -250,7 +250,7 @@ class _Resolver:
             announced = self._announced(vip)
             if not self._is_group(vip.group):
                 why = f"it needs group {vip.group!r}"
-                self._leave_out("virtual IP", vip.name, why, vip.places, "group", is_told=True)
+                self._leave_out("virtual IP", vip.name, why, vip.places, "group", has_own_cause=True)
             elif announced is not None and not is_incomplete:
                 for name in vip.announcers:
                     self.use(Kind.ANNOUNCER, name)
@@ -264,7 +264,7 @@ class _Resolver:
             instance = self.instance(Kind.ANNOUNCER, name, vip.places, "announce", index)
             if instance is None:
                 why = f"it needs announcer {name!r}"
-                self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_told=True)
+                self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, has_own_cause=True)
                 is_complete = False
             elif instance.provider.needs_one_holder and self._has_many_holders(vip.group):
                 why = (
@@ -279,7 +279,7 @@ class _Resolver:
                 except ConfigError as error:
                     self._add_problems(*error.problems)
                     why = f"its options of {name!r}"
-                    self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, is_told=True)
+                    self._leave_out("virtual IP", vip.name, why, vip.places, "announce", index, has_own_cause=True)
                     is_complete = False
         if not is_complete:
             return None
@@ -313,7 +313,7 @@ class _Resolver:
             if balancer.bind_to and not bound:
                 # Never to be mistaken for an empty `bind_to`, which means every address.
                 why = "none of its virtual IPs is there"
-                self._leave_out("load balancer", balancer.name, why, places, "bindTo", is_told=True)
+                self._leave_out("load balancer", balancer.name, why, places, "bindTo", has_own_cause=True)
             elif proxied is not None and not self._is_incomplete("load balancer", balancer.name):
                 if obstacle := why_unservable(proxied) or listeners.add(proxied):
                     self._leave_out("load balancer", balancer.name, obstacle, places, "port")
@@ -330,7 +330,7 @@ class _Resolver:
         instance = self.instance(Kind.PROXY, name, places, path)
         if instance is None:
             why = f"it needs proxy {name!r}"
-            self._leave_out("load balancer", balancer.name, why, places, path, is_told=True)
+            self._leave_out("load balancer", balancer.name, why, places, path, has_own_cause=True)
             return None
         provider = instance.provider
         if protocol not in provider.protocols:
@@ -344,7 +344,7 @@ class _Resolver:
             except ConfigError as error:
                 self._add_problems(*error.problems)
                 why = f"its options of {key!r}"
-                self._leave_out("load balancer", balancer.name, why, places, key, is_told=True)
+                self._leave_out("load balancer", balancer.name, why, places, key, has_own_cause=True)
                 return None
         check = balancer.health_check
         if check is not None and not provider.checks_backends:
@@ -357,7 +357,7 @@ class _Resolver:
             except ConfigError as error:
                 self._add_problems(*error.problems)
                 why = "its healthCheck"
-                self._leave_out("load balancer", balancer.name, why, places, "healthCheck", is_told=True)
+                self._leave_out("load balancer", balancer.name, why, places, "healthCheck", has_own_cause=True)
                 return None
         return evolve(balancer, proxy=name, options=options, health_check=check)
 
@@ -376,9 +376,9 @@ class _Resolver:
         for agent in self.desired.agents:
             if agent.group is not None and not self._is_group(agent.group):
                 why = f"it needs group {agent.group!r}"
-                self._leave_out("agent", agent.name, why, agent.places, "group", is_told=True)
+                self._leave_out("agent", agent.name, why, agent.places, "group", has_own_cause=True)
             elif self.instance(Kind.AGENT, agent.name, agent.places) is None:
-                self._leave_out("agent", agent.name, "it is refused", agent.places, is_told=True)
+                self._leave_out("agent", agent.name, "it is refused", agent.places, has_own_cause=True)
             else:
                 self.use(Kind.AGENT, agent.name)
                 yield agent

@@ -12,7 +12,7 @@ from anyio import Event
 from anyio.lowlevel import checkpoint
 from attrs import evolve, frozen
 
-from kubevip._config.judgement import judge, problems_to_tell
+from kubevip._config.judgement import judge, problems_to_log
 from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
@@ -73,39 +73,41 @@ class Sources:
         self._status, self._report = status, report
         self._judge_text = judge_text if judge_text is not None else self._judge_names
         self._reported: tuple[tuple[Problem, ...], str] = ((), "")
-        self._said: dict[str, Desired] = dict(loaded or {})
+        self._snapshots: dict[str, Desired] = dict(loaded or {})
         self._merged: dict[str, Desired] = {}  # the part of it that is in `wanted`
         self._refused: dict[str, Refusal] = {}
-        self._mended: set[str] = set()  # sources that are good again, perhaps with their old configuration
+        self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
-        self._news = Event()
+        self._changed = Event()
         self._verdicts = Latest(0)  # how often the file was accepted or refused
         self._resolution = Resolution(registry)
         if resolved is None:
-            resolved = resolve((base, *self._said.values()), registry)
-        self._apply_resolved(self._said, resolved, changed=self._said.keys(), followed=self._said.keys())
+            resolved = resolve((base, *self._snapshots.values()), registry)
+        self._apply_resolved(self._snapshots, resolved, changed=self._snapshots.keys(), followed=self._snapshots.keys())
 
     async def run(self) -> None:
         """Merge each new snapshot, until cancelled."""
         while True:
-            await self._news.wait()
-            self._news = Event()
-            said = dict(self._said)
-            snapshots = _followed(self._base, said)
+            await self._changed.wait()
+            self._changed = Event()
+            by_source = dict(self._snapshots)
+            snapshots = _followed(self._base, by_source)
             resolved = await self._resolution.update(snapshots)
-            changed = {name for name in snapshots.keys() & said.keys() if said[name] != self._merged.get(name)}
-            self._apply_resolved(said, resolved, changed=changed, followed=snapshots.keys())
+            changed = {
+                name for name in snapshots.keys() & by_source.keys() if by_source[name] != self._merged.get(name)
+            }
+            self._apply_resolved(by_source, resolved, changed=changed, followed=snapshots.keys())
 
     async def follow(self, name: str, source: ConfigSource) -> None:
         """Run `source` and accept its snapshots, until it returns or this is cancelled."""
         await checkpoint()
-        said = self._said.get(name) if name not in self._refused else None
+        by_source = self._snapshots.get(name) if name not in self._refused else None
         feed = Feed(
             publish=partial(self._publish, name),
             reject=partial(self._reject, name),
             status=self._status,
             reload=self.reload,
-            known=said.text_digest if said is not None else "",
+            known=by_source.text_digest if by_source is not None else "",
             judge=partial(self._judge_source, name),
         )
         try:
@@ -124,7 +126,7 @@ class Sources:
         """Ask all sources to read again, and wait for the verdict on the file; return its refusal, if it is one."""
         seen = self._verdicts.value
         self.read_again()
-        if FILE_SOURCE in self._said:
+        if FILE_SOURCE in self._snapshots:
             await self._verdicts.wait_until(lambda verdicts: verdicts != seen)
         return self._refused.get(FILE_SOURCE)
 
@@ -145,21 +147,21 @@ class Sources:
 
     def _judge_source(self, name: str, desired: Desired) -> tuple[Problem, ...]:
         """Judge a snapshot of the source `name` together with the snapshots of the sources before it."""
-        said = dict(self._said)
-        before = said.pop(name, None)
-        earlier = takewhile(lambda each: each != name, _followed(self._base, said | {name: desired}))
-        known = [self._base if each == "" else said.get(each, _NOTHING) for each in earlier]
+        by_source = dict(self._snapshots)
+        before = by_source.pop(name, None)
+        earlier = takewhile(lambda each: each != name, _followed(self._base, by_source | {name: desired}))
+        known = [self._base if each == "" else by_source.get(each, _NOTHING) for each in earlier]
         return self._judge_text(known, desired, before)
 
     def _judge_names(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
         return judge(known, desired, self._registry).errors
 
     def _publish(self, name: str, desired: Desired) -> None:
-        self._said[name] = desired
+        self._snapshots[name] = desired
         if self._refused.pop(name, None) is not None:
-            self._mended.add(name)
+            self._recovered.add(name)
             self._report(*self._reported)
-        self._news.set()
+        self._changed.set()
         self._count_verdict(name)
 
     def _count_verdict(self, name: str) -> None:
@@ -180,31 +182,38 @@ class Sources:
         self._report(*self._reported)
 
     def _apply_resolved(
-        self, said: Mapping[str, Desired], resolved: Resolved, *, changed: Collection[str], followed: Collection[str]
+        self,
+        by_source: Mapping[str, Desired],
+        resolved: Resolved,
+        *,
+        changed: Collection[str],
+        followed: Collection[str],
     ) -> None:
-        """Publish `resolved`, the merger of the snapshots `said`, unless no source has changed.
+        """Publish `resolved`, the merger of the snapshots `by_source`, unless no source has changed.
 
         :param changed: the sources that want something else than before.
         :param followed: the sources that are configured.
         """
-        if not self._news.is_set():  # else it is about more than was merged, and merged again
+        if not self._changed.is_set():  # else it is about more than was merged, and merged again
             # a removed source loses its snapshot; a source that fails and is restarted keeps it
-            self._said = {name: desired for name, desired in self._said.items() if name in followed}
+            self._snapshots = {name: desired for name, desired in self._snapshots.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}
-        taken = [name for name in said if name in changed or name in self._mended]
-        self._mended.difference_update(said)
+        taken = [name for name in by_source if name in changed or name in self._recovered]
+        self._recovered.difference_update(by_source)
         if self.wanted.value is not None and not taken:
             return
         before = self.wanted.value
         for name in taken:
-            if digest := said[name].digest:  # a file that a person changed; objects of a cluster change all the time
+            if digest := by_source[
+                name
+            ].digest:  # a file that a person changed; objects of a cluster change all the time
                 logger.info("configuration in force source=%s digest=%s", name, digest)
                 self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing
             else:
                 logger.debug("configuration in force source=%s", name)
-        self._merged = {name: desired for name, desired in said.items() if name in followed}
+        self._merged = {name: desired for name, desired in by_source.items() if name in followed}
         if before is None or before.problems is not resolved.problems or before.digest != resolved.digest:
-            problems = fold(problems_to_tell(resolved))
+            problems = fold(problems_to_log(resolved))
             self._log_new_problems(problems)
             self._reported = problems, resolved.digest
             self._report(*self._reported)
@@ -238,13 +247,13 @@ def fold(problems: Sequence[Problem]) -> tuple[Problem, ...]:
     )
 
 
-def _followed(base: Desired, said: Mapping[str, Desired]) -> dict[str, Desired]:
+def _followed(base: Desired, by_source: Mapping[str, Desired]) -> dict[str, Desired]:
     """Return the snapshots of the sources that are configured, in order, by their names; "" is the base."""
     ordered = {"": base}
     waiting = [base]
     for desired in waiting:  # grows: a source may name further sources
         for instance in desired.instances:
             if instance.kind is Kind.SOURCE and instance.name not in ordered:
-                ordered[instance.name] = said.get(instance.name, _NOTHING)
+                ordered[instance.name] = by_source.get(instance.name, _NOTHING)
                 waiting.append(ordered[instance.name])
     return ordered

@@ -133,11 +133,11 @@ def _survey(
 ) -> Survey:
     """Collect the providers' descriptions; `is_here`: `machine` is the node `node`."""
     resolved = judged.resolved
-    surveyor = _Surveyor(options, resolved, node, machine)
-    described = surveyor.problems
+    describer = _Describer(options, resolved, node, machine)
+    described = describer.problems
     if not is_here:  # this machine is no node: the nodes may have the things that it lacks
         described = [problem for problem in described if problem.severity is Severity.ERROR]
-        lenient = _Surveyor(options._replace(insecure=True), resolved, node, machine).problems
+        lenient = _Describer(options._replace(insecure=True), resolved, node, machine).problems
         described = [it if it in lenient else evolve(it, severity=Severity.WARNING) for it in described]
     else:
         described = [*described, *_never_held(resolved.vips, node, machine)]
@@ -149,15 +149,15 @@ def _survey(
         is_here=is_here,
         machine=machine,
         resolved=resolved,
-        sources=surveyor.sources,
-        elections=surveyor.elections,
-        groups=surveyor.groups,
-        always=surveyor.always,
-        agents=surveyor.agents,
-        observers=surveyor.observers,
-        firewall=tuple(dict.fromkeys(surveyor.firewall)),
+        sources=describer.sources,
+        elections=describer.elections,
+        groups=describer.groups,
+        always=describer.always,
+        agents=describer.agents,
+        observers=describer.observers,
+        firewall=tuple(dict.fromkeys(describer.firewall)),
         problems=tuple(in_file_order((*judged.problems, *described))),
-        asked=tuple(surveyor.asked()),
+        asked=tuple(describer.asked()),
         is_refused=bool(judged.errors),
     )
 
@@ -187,7 +187,7 @@ class _Asked:
     balancers: list[LoadBalancer] = field(factory=list["LoadBalancer"])
 
 
-class _Surveyor:
+class _Describer:
     """Asks the providers, and collects their descriptions, problems and firewall ports."""
 
     def __init__(self, options: Options, resolved: Resolved, node: str, machine: Machine) -> None:
@@ -207,12 +207,12 @@ class _Surveyor:
             devices={name: device for name, device in devices.items() if device},
         )
         unbound = tuple(it for it in resolved.load_balancers if not it.bind_to)
-        self.sources = self._told_by(Kind.SOURCE)  # those that bring more than is known before they run
+        self.sources = self._describe_all(Kind.SOURCE)  # those that bring more than is known before they run
         self.elections = self._elections()
         self.groups = self._groups()
         self.always = self._served(unbound, resolved.vips)
         self.agents = self._agents()
-        self.observers = self._told_by(Kind.OBSERVER)
+        self.observers = self._describe_all(Kind.OBSERVER)
 
     def asked(self) -> Iterator[tuple[ResolvedInstance, Outlook]]:
         """Yield each instance that was asked, with one outlook on all its virtual IPs and load balancers."""
@@ -221,27 +221,27 @@ class _Surveyor:
             outlook = evolve(self.outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))
             yield it.instance, outlook
 
-    def _told_by(self, kind: Kind) -> tuple[Described, ...]:
+    def _describe_all(self, kind: Kind) -> tuple[Described, ...]:
         """Return the descriptions of all instances of a kind, without the empty ones."""
-        told = (Described(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
-        return tuple(it for it in told if it.lines)
+        descriptions = (Described(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
+        return tuple(it for it in descriptions if it.lines)
 
     def _elections(self) -> tuple[Described, ...]:
-        told: list[Described] = []
+        descriptions: list[Described] = []
         for instance in self.resolved.of_kind(Kind.ELECTION):
             groups = {group.name for group in self.resolved.groups if group.election == instance.name}
             vips = tuple(vip for vip in self.resolved.vips if vip.group in groups)
             caveat = () if instance.provider.is_exclusive else (NOT_EXCLUSIVE,)
-            told.append(Described(name=instance.name, lines=(*self._ask(instance, vips=vips), *caveat)))
-        return tuple(told)
+            descriptions.append(Described(name=instance.name, lines=(*self._ask(instance, vips=vips), *caveat)))
+        return tuple(descriptions)
 
     def _agents(self) -> tuple[Described, ...]:
-        told: list[Described] = []
+        descriptions: list[Described] = []
         for agent in self.resolved.agents:
             instance = self.resolved.instance(Kind.AGENT, agent.name)
             lines = self._ask(instance) if instance is not None else ()
-            told.append(Described(name=agent.name, lines=lines or (_where(agent),)))
-        return tuple(told)
+            descriptions.append(Described(name=agent.name, lines=lines or (_where(agent),)))
+        return tuple(descriptions)
 
     def _groups(self) -> tuple[WhileLeading, ...]:
         vips, bound = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)

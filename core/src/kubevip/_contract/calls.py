@@ -95,11 +95,12 @@ class Will(Protocol):
     def __call__(self, order: int, function: str, payload: bytes | None) -> None:
         """Leave `function(payload)` to be called; lower orders first.
 
-        Orders below 100 are deeds on this machine. Orders from 100 on tell others what the deeds achieved, so they
-        are left out when one of the deeds raised. `function` is "package.module:function" and uses the standard
-        library only; the keeper imports its module now, so that doing it costs no import. It may be a generator
-        function: others are told when the deeds have come to their first `yield`, and the rest is tidying up. A later
-        call with the same order and function replaces the payload; None withdraws it. Must be cheap; never blocks.
+        Orders below 100 are clean-ups on this machine. Orders from 100 on tell others what the clean-ups achieved, so
+        they are left out when one of the clean-ups raised. `function` is "package.module:function" and uses the
+        standard library only; the keeper imports its module now, so that doing it costs no import. It may be a
+        generator function: others are told when the clean-ups have come to their first `yield`, and the rest is tidying
+        up. A later call with the same order and function replaces the payload; None withdraws it. Must be cheap; never
+        blocks.
         """
 
 

@@ -2,7 +2,7 @@
 
 A will has left this process when `will` returns, so it survives any death of this process. If the keeper is stuck with
 a full pipe, messages wait here, and the keeper can see that some do. If this process dies before they are sent, the
-keeper makes no statement on its behalf, as it may lack a deed that comes first. The keeper's messages, and its death,
+keeper makes no notice on its behalf, as it may lack a clean-up that comes first. The keeper's messages, and its death,
 arrive as commands.
 """
 
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, sleep, wait_readable, wait_writable
 
-from kubevip._daemon.kept_descriptors import Kept
+from kubevip._daemon.kept_descriptors import KeptDescriptors
 from kubevip_keeper import _protocol as protocol
 from kubevip_keeper._lines import LineBuffer, LineError, decode, encode
 from kubevip_keeper._signals import OBEYED
@@ -81,7 +81,7 @@ class KeeperLink:
         write_fd: int,
         owed_fds: tuple[int, int],
         incarnation: int = 0,
-        kept: Kept | None = None,
+        kept: KeptDescriptors | None = None,
         lock_fd: int | None = None,
     ) -> None:
         """Take over the descriptors; they are closed when `serve` is left.
@@ -118,7 +118,7 @@ class KeeperLink:
         if fds is None:
             return None
         read_fd, write_fd, *owed_fds = map(int, fds.split(","))
-        kept = Kept(*map(int, kept_fds.split(","))) if kept_fds is not None else None
+        kept = KeptDescriptors(*map(int, kept_fds.split(","))) if kept_fds is not None else None
         lock = int(lock_fd) if lock_fd is not None else None
         return cls(read_fd, write_fd, (owed_fds[0], owed_fds[1]), int(incarnation), kept, lock)
 

@@ -22,7 +22,7 @@ logger = logging.getLogger("kubevip.keeper")
 MOST_KEPT = 253
 
 
-class Kept:
+class KeptDescriptors:
     """The descriptors that the keeper holds for this process. In the event-loop thread only."""
 
     def __init__(self, sending_fd: int, held_fd: int) -> None:

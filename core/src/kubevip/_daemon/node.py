@@ -37,13 +37,13 @@ from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
 from kubevip._daemon.scheduling.large_start import ease_large_start
-from kubevip._daemon.scheduling.realtime import Urgency
+from kubevip._daemon.scheduling.realtime import RealTime
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
 from kubevip._daemon.upgrades import Upgrades
-from kubevip._runtime.board import Board
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
+from kubevip._runtime.status_store import StatusStore
 from kubevip._runtime.supervise import causes, supervise
 from kubevip._version import __version__
 from kubevip.errors import ConfigError, KubevipError, NotPermittedError, UnknownNodeError
@@ -139,18 +139,18 @@ class _Node:
         for warning in loaded.file.problems:
             logger.warning("%s", warning)
         self._rng = rng = Random(secrets.randbits(64))
-        self._board = Board(node=self._name, instance=options.instance)
+        self._store = StatusStore(node=self._name, instance=options.instance)
         said = {it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE}
         self._sources = Sources(
             loaded.base,
             registry,
-            status=self._board.published,
-            report=self._board.report_configuration,
+            status=self._store.published,
+            report=self._store.report_configuration,
             judge_text=ChangeJudge(options=options, registry=registry, node=self._name),
             loaded=said,
             resolved=first,
         )
-        self._observers, self._urgency = Observers(), Urgency()
+        self._observers, self._real_time = Observers(), RealTime()
         self._backend_drain = BackendDrain(options.state_dir)
         host = Host(
             node_name=self._name,
@@ -160,8 +160,8 @@ class _Node:
             will=link.will,
             incarnation=link.incarnation,
             allow_insecure=options.insecure,
-            config_digest=lambda: self._board.config_digest,
-            urgent=self._urgency.held,
+            config_digest=lambda: self._store.config_digest,
+            urgent=self._real_time.held,
             keep_open=link.keep_open,
             marks=lambda group: self._reconciler.marks(group),
             machine=read_machine,
@@ -169,21 +169,21 @@ class _Node:
             drained_backends=self._backend_drain.drained,
         )
         handed_over = read_handed_over(os.environ)
-        context = Context(board=self._board, observers=self._observers, rng=rng, handed_over=handed_over)
+        context = Context(store=self._store, observers=self._observers, rng=rng, handed_over=handed_over)
         self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
         self._started, self._stopping = Event(), Event()
         whole = link.whole if isinstance(link, SharedLink) else link
-        self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._urgency.pause)
+        self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._real_time.pause)
         self._status_code = 0
         self._is_large = len(first.vips) > MANY
-        self._garbage = GarbageCollection(items=self._board.count_items)
+        self._garbage = GarbageCollection(items=self._store.count_items)
         self._status_thread = CapacityLimiter(1)
 
     async def run(self) -> int:
         """Run until asked to stop; afterwards all addresses are withdrawn, groups released and services closed."""
         self._garbage.collect_all()  # now, when this node holds nothing that has to be renewed
         requests = Requests(
-            self._reconciler, self._sources, self._board, self._status_from_thread, self._upgrades, self._backend_drain
+            self._reconciler, self._sources, self._store, self._status_from_thread, self._upgrades, self._backend_drain
         )
         async with (
             self._link.serve(self._obey),
@@ -191,8 +191,8 @@ class _Node:
             create_task_group() as tg,
         ):
             if self._is_large:
-                tg.start_soon(ease_large_start, self._urgency, self._started)
-            tg.start_soon(self._board.run)
+                tg.start_soon(ease_large_start, self._real_time, self._started)
+            tg.start_soon(self._store.run)
             tg.start_soon(self._merge)
             tg.start_soon(self._backend_drain.run)
             tg.start_soon(self._reconciler.run, self._sources.wanted)
@@ -206,7 +206,7 @@ class _Node:
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await self._reconciler.relieve()
             if not self._reconciler.leads:  # to stop thousands of tasks in real time would starve others for seconds
-                self._urgency.end()
+                self._real_time.end()
             tg.cancel_scope.cancel()
         signal.alarm(0)
         logger.info("stopped node=%s", self._name)
@@ -270,10 +270,10 @@ class _Node:
                     logger.info("task id=%d parent=%s name=%s", task.id, task.parent_id, task.name)
 
     def _status(self) -> Mapping[str, object]:
-        return self._prepare_status(self._board.snapshot())()
+        return self._prepare_status(self._store.snapshot())()
 
     async def _status_from_thread(self) -> Mapping[str, object]:
-        return await in_background(self._prepare_status(await self._board.take_snapshot()), self._status_thread)
+        return await in_background(self._prepare_status(await self._store.take_snapshot()), self._status_thread)
 
     def _prepare_status(self, snapshot: Snapshot) -> Callable[[], Mapping[str, object]]:
         """Collect the services' statuses now; return a function that makes the JSON status, in any thread."""
@@ -290,6 +290,6 @@ class _Node:
 
     def _step_back(self) -> None:
         """Leave the processors to a node that takes over on this machine: the rest of the stop can wait."""
-        self._urgency.end()
+        self._real_time.end()
         with suppress(OSError, AttributeError):  # refused by the machine, or not Unix
             os.nice(STOPPING_NICENESS)

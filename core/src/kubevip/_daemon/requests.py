@@ -16,8 +16,8 @@ if TYPE_CHECKING:
     from kubevip._daemon.backend_drain import BackendDrain
     from kubevip._daemon.control_socket import Request
     from kubevip._daemon.upgrades import Upgrades
-    from kubevip._runtime.board import Board
     from kubevip._runtime.reconciler import Reconciler
+    from kubevip._runtime.status_store import StatusStore
 
 
 class Requests:
@@ -27,12 +27,12 @@ class Requests:
         self,
         reconciler: Reconciler,
         sources: Sources,
-        board: Board,
+        store: StatusStore,
         status: Callable[[], Awaitable[Mapping[str, object]]],
         upgrades: Upgrades,
         backend_drain: BackendDrain,
     ) -> None:
-        self._reconciler, self._sources, self._board, self._status = reconciler, sources, board, status
+        self._reconciler, self._sources, self._store, self._status = reconciler, sources, store, status
         self._upgrades, self._backend_drain = upgrades, backend_drain
 
     async def answer(self, request: Request) -> object:
@@ -83,19 +83,19 @@ class Requests:
         return "the configuration was read again"
 
     async def _move(self, group: str, to: str) -> str:
-        found = next((it for it in self._board.snapshot().groups if it.name == group), None)
+        found = next((it for it in self._store.snapshot().groups if it.name == group), None)
         if found is None:
-            known = ", ".join(it.name for it in self._board.snapshot().groups) or "none"
+            known = ", ".join(it.name for it in self._store.snapshot().groups) or "none"
             raise ControlError(f"there is no group {group!r} (groups: {known})")
         if found.has_many_holders:
             raise ControlError(f"group {group!r}: every fit node holds it; to take a node out, run kubevip drain there")
         election = self._reconciler.opened(Kind.ELECTION, found.election)
         if not isinstance(election, SupportsPlacement):
             raise ControlError(f"group {group!r}: election {found.election!r} cannot move a group")
-        if to == self._board.node and self._reconciler.is_drained:
+        if to == self._store.node and self._reconciler.is_drained:
             raise ControlError(f"group {group!r}: {to} is drained and would give it away; first kubevip drain --undo")
         await election.move(group, to)
-        return await confirm_move(group, to, self._board, self._reconciler)
+        return await confirm_move(group, to, self._store, self._reconciler)
 
     def _drain(self, *, undo: bool) -> str:
         self._reconciler.drain(undo=undo)

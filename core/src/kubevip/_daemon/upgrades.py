@@ -50,7 +50,7 @@ class Upgrades:
         stopping: Event,
         pause: Callable[[], None],
     ) -> None:
-        self._reconciler, self._board, self._left = reconciler, context.board, context.handed_over
+        self._reconciler, self._store, self._left = reconciler, context.store, context.handed_over
         self._link, self._stopping, self._pause = link, stopping, pause
         self._software, self._is_upgrading = installed_software(), False
         before = self._left.pop(CORE, None)
@@ -108,8 +108,8 @@ class Upgrades:
 
     def _served(self) -> set[str]:
         """Return the virtual IPs that this node holds, or whose holder it knows."""
-        nobody_else = (None, self._board.node)
-        return {it.name for it in self._board.vips.now.values() if it.is_held or it.holder not in nobody_else}
+        nobody_else = (None, self._store.node)
+        return {it.name for it in self._store.vips.now.values() if it.is_held or it.holder not in nobody_else}
 
     async def _watch_services(self) -> None:
         """Wait a moment; end the process if a service failed to open with its handover."""

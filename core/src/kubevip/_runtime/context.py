@@ -10,12 +10,12 @@ from anyio import sleep_forever
 from attrs import Factory, field, frozen
 
 from kubevip._contract.calls import Event
-from kubevip._runtime.vacancies import VacancyLog
+from kubevip._runtime.unheld_groups import UnheldGroupsLog
 from kubevip._runtime.work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from kubevip._contract.handover import Handover
-    from kubevip._runtime.board import Board
+    from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches
 
 logger = logging.getLogger("kubevip.observe")
@@ -51,13 +51,13 @@ class Observers:
 class Context:
     """The objects that all tasks share."""
 
-    board: Board
+    store: StatusStore
     observers: Observers
     rng: Random
     """Seeded in tests."""
     queue: WorkQueue = field(factory=WorkQueue)
-    vacancies: VacancyLog = field(
-        default=Factory(lambda self: VacancyLog(self.board.addresses, self.board.node), takes_self=True)
+    unheld_groups: UnheldGroupsLog = field(
+        default=Factory(lambda self: UnheldGroupsLog(self.store.addresses, self.store.node), takes_self=True)
     )
     handed_over: dict[tuple[str, str], Handover] = field(factory=dict[tuple[str, str], "Handover"])
     """The previous version's handover to each instance, by kind and name, until that instance is open."""

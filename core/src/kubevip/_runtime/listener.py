@@ -56,7 +56,7 @@ class ListenerTask:
         self.settled = Event()
         self.backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
         self._balancer, self._address, self._proxy = balancer, address, proxy
-        self._board, self._rng, self._report_health = context.board, context.rng, report
+        self._store, self._rng, self._report_health = context.store, context.rng, report
         host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
         self._on = f"{host}:{balancer.port}"
         self._scope = CancelScope()
@@ -193,7 +193,7 @@ class ListenerTask:
                 self._show(is_listening=False, health=ListenerHealth())
 
     def _serves(self) -> None:
-        level = logging.DEBUG if self._address is not None and self._board.has_many_addresses else logging.INFO
+        level = logging.DEBUG if self._address is not None and self._store.has_many_addresses else logging.INFO
         logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
         self._report(self._health)  # it may have said something while it was entered
         self.settled.set()
@@ -236,8 +236,8 @@ class ListenerTask:
 
     def _forget(self) -> None:
         if not self._is_leaving:
-            self._board.listeners.remove((self._balancer.name, self._on))
-            self._board.touch()
+            self._store.listeners.remove((self._balancer.name, self._on))
+            self._store.touch()
 
     def _show(self, *, is_listening: bool, health: ListenerHealth) -> None:
         if self._is_leaving:
@@ -245,7 +245,7 @@ class ListenerTask:
         if self._address is not None and self._tenure is None and not health.problem:
             self._forget()  # it is elsewhere, and ready to come
             return
-        self._board.listeners[self._balancer.name, self._on] = ListenerStatus(
+        self._store.listeners[self._balancer.name, self._on] = ListenerStatus(
             name=self._balancer.name, on=self._on, proxy=self._balancer.proxy, is_listening=is_listening, health=health
         )
-        self._board.touch()
+        self._store.touch()

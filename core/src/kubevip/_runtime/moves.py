@@ -14,8 +14,8 @@ from kubevip.abc import SupportsRequests
 from kubevip.errors import ControlError, KubevipError
 
 if TYPE_CHECKING:
-    from kubevip._runtime.board import Board
     from kubevip._runtime.reconciler import Reconciler
+    from kubevip._runtime.status_store import StatusStore
 
 #: How long the addresses may take to answer; within the time of one request.
 ANSWER_SECONDS = 40.0
@@ -24,27 +24,27 @@ ANSWER_SECONDS = 40.0
 UNSEEN_SECONDS = 3.0
 
 #: So long this node may still know the previous holder.
-NEWS_SECONDS = 1.0
+STALE_HOLDER_SECONDS = 1.0
 
 #: The pause before each look. The first one leaves the processor to the takeover.
 LOOK_SECONDS = 0.05
 
 
-async def confirm_move(group: str, to: str, board: Board, reconciler: Reconciler) -> str:
+async def confirm_move(group: str, to: str, store: StatusStore, reconciler: Reconciler) -> str:
     """Wait until all addresses of `group` answer on the node `to`; return a line for the user.
 
     :raises ControlError: when the group leaves that node again, or an address does not answer in time.
     """
-    names = {vip.name for vip in board.vips.now.values() if vip.group == group}
+    names = {vip.name for vip in store.vips.now.values() if vip.group == group}
     began, answering = current_time(), set[str]()
     while True:
         await sleep(LOOK_SECONDS)
-        seen = _look_here(names, group, board) if to == board.node else await _ask_announcers(group, reconciler)
+        seen = _look_here(names, group, store) if to == store.node else await _ask_announcers(group, reconciler)
         answering |= {name for name, answers in seen.items() if answers}
         if names <= answering:
             return f"{group} is held by {to}"
         seconds, silent = current_time() - began, ", ".join(sorted(seen.keys() - answering)[:3])
-        if seconds > NEWS_SECONDS and (leader := _leader_of(group, board)) not in (to, None):
+        if seconds > STALE_HOLDER_SECONDS and (leader := _leader_of(group, store)) not in (to, None):
             raise ControlError(f"group {group!r}: {to} could not hold it, and {leader} has it now; see the log of {to}")
         if not silent and seconds > UNSEEN_SECONDS:
             return f"{to} leads {group}; this node cannot see whether its addresses answer: run kubevip status on {to}"
@@ -55,8 +55,8 @@ async def confirm_move(group: str, to: str, board: Board, reconciler: Reconciler
             )
 
 
-def _look_here(names: set[str], group: str, board: Board) -> dict[str, bool]:
-    vips = [vip for name in names if (vip := board.vips.get(name)) is not None]
+def _look_here(names: set[str], group: str, store: StatusStore) -> dict[str, bool]:
+    vips = [vip for name in names if (vip := store.vips.get(name)) is not None]
     if failed := next((vip for vip in vips if vip.health.level is Level.FAILED), None):
         raise ControlError(f"group {group!r}: this node cannot hold {failed.name}: {failed.health.reason}")
     return {vip.name: vip.is_held for vip in vips}
@@ -74,7 +74,7 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
     return seen
 
 
-def _leader_of(group: str, board: Board) -> str | None:
-    if (status := board.groups.get(group)) is None:
+def _leader_of(group: str, store: StatusStore) -> str | None:
+    if (status := store.groups.get(group)) is None:
         return None
-    return board.node if status().is_leading else status().leader
+    return store.node if status().is_leading else status().leader

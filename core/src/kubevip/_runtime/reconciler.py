@@ -22,7 +22,7 @@ from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, TASK
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
-from kubevip._runtime.leadership.group import GroupTask, Standings
+from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import ListenerTask
 from kubevip._runtime.plan import (
@@ -62,7 +62,7 @@ REPLACE_SECONDS = 3.0
 
 #: How long others may take to take over, when everything stops, before it is withdrawn all the same. Many groups go in
 #: parts, and have longer.
-RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP = 1.5, 0.001
+TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP = 1.5, 0.001
 
 #: How long connections of unbound listeners may drain when everything stops: within the time that the keeper gives a
 #: stop, or they would be cut all the same and the stop count as failed.
@@ -130,7 +130,7 @@ class Reconciler:
         self._leaving: list[Running] = []  # listeners that nobody wants any more, and whose connections drain
         self._slots: defaultdict[Key, Slot[Any]] = defaultdict(lambda: Slot(context.queue))  # Any: each kind's own
         self._takeovers = Takeovers(context.queue, context.adopting)
-        self._standings = Standings(self._takeovers)
+        self._states = GroupStates(self._takeovers)
         self._bound: dict[str, Latest[tuple[BoundListener, ...]]] = {}
         self.is_drained = False
 
@@ -151,7 +151,7 @@ class Reconciler:
                         tg.cancel_scope.cancel()
 
         async with self._takeovers.running(), create_task_group() as tg:
-            tg.start_soon(self._context.vacancies.run)
+            tg.start_soon(self._context.unheld_groups.run)
             tg.start_soon(self._follow_drained_backends)
             try:
                 units: TaskGroup | None = None
@@ -229,14 +229,14 @@ class Reconciler:
 
     def report_failure(self, part: str, reason: str) -> None:
         """Make this node unfit for every group because `part` fails; an empty reason ends that."""
-        self._standings.report_for_all(part, Health(level=Level.FAILED, reason=reason) if reason else Health())
+        self._states.report_for_all(part, Health(level=Level.FAILED, reason=reason) if reason else Health())
 
     def _report_unbound(self, name: str, health: Health) -> None:
         """An unbound listener serves every address, so a broken one makes the node unfit for all."""
         self.report_failure(f"listener {name}", health.reason if health.level is Level.FAILED else "")
 
     def _apply_group_drain(self, unit: GroupUnit) -> None:
-        fitness = self._standings[unit.group.name].fitness
+        fitness = self._states[unit.group.name].fitness
         if unit.group.is_drained:
             fitness.report("source", Health(level=Level.FAILED))  # without a reason: it is wanted, and no problem
         elif unit.group.is_second_choice:
@@ -256,7 +256,7 @@ class Reconciler:
 
     async def relieve(self) -> None:
         """Let other nodes take over this node's groups before the withdrawal, where the elections can; bounded."""
-        with move_on_after(max(RELIEF_SECONDS, RELIEF_SECONDS_PER_GROUP * len(self._standings))):
+        with move_on_after(max(TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP * len(self._states))):
             async with create_task_group() as tg:
                 for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
                     election = self._slots[key].content.value
@@ -268,7 +268,7 @@ class Reconciler:
     @property
     def leads(self) -> bool:
         """Whether this node leads any group."""
-        return any(standing.campaign.tenure.value is not None for standing in self._standings.values())
+        return any(group_state.campaign.tenure.value is not None for group_state in self._states.values())
 
     def _start(self, tg: TaskGroup, key: Key, unit: Unit) -> Running:
         running = Running(unit, self._task(unit))
@@ -298,7 +298,7 @@ class Reconciler:
         if gone and isinstance(running.task, NodeCheckTask):
             running.task.forget()
         if gone and isinstance(running.task, GroupTask):
-            del self._standings[key[1]]
+            del self._states[key[1]]
 
     def _update(self, key: Key, unit: Unit) -> None:
         running = self._running[key]
@@ -324,7 +324,7 @@ class Reconciler:
         new = self._start(tg, key, unit)
         assert isinstance(new.task, VirtualIPTask)
         try:
-            if self._standings[unit.vip.group].campaign.tenure.value is not None:
+            if self._states[unit.vip.group].campaign.tenure.value is not None:
                 with move_on_after(REPLACE_SECONDS):
                     await new.task.settled.wait()
         finally:
@@ -360,31 +360,31 @@ class Reconciler:
                 self._apply_group_drain(unit)
                 election = self._slots[service_key(Kind.ELECTION, group.election)]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in sorted(unit.announcers)]
-                standing = self._standings[group.name]
+                group_state = self._states[group.name]
                 return GroupTask(
-                    group, standing, election, announcers, self._context, partial(self._units.vips_of, group.name)
+                    group, group_state, election, announcers, self._context, partial(self._units.vips_of, group.name)
                 )
             case CheckUnit(group=group, check=check, number=number):
                 slot = self._slots[service_key(Kind.CHECK, check.check)]
-                return NodeCheckTask(group, check, slot, self._standings[group].fitness, self._context, number)
+                return NodeCheckTask(group, check, slot, self._states[group].fitness, self._context, number)
             case VipUnit(vip=vip):
-                standing = self._standings[vip.group]
+                group_state = self._states[vip.group]
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in vip.announcers]
                 bound = self._bound.setdefault(vip.name, Latest(()))
                 bound.set(self._listeners_of(unit))
                 return VirtualIPTask(
                     vip,
-                    standing.campaign,
+                    group_state.campaign,
                     announcers,
                     bound,
-                    standing.fitness,
+                    group_state.fitness,
                     self._context,
                 )
             case ListenerUnit(balancer=balancer):
                 report = partial(self._report_unbound, balancer.name)
                 return ListenerTask(self._weigh(balancer), None, self._proxy(balancer), self._context, report=report)
             case AgentUnit(agent=agent):
-                campaign = self._standings[agent.group].campaign if agent.group is not None else None
+                campaign = self._states[agent.group].campaign if agent.group is not None else None
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)
 
     def _listeners_of(self, unit: VipUnit) -> tuple[BoundListener, ...]:

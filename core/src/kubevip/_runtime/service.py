@@ -55,7 +55,7 @@ class ServiceTask:
         self.settled = Event()
         self.refused: BaseException | None = None
         self._instance, self._slot, self._host = instance, slot, host
-        self._board, self._rng, self._inside = context.board, context.rng, inside
+        self._store, self._rng, self._inside = context.store, context.rng, inside
         self._handed_over, self._adopting = context.handed_over, context.adopting
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
 
@@ -85,8 +85,8 @@ class ServiceTask:
             await supervise(self._what, self._open, failed=self._failed, rng=self._rng)
         finally:
             self.settled.set()  # wake all waiters: this service will not open any more
-            self._board.services.pop((self._instance.kind.value, self._instance.name), None)
-            self._board.touch()
+            self._store.services.pop((self._instance.kind.value, self._instance.name), None)
+            self._store.touch()
 
     async def _open(self) -> None:
         """Open the service and stay; its own tasks run until its users have let go, also when this is cancelled."""
@@ -133,10 +133,10 @@ class ServiceTask:
 
     def _show(self, state: str, problem: str = "") -> None:
         name, kind = self._instance.name, self._instance.kind.value
-        self._board.services[kind, name] = ServiceStatus(
+        self._store.services[kind, name] = ServiceStatus(
             kind=kind, name=name, provider=self._instance.provider.name, state=state, problem=problem
         )
-        self._board.touch()
+        self._store.touch()
 
     def status(self) -> dict[str, object]:
         """Return the open service's own status; empty while the service is not open."""
@@ -155,7 +155,7 @@ class AgentTask:
 
     def __init__(self, agent: AgentItem, slot: Slot[Agent], campaign: Campaign | None, context: Context) -> None:
         self._agent, self._slot, self._campaign = agent, slot, campaign
-        self._board, self._rng = context.board, context.rng
+        self._store, self._rng = context.store, context.rng
 
     async def run(self) -> None:
         """Run the agent whenever this node has its turn, until cancelled."""
@@ -163,8 +163,8 @@ class AgentTask:
         try:
             await supervise(f"agent {self._agent.name}", body, failed=self._failed, rng=self._rng)
         finally:
-            self._board.services.pop(("agent", self._agent.name), None)
-            self._board.touch()
+            self._store.services.pop(("agent", self._agent.name), None)
+            self._store.touch()
 
     async def _always(self) -> None:
         await self._slot.while_filled(self._work)
@@ -185,7 +185,7 @@ class AgentTask:
 
     def _report(self, health: Health) -> None:
         state = {Level.GOOD: "running", Level.DEGRADED: "degraded", Level.FAILED: "failed"}[health.level]
-        self._board.services["agent", self._agent.name] = ServiceStatus(
+        self._store.services["agent", self._agent.name] = ServiceStatus(
             kind="agent", name=self._agent.name, provider=self._agent.name, state=state, problem=health.reason
         )
-        self._board.touch()
+        self._store.touch()

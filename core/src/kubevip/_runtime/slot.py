@@ -40,7 +40,7 @@ class Slot(Generic[T]):
 
     def put(self, content: T | None) -> None:
         """Replace the content: cancel the users of the old one, and wake the users that wait."""
-        wakeups = [scope.cancel for scope in self._using]
+        wakeups: list[Callable[[], object]] = [scope.cancel for scope in self._using]
         if content is not None:
             wakeups += [turn.set for turn in self._waiting]
             self._waiting.clear()

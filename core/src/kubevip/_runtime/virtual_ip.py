@@ -63,10 +63,10 @@ class VirtualIPTask:
         self._bound = BoundListeners(vip, listeners, context, self._report_listener)
         self._vip, self._campaign, self._announcers = vip, campaign, tuple(announcers)
         self._fitness, self._context = fitness, context
-        self._board, self._observers = context.board, context.observers
+        self._store, self._observers = context.store, context.observers
         self._part = f"vip {vip.name}"
         self._is_held = self._is_in_tenure = self._is_retired = False
-        self._outlooks: list[Latest[Health]] = []
+        self._standby_healths: list[Latest[Health]] = []
         self._known_since = current_time()
         self._last_raised_in: Tenure | None = None
         self._is_ready = False  # every announcer is open and got ready for it
@@ -110,8 +110,8 @@ class VirtualIPTask:
 
     def forget(self) -> None:
         """Remove the address from the status: it is no longer configured."""
-        self._board.vips.remove(self._vip.name)
-        self._board.touch()
+        self._store.vips.remove(self._vip.name)
+        self._store.touch()
 
     async def _with_announcers(self, closed: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
         """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
@@ -119,8 +119,8 @@ class VirtualIPTask:
         async def with_next(announcer: Announcer) -> None:
             self._is_ready, with_this = False, (*opened, announcer)
             ready = announcer.prepare(self._vip) if supports(announcer, SupportsPreparation) else nullcontext()
-            async with ready as outlook:
-                with self._following(outlook):
+            async with ready as standby_health:
+                with self._following(standby_health):
                     await self._with_announcers(closed[1:], with_this)
 
         if closed:
@@ -139,24 +139,24 @@ class VirtualIPTask:
         return self._campaign.tenure.value is tenure and tenure.remaining_seconds > 0
 
     @contextmanager
-    def _following(self, outlook: Latest[Health] | None) -> Generator[None]:
+    def _following(self, standby_health: Latest[Health] | None) -> Generator[None]:
         """Count an announcer's reports on the prepared address, while the body runs."""
-        if not isinstance(outlook, Latest):
+        if not isinstance(standby_health, Latest):
             yield
             return
-        self._outlooks.append(outlook)
-        stop_following = outlook.follow(lambda _: self._report_standby())
+        self._standby_healths.append(standby_health)
+        stop_following = standby_health.follow(lambda _: self._report_standby())
         try:
             yield
         finally:
             stop_following()
-            self._outlooks.remove(outlook)
+            self._standby_healths.remove(standby_health)
 
     def _report_standby(self) -> None:
         """Report how well this node could take the address over; in a tenure its announcers report instead."""
         if self._is_in_tenure or self._is_retired or not self._is_ready:
             return
-        health = min((it.value for it in self._outlooks), key=lambda it: it.level, default=Health())
+        health = min((it.value for it in self._standby_healths), key=lambda it: it.level, default=Health())
         if health.level is Level.FAILED:
             self._fitness.refuse(self._part, health.reason, is_foreseen=True)
             self._show_health(health)
@@ -218,8 +218,8 @@ class VirtualIPTask:
         outage = None if self._is_late(tenure) else _outage(tenure, entered)
         if not self._is_retired:
             why = tenure.cause.why if tenure.cause is not None else ""
-            shown = self._board.vips[self._vip.name]
-            self._board.vips[self._vip.name] = evolve(shown, why=why, last_outage=outage or shown.last_outage)
+            shown = self._store.vips[self._vip.name]
+            self._store.vips[self._vip.name] = evolve(shown, why=why, last_outage=outage or shown.last_outage)
             self._fitness.raised(self._part)
         self._last_raised_in = tenure
         self._campaign.flush_reports()
@@ -244,7 +244,7 @@ class VirtualIPTask:
     @property
     def _log_level(self) -> int:
         """Of many addresses that move together the log has one line for all."""
-        return logging.DEBUG if self._board.has_many_addresses else logging.INFO
+        return logging.DEBUG if self._store.has_many_addresses else logging.INFO
 
     def _is_late(self, tenure: Tenure) -> bool:
         """Return whether the address is younger than the tenure, or was up in it before: then no takeover ended."""
@@ -265,9 +265,9 @@ class VirtualIPTask:
         self.settled.set()
 
     def _show_health(self, health: Health) -> None:
-        if (shown := self._board.vips.get(self._vip.name)) is not None and shown.health != health:
-            self._board.vips[self._vip.name] = evolve(shown, health=health)
-            self._board.touch()
+        if (shown := self._store.vips.get(self._vip.name)) is not None and shown.health != health:
+            self._store.vips[self._vip.name] = evolve(shown, health=health)
+            self._store.touch()
             if shown.health.level is not health.level:
                 level = health.level.name.lower()
                 self._observers.notify("health", health.reason or "is well", vip=self._vip.name, level=level)
@@ -276,8 +276,8 @@ class VirtualIPTask:
         self._is_held = is_held
         if self._is_retired:
             return
-        shown = self._board.vips.get(self._vip.name)
-        self._board.vips[self._vip.name] = VipStatus(
+        shown = self._store.vips.get(self._vip.name)
+        self._store.vips[self._vip.name] = VipStatus(
             name=self._vip.name,
             address=self._vip.address,
             group=self._vip.group,
@@ -287,7 +287,7 @@ class VirtualIPTask:
             last_outage=shown.last_outage if shown is not None else None,
             health=shown.health if shown is not None else Health(),
         )
-        self._board.touch()
+        self._store.touch()
 
     def _report_listener(self, name: str, health: Health | None) -> None:
         """Let a listener count for the group by how it does; no longer, when it is gone."""

@@ -15,9 +15,9 @@ from kubevip._contract.toolbox.latest import Latest
 from kubevip._daemon.status import status_of
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
-from kubevip._runtime.board import Board
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
+from kubevip._runtime.status_store import StatusStore
 from kubevip.abc import Provider
 from kubevip.testing._duty import plain_failures
 from kubevip.testing._fakes import make_host
@@ -65,12 +65,12 @@ class RunningApp:
     """A node that runs."""
 
     _desired: Latest[Desired] = field(alias="desired")
-    _board: Board = field(alias="board")
+    _store: StatusStore = field(alias="board")
     _sources: Sources = field(alias="sources")
 
     def status(self) -> Snapshot:
         """Return the current status of all items."""
-        return self._board.snapshot()
+        return self._store.snapshot()
 
     def set(self, desired: Desired) -> None:
         """Replace the desired state."""
@@ -86,7 +86,7 @@ class RunningApp:
         :raises AssertionError: with the status of then, when it does not within `seconds`.
         """
         with move_on_after(seconds):
-            return await self._board.published.wait_until(test)
+            return await self._store.published.wait_until(test)
         raise AssertionError(f"not within {seconds:g} s: {self.status()}")
 
 
@@ -134,13 +134,13 @@ async def running_app(
     )
     section = Section(provider=TEST_SOURCE)
     base = Desired(instances=(Instance(kind=Kind.SOURCE, name=TEST_SOURCE, section=section),))
-    board = Board(node=node_name, instance="test")
+    store = StatusStore(node=node_name, instance="test")
     told = Observers()
     followed = Sources(
         base,
         PluginRegistry([load_plugin(built_in()), plugin]),
-        status=board.published,
-        report=board.report_configuration,
+        status=store.published,
+        report=store.report_configuration,
     )
 
     def inside(kind: Kind, name: str) -> Callable[[Any], Awaitable[None]] | None:  # Any: the service is the plugin's
@@ -150,22 +150,22 @@ async def running_app(
             return lambda observer: told.follow(name, observer)
         return None
 
-    context = Context(board=board, observers=told, rng=Random(seed))
+    context = Context(store=store, observers=told, rng=Random(seed))
 
     async def status() -> Mapping[str, object]:
         services = {(kind.value, name): task.status() for kind, name, task in reconciler.services()}
-        return status_of(board.snapshot(), services, since=followed.since, refused=followed.refused)
+        return status_of(store.snapshot(), services, since=followed.since, refused=followed.refused)
 
     host = evolve(
-        make_host(state_dir, node_name=node_name, seed=seed), config_digest=lambda: board.config_digest, status=status
+        make_host(state_dir, node_name=node_name, seed=seed), config_digest=lambda: store.config_digest, status=status
     )
     reconciler = Reconciler(host, context, inside=inside)
     with plain_failures():
         async with create_task_group() as tg:
-            tg.start_soon(board.run)
+            tg.start_soon(store.run)
             tg.start_soon(followed.run)
             tg.start_soon(reconciler.run, followed.wanted)
             await followed.has_published.wait()
             await reconciler.applied.wait_until(lambda applied: applied is followed.wanted.value)
-            yield RunningApp(desired=wanted, board=board, sources=followed)
+            yield RunningApp(desired=wanted, board=store, sources=followed)
             tg.cancel_scope.cancel()

@@ -63,9 +63,9 @@ def _count(number: int, noun: str) -> str:
     return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"
 
 
-def _named(label: str, told: Sequence[Described]) -> Iterator[str]:
-    width = max((len(it.name) for it in told), default=0) + 2
-    for it in told:
+def _named(label: str, descriptions: Sequence[Described]) -> Iterator[str]:
+    width = max((len(it.name) for it in descriptions), default=0) + 2
+    for it in descriptions:
         for position, line in enumerate(it.lines or ("",)):
             name = it.name if position == 0 else ""
             yield f"{label:<{_LABEL}}{name:<{width}}{line}".rstrip()

@@ -18,7 +18,7 @@ from attrs import frozen
 from kubevip.errors import KubevipError
 from kubevip_observing.server import OK, Answer, Request
 from kubevip_web import _access as access
-from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS, Wish, overview
+from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS, Filter, overview
 from kubevip_web._facts.report import Report, packed, report_of
 from kubevip_web._page.page import message_page, page, sign_in_page
 from kubevip_web._peers import Peers
@@ -144,19 +144,21 @@ class Site:
 
     async def _page(self, request: Request, token: str | None) -> Answer:
         query = _fields(request.query)
-        wish = Wish(words=query.get("q", "")[:100], most=MOST_ROWS if "all" in query else FEW_ROWS)
+        row_filter = Filter(words=query.get("q", "")[:100], most=MOST_ROWS if "all" in query else FEW_ROWS)
         look, others = await self._look_around(token)
         is_packed = "gzip" in request.header("accept-encoding")
         body = await to_thread.run_sync(
-            partial(self._render, look, others, wish, can_leave=token is not None, is_packed=is_packed),
+            partial(self._render, look, others, row_filter, can_leave=token is not None, is_packed=is_packed),
             abandon_on_cancel=True,
             limiter=self._thread,
         )
         return _html(200, body, *((("Content-Encoding", "gzip"),) if is_packed else ()))
 
-    def _render(self, look: Look, others: Sequence[Report], wish: Wish, *, can_leave: bool, is_packed: bool) -> bytes:
+    def _render(
+        self, look: Look, others: Sequence[Report], row_filter: Filter, *, can_leave: bool, is_packed: bool
+    ) -> bytes:
         """Make the page, in a thread, with pauses: a long turn would cost the process its real-time priority."""
-        seen = overview(look.status, look.own, others, look.past.led, look.past.takeovers, wish)
+        seen = overview(look.status, look.own, others, look.past.led, look.past.takeovers, row_filter)
         pages, pieces = self._peers.pages(look.status), list[bytes]()
         for piece in page(seen, pages, self._assets, can_leave=can_leave):
             pieces.append(piece.encode(errors="replace"))

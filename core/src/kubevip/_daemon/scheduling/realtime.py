@@ -52,7 +52,7 @@ LOOK_SECONDS = 2.0
 FAVOURED_NICENESS = -10
 
 
-class Urgency:
+class RealTime:
     """The scheduling of this process. One object a process, of its main thread."""
 
     def __init__(self) -> None:
@@ -77,9 +77,9 @@ class Urgency:
                 if is_real_time:
                     logger.info("scheduled in real time priority=%d", max(self._priorities))
                     tg.start_soon(self._keep, self._be_real_time)
-                elif _be_favoured():
+                elif _raise_priority():
                     logger.info("scheduled with niceness=%d", FAVOURED_NICENESS)
-                    tg.start_soon(self._keep, _be_favoured)
+                    tg.start_soon(self._keep, _raise_priority)
                 if self._is_postponed:
                     _be_ordinary()
                 yield is_real_time
@@ -172,7 +172,7 @@ def _is_real_time() -> bool:
     )
 
 
-def _be_favoured() -> bool:
+def _raise_priority() -> bool:
     """Raise the priority of all threads among ordinary processes; return whether that is permitted."""
     try:
         for thread in _threads():

@@ -61,7 +61,9 @@ class Fitness:
         """Changes when a part gets better: `run` has nothing to do before that."""
         self._up: set[str] = set()
         self._well_since: dict[str, float] = {}  # of addresses that are up
-        self._patience: dict[str, float] = {}  # for how long an address that is not up must have been well to count so
+        self._rise_delays: dict[
+            str, float
+        ] = {}  # for how long an address that is not up must have been well to count so
 
     def expect(self, address: str, *, moves_group: bool = True) -> None:
         """Say that the part `address` is an address of the group, and whether its failure is a reason to move."""
@@ -72,7 +74,7 @@ class Fitness:
         """Count the health of `part`."""
         is_down = health.level is Level.FAILED and part in self._addresses
         if is_down:
-            self._lose_patience(part)
+            self._lengthen_rise_delay(part)
         elif part in self._up:
             self._well_since.setdefault(part, current_time())
         level = self._addresses[part] if is_down else int(health.level)
@@ -85,7 +87,7 @@ class Fitness:
             whether another one fares better, and what else is held here stays.
         """
         if not is_foreseen:
-            self._lose_patience(address)
+            self._lengthen_rise_delay(address)
         level = self._addresses.get(address, PARTLY_FIT) if is_foreseen else int(Level.DEGRADED)
         self._update_part(address, _Part(level=level, reason=reason, is_down=True))
 
@@ -103,7 +105,7 @@ class Fitness:
     def lowered(self, address: str) -> None:
         """Note that an address is no longer up."""
         self._up.discard(address)
-        self._forgive(address)
+        self._reset_rise_delay(address)
         self._well_since.pop(address, None)
 
     def forget(self, part: str) -> None:
@@ -113,7 +115,7 @@ class Fitness:
             names.discard(part)
         self._leave_out(part)
         self._rising.pop(part, None)
-        self._patience.pop(part, None)
+        self._rise_delays.pop(part, None)
         self._well_since.pop(part, None)
         self._sum_up()
 
@@ -173,16 +175,16 @@ class Fitness:
             self.value.set(level)
 
     def _rise_seconds(self, part: str) -> float:
-        return RISE_SECONDS if part in self._up else self._patience.get(part, RISE_SECONDS)
+        return RISE_SECONDS if part in self._up else self._rise_delays.get(part, RISE_SECONDS)
 
-    def _lose_patience(self, address: str) -> None:
-        self._forgive(address)
+    def _lengthen_rise_delay(self, address: str) -> None:
+        self._reset_rise_delay(address)
         self._well_since.pop(address, None)
         if address not in self._down:
-            before = self._patience.get(address)
-            self._patience[address] = RISE_SECONDS if before is None else min(before * GROWTH, LONGEST_RISE_SECONDS)
+            before = self._rise_delays.get(address)
+            self._rise_delays[address] = RISE_SECONDS if before is None else min(before * GROWTH, LONGEST_RISE_SECONDS)
 
-    def _forgive(self, address: str) -> None:
+    def _reset_rise_delay(self, address: str) -> None:
         since = self._well_since.get(address)
         if since is not None and current_time() - since >= STEADY_SECONDS:
-            self._patience.pop(address, None)
+            self._rise_delays.pop(address, None)

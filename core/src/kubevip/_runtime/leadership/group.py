@@ -43,7 +43,7 @@ ASIDE_SECONDS = 2.0
 HOLD_SECONDS = 60.0
 
 
-class Standing:
+class GroupState:
     """A group's campaign and this node's fitness for it; both outlive every restart around the group."""
 
     def __init__(self, name: str, takeovers: Takeovers | None = None) -> None:
@@ -51,18 +51,18 @@ class Standing:
         self.fitness = Fitness()
 
 
-class Standings(dict[str, Standing]):
+class GroupStates(dict[str, GroupState]):
     """The standing in each group, by name; a missing one is made when it is looked up."""
 
     def __init__(self, takeovers: Takeovers) -> None:
         self._takeovers = takeovers
         self._unwell: dict[str, Health] = {}
 
-    def __missing__(self, group: str) -> Standing:
-        standing = self[group] = Standing(group, self._takeovers)
+    def __missing__(self, group: str) -> GroupState:
+        group_state = self[group] = GroupState(group, self._takeovers)
         for part, health in self._unwell.items():
-            standing.fitness.report(part, health)
-        return standing
+            group_state.fitness.report(part, health)
+        return group_state
 
     def report_for_all(self, part: str, health: Health) -> None:
         """Count a part of the node itself for the fitness of every group, future groups included."""
@@ -72,11 +72,11 @@ class Standings(dict[str, Standing]):
             del self._unwell[part]
         else:
             self._unwell[part] = health
-        for standing in self.values():
+        for group_state in self.values():
             if part in self._unwell:
-                standing.fitness.report(part, health)
+                group_state.fitness.report(part, health)
             else:
-                standing.fitness.forget(part)
+                group_state.fitness.forget(part)
 
 
 class GroupTask:
@@ -85,26 +85,26 @@ class GroupTask:
     def __init__(
         self,
         group: Group,
-        standing: Standing,
+        group_state: GroupState,
         election: Slot[Election],
         announcers: Iterable[Slot[Announcer]],
         context: Context,
         vips: Callable[[], Collection[VirtualIP]] = tuple,
     ) -> None:
-        self._group, self._standing, self._election, self._announcers = group, standing, election, tuple(announcers)
-        self._board, self._observers, self._rng = context.board, context.observers, context.rng
-        self._vacancies, self._queue, self._vips = context.vacancies, context.queue, vips
+        self._group, self._state, self._election, self._announcers = group, group_state, election, tuple(announcers)
+        self._store, self._observers, self._rng = context.store, context.observers, context.rng
+        self._unheld_groups, self._queue, self._vips = context.unheld_groups, context.queue, vips
         self._problem = ""
         self.is_stopping = False
         """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
-        self._told: Leadership = Following()
-        self._untold: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
-        self._board.groups[group.name] = self._status
-        standing.campaign.flush_reports = self._tell_news
+        self._reported: Leadership = Following()
+        self._unreported: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
+        self._store.groups[group.name] = self._status
+        group_state.campaign.flush_reports = self._report_changes
 
     async def run(self) -> None:
         """Stand until cancelled; afterwards the addresses are silent, and the group is released."""
-        fitness = self._standing.fitness
+        fitness = self._state.fitness
 
         def count_rises(rises: int) -> None:
             if rises:  # most groups are never unwell, and need no task for that
@@ -115,14 +115,14 @@ class GroupTask:
             async with create_task_group() as tg:
                 stop_following = fitness.rises.follow(count_rises)
                 count_rises(fitness.rises.value)
-                stop_telling = self._standing.campaign.leadership.follow(self._note_leadership)
-                stop_telling_fitness = fitness.value.follow(self._tell_fitness)
+                stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
+                stop_reporting_fitness = fitness.value.follow(self._report_fitness)
                 try:
                     for announcer in self._announcers:  # each has removed what an earlier process left
                         if announcer.content.value is None:
                             await announcer.content.wait_until(lambda service: service is not None)
                     if not self._group.has_many_holders:
-                        self._vacancies.follow(self._group.name, None, self._why_nobody_leads)
+                        self._unheld_groups.follow(self._group.name, None, self._why_nobody_leads)
                     await supervise(
                         f"group {self._group.name}",
                         lambda: self._election.while_filled(self._stand),
@@ -131,27 +131,27 @@ class GroupTask:
                     )
                 finally:
                     stop_following()
-                    stop_telling()
-                    stop_telling_fitness()
+                    stop_reporting()
+                    stop_reporting_fitness()
                     tg.cancel_scope.cancel()
         finally:
-            self._tell_news()
-            self._vacancies.forget(self._group.name)
-            self._board.groups.pop(self._group.name, None)
-            self._board.touch()
+            self._report_changes()
+            self._unheld_groups.forget(self._group.name)
+            self._store.groups.pop(self._group.name, None)
+            self._store.touch()
 
     async def _stand(self, election: Election) -> None:
         """Stand; where the election does not look after fitness itself, stand aside while unfit."""
         self._problem = ""
         campaign = partial(
-            self._standing.campaign.run,
+            self._state.campaign.run,
             election.campaign,
-            fitness=self._standing.fitness.value,
+            fitness=self._state.fitness.value,
             placement=self._group.placement,
             grace_seconds=GRACE_SECONDS,
             soonest_takeover=self._soonest_takeover,
             vips=self._vips,
-            is_drained=self._standing.fitness.is_drained,
+            is_drained=self._state.fitness.is_drained,
         )
         if supports(election, SupportsFitness):
             await campaign()
@@ -169,7 +169,7 @@ class GroupTask:
                 "standing aside group=%s seconds=%.0f reason=%r",
                 self._group.name,
                 ASIDE_SECONDS,
-                self._standing.fitness.reason,
+                self._state.fitness.reason,
             )
             await sleep(ASIDE_SECONDS)
 
@@ -180,8 +180,8 @@ class GroupTask:
 
     async def _offer_when_unfit(self, candidacy: CancelScope, hold_seconds: float) -> None:
         """End the candidacy of a leader that has been unfit for `hold_seconds` without a break."""
-        await self._standing.campaign.tenure.wait_until(lambda tenure: tenure is not None)
-        fitness = self._standing.fitness.value
+        await self._state.campaign.tenure.wait_until(lambda tenure: tenure is not None)
+        fitness = self._state.fitness.value
         while True:
             await fitness.wait_until(lambda fitness: fitness == 0)
             with move_on_after(hold_seconds) as holding:
@@ -190,34 +190,34 @@ class GroupTask:
                 candidacy.cancel()
                 return
 
-    def _tell_fitness(self, fitness: int) -> None:
-        reason = self._standing.fitness.reason
+    def _report_fitness(self, fitness: int) -> None:
+        reason = self._state.fitness.reason
         self._observers.notify("fitness", reason or "is well", group=self._group.name, fitness=fitness)
-        self._board.touch()
+        self._store.touch()
 
     def _why_not_standing(self) -> str:
         """Say why this node has ended its candidacy; "" while it stands."""
-        if self._standing.campaign.is_standing:
+        if self._state.campaign.is_standing:
             return ""
         if self._election.content.value is None:
             return f"election {self._group.election} was closed, to be opened again"
-        if self._standing.fitness.value.value == 0:
-            return f"this node is unfit: {self._standing.fitness.reason}"
+        if self._state.fitness.value.value == 0:
+            return f"this node is unfit: {self._state.fitness.reason}"
         return f"election {self._group.election} failed"
 
     def _note_leadership(self, now: Leadership) -> None:
         if not self.is_stopping:
-            self._untold.append((now, self._why_not_standing()))
-            self._queue.call_later([self._tell_news], is_cheap=True)
+            self._unreported.append((now, self._why_not_standing()))
+            self._queue.call_later([self._report_changes], is_cheap=True)
 
-    def _tell_news(self) -> None:
-        while self._untold:
-            self._log_leadership(*self._untold.pop(0))
+    def _report_changes(self) -> None:
+        while self._unreported:
+            self._log_leadership(*self._unreported.pop(0))
 
     def _log_leadership(self, now: Leadership, why_left: str) -> None:
         """Log each change of leadership once, for people."""
         match now:
-            case _ if now == self._told:
+            case _ if now == self._reported:
                 return
             case Leading(term=term, cause=cause):
                 logger.log(self._log_level, "leading group=%s term=%d", self._group.name, term)
@@ -229,37 +229,37 @@ class GroupTask:
                 logger.log(self._log_level, "following group=%s leader=%s", self._group.name, leader or "unknown")
                 self._observers.notify("following", f"follows {leader}", group=self._group.name, leader=leader)
         if not self._group.has_many_holders:  # else this node knows nothing of the other holders
-            self._follow_holder(self._told, now, why_left)
-        self._told = now
-        self._board.touch()
+            self._follow_holder(self._reported, now, why_left)
+        self._reported = now
+        self._store.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
         """Pass the holder to the log of vacancies, which reports a group without a holder, or a lost one."""
-        holder = self._board.node if isinstance(now, Leading) else now.leader
+        holder = self._store.node if isinstance(now, Leading) else now.leader
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
-        self._vacancies.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
+        self._unheld_groups.follow(self._group.name, holder, self._why_nobody_leads, is_lost=is_lost, cause=why_left)
 
     def _why_nobody_leads(self) -> str:
         election = self._election.content.value
         if election is None:
             return f"election {self._group.election} is not open"
         reason = election.why_nobody_leads(self._group.name) if supports(election, SupportsReasons) else ""
-        if not reason and self._standing.fitness.value.value == 0:
-            return f"this node is unfit: {self._standing.fitness.reason}"
+        if not reason and self._state.fitness.value.value == 0:
+            return f"this node is unfit: {self._state.fitness.reason}"
         return reason
 
     @property
     def _log_level(self) -> int:
         """Of many groups that move together the log has one line for all."""
-        return logging.DEBUG if len(self._board.groups) > FEW else logging.INFO
+        return logging.DEBUG if len(self._store.groups) > FEW else logging.INFO
 
     def _failed(self, error: BaseException) -> None:
         self._problem = describe_error(error)
-        self._board.touch()
+        self._store.touch()
 
     def _status(self) -> GroupStatus:
-        tenure, now = self._standing.campaign.tenure.value, self._standing.campaign.leadership.value
+        tenure, now = self._state.campaign.tenure.value, self._state.campaign.leadership.value
         return GroupStatus(
             name=self._group.name,
             election=self._group.election,
@@ -267,7 +267,7 @@ class GroupTask:
             leader=now.leader if isinstance(now, Following) else None,
             term=tenure.term if tenure is not None else 0,
             lease_seconds_left=tenure.remaining_seconds if tenure is not None else None,
-            fitness=self._standing.fitness.value.value,
-            problem=self._problem or self._standing.fitness.reason,
+            fitness=self._state.fitness.value.value,
+            problem=self._problem or self._state.fitness.reason,
             has_many_holders=self._group.has_many_holders,
         )

@@ -163,7 +163,7 @@ class _Stand:
 
 
 @asynccontextmanager
-async def _standing(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Stand]:
+async def _state(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Stand]:
     stand = _Stand("this node", group, terms, limits)
     async with create_task_group() as tg:
         tg.start_soon(stand.run, election)
@@ -202,12 +202,12 @@ async def check_election(
         for _ in range(2):
             async with make() as election:
                 for _ in range(2):
-                    async with _standing(election, groups[0], terms[groups[0]], limits) as stand:
+                    async with _state(election, groups[0], terms[groups[0]], limits) as stand:
                         await stand.keeps_leading()
         async with make() as election:
-            async with _standing(election, groups[0], terms[groups[0]], limits) as first:
+            async with _state(election, groups[0], terms[groups[0]], limits) as first:
                 held = await first.leads()
-                async with _standing(election, groups[1], terms[groups[1]], limits) as second:
+                async with _state(election, groups[1], terms[groups[1]], limits) as second:
                     await second.keeps_leading()
                 now = await first.leads()
                 seen = f"{held} of {groups[0]!r} became {now} when {groups[1]!r} came and went"

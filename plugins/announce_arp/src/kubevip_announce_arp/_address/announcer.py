@@ -12,23 +12,23 @@ from attrs import define
 
 from kubevip import Backoff, Handover, Health, Level
 from kubevip.errors import AddressInUse, AnnounceError
-from kubevip_announce_arp._address.occupants import Occupants
+from kubevip_announce_arp._address.local_conflicts import LocalConflicts
 from kubevip_announce_arp._address.parked import ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
-from kubevip_announce_arp._upkeep.belongings import Belongings
 from kubevip_announce_arp._upkeep.held import Held
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT, Place
-from kubevip_announce_arp._upkeep.upkeep import Upkeep
+from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
 
     from kubevip import Host, IPAddress, Latest, Tenure, VirtualIP
-    from kubevip_announce_arp._address.inquiry import Inquiry
-    from kubevip_announce_arp._address.occupants import OtherInstances
+    from kubevip_announce_arp._address.conflict_probe import ConflictProbe
+    from kubevip_announce_arp._address.local_conflicts import OtherInstances
     from kubevip_announce_arp._netlink.devices import Device, Devices
     from kubevip_announce_arp._netlink.route import AddressEvent
     from kubevip_announce_arp._upkeep.kernel import Kernel
@@ -64,8 +64,8 @@ class AddressAnnouncer:
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
     :param renew_seconds: how often to renew the lifetime of addresses.
-    :param inquiry: asks the network whether somebody has an address that is new; None: nobody is asked.
-    :param look: as in `Occupants`.
+    :param conflict_probe: asks the network whether somebody has an address that is new; None: nobody is asked.
+    :param look: as in `LocalConflicts`.
     :param silenced: addresses that a process before this one fenced, and that are still parked on this machine.
     """
 
@@ -78,77 +78,77 @@ class AddressAnnouncer:
         table: str,
         unfenced: str,
         renew_seconds: float,
-        inquiry: Inquiry | None,
+        conflict_probe: ConflictProbe | None,
         look: Callable[[Collection[IPAddress]], OtherInstances],
         silenced: Collection[IPAddress] = (),
     ) -> None:
-        self._devices, self._kernel, self._belongings = devices, kernel, Belongings(host, table)
-        self._upkeep = Upkeep(
+        self._devices, self._kernel, self._owned_addresses = devices, kernel, OwnedAddresses(host, table)
+        self._reconciler = AddressReconciler(
             devices=devices,
             kernel=kernel,
-            belongings=self._belongings,
+            owned_addresses=self._owned_addresses,
             table=table,
             unfenced=unfenced,
             renew_seconds=renew_seconds,
         )
-        self._occupants = Occupants(devices, self._belongings, look)
-        self._parked = ParkedAddresses(devices, self._upkeep.guards, self._belongings.owns)
+        self._local_conflicts = LocalConflicts(devices, self._owned_addresses, look)
+        self._parked = ParkedAddresses(devices, self._reconciler.guards, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
-        self._inquiry, self._raising, self._rng = inquiry, Lock(fast_acquire=True), host.rng
+        self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
         self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
 
     def status(self) -> Mapping[str, object]:
         """Return the state of the fence, and the addresses for which this node hears no holder."""
-        unheard = self._inquiry.unheard() if self._inquiry is not None else ()
-        return {"fence": str(self._upkeep.fence), "unfenced": self._upkeep.fence.problem, "unheard": unheard}
+        unheard = self._conflict_probe.unheard() if self._conflict_probe is not None else ()
+        return {"fence": str(self._reconciler.fence), "unfenced": self._reconciler.fence.problem, "unheard": unheard}
 
     @property
     def soonest_takeover_seconds(self) -> float:
         """How long after the last renewal no other node may take over; see `kubevip.abc.SupportsTakeover`."""
-        return UNFENCED_TAKEOVER_SECONDS if self._upkeep.fence.unfenced else 0.0
+        return UNFENCED_TAKEOVER_SECONDS if self._reconciler.fence.unfenced else 0.0
 
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
-        stop_listening = [self._devices.listen(it.see) for it in (self._occupants, self._parked, self._standby)]
+        stop_listening = [self._devices.listen(it.see) for it in (self._local_conflicts, self._parked, self._standby)]
         try:
             async with create_task_group() as tg:
-                tg.start_soon(self._occupants.run)
-                tg.start_soon(self._belongings.run)
+                tg.start_soon(self._local_conflicts.run)
+                tg.start_soon(self._owned_addresses.run)
                 tg.start_soon(self._standby.run)
-                await self._upkeep.run()
+                await self._reconciler.run()
         finally:
             for stop in stop_listening:
                 stop()
 
     async def request(self, verb: str, args: Mapping[str, object]) -> object:
         """Return the addresses of a group that another member answers for; see `kubevip.abc.SupportsRequests`."""
-        if verb != "look" or self._inquiry is None:
+        if verb != "look" or self._conflict_probe is None:
             raise AnnounceError(f"unknown request {verb!r}")
-        return await self._inquiry.look_for_holder(self._standby.working(str(args.get("group"))))
+        return await self._conflict_probe.look_for_holder(self._standby.working(str(args.get("group"))))
 
     def owns(self, entry: AddressEvent) -> bool:
         """Return whether this instance put an address where the kernel says that it is or was."""
-        return self._belongings.owns(entry)
+        return self._owned_addresses.owns(entry)
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
         """Keep addresses and fence for `seconds` without this process; see `kubevip.abc.SupportsHandover`."""
-        async with self._upkeep.standing_still(seconds) as state:
+        async with self._reconciler.paused_for_upgrade(seconds) as state:
             yield lambda: Handover(state=state)
 
     def adopt(self, places: Collection[Place]) -> None:
         """Go on with the addresses that the process before this one put up, and left as they are."""
-        self._upkeep.adopt(places)
+        self._reconciler.adopt(places)
         for place in places:
-            if self._inquiry is not None:
-                self._inquiry.record_announcement(place.address)
+            if self._conflict_probe is not None:
+                self._conflict_probe.record_announcement(place.address)
 
     async def take_off_unused(self, places: Collection[Place]) -> None:
         """Take off the adopted addresses that are not held here after a while."""
         await sleep(_ADOPTION_SECONDS)
-        self._upkeep.take_off(places)
+        self._reconciler.take_off(places)
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
@@ -162,27 +162,29 @@ class AddressAnnouncer:
         device = await self._devices.find(vip)
         vip = placed(vip, device)
         place = Place(address=vip.address, group=vip.group, index=device.index, device=device.name)
-        async with self._occupants.give_way(vip):
+        async with self._local_conflicts.give_way(vip):
             try:
-                await self._belongings.record(place)
+                await self._owned_addresses.record(place)
             except OSError as error:
                 raise AnnounceError(f"virtual IP {vip.name}: {error.filename}: {error.strerror}") from error
-            following = self._inquiry.following(vip, device) if self._inquiry is not None else nullcontext()
-            guarding = self._upkeep.guards.guarding(place.guarded)
+            following = (
+                self._conflict_probe.following(vip, device) if self._conflict_probe is not None else nullcontext()
+            )
+            guarding = self._reconciler.guards.guarding(place.guarded)
             with following, self._parked.watching(vip.address), guarding as told:
-                if self._occupants.has_neighbours:  # one of which may have begun to fence it at the same time
+                if self._local_conflicts.has_neighbours:  # one of which may have begun to fence it at the same time
                     await told.wait()
-                    await self._occupants.refuse_of_instances(vip)
+                    await self._local_conflicts.refuse_of_instances(vip)
                 self._kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = _Prepared(place)
                 try:
-                    with self._standby.watching(vip, device) as outlook:
-                        yield outlook
+                    with self._standby.watching(vip, device) as standby_health:
+                        yield standby_health
                 finally:
                     self._prepared.pop(vip.address, None)
-                    held = self._upkeep.held.get(vip.address)
-                    if held is not None and held in self._upkeep.unclaimed:
-                        self._upkeep.lower_unclaimed(held)
+                    held = self._reconciler.held.get(vip.address)
+                    if held is not None and held in self._reconciler.unclaimed:
+                        self._reconciler.lower_unclaimed(held)
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
@@ -192,22 +194,22 @@ class AddressAnnouncer:
 
         :raises AnnounceError: when there is no device for it, it is there already, or somebody else has it.
         """
-        held = self._upkeep.held.get(vip.address)
-        if held is not None and held in self._upkeep.unclaimed and held.tenure is tenure:
-            del self._upkeep.unclaimed[held]
+        held = self._reconciler.held.get(vip.address)
+        if held is not None and held in self._reconciler.unclaimed and held.tenure is tenure:
+            del self._reconciler.unclaimed[held]
         else:
             device = await self._devices.find(vip)
             vip = placed(vip, device)
-            self._occupants.refuse_on_devices(vip)
+            self._local_conflicts.refuse_on_devices(vip)
             await self._ask_network(vip, tenure, device, report)
             if tenure in self._silenced:
                 raise AnnounceError(f"virtual IP {vip.name}: {OVER}")
-            held = self._upkeep.hold(vip, tenure, device)
+            held = self._reconciler.hold(vip, tenure, device)
         held.report = report
         try:
             if held.problem:
                 await self._raise(held)
-                if held.problem and self._upkeep.carriers[held.place.index].told != held.problem:
+                if held.problem and self._reconciler.carriers[held.place.index].told != held.problem:
                     raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
                 _logger.log(
                     self._log_level,
@@ -219,10 +221,10 @@ class AddressAnnouncer:
                 )
             held.is_entered = True
             if held.problem:
-                self._upkeep.missing.add(held)
-            if self._inquiry is not None:
-                self._inquiry.record_announcement(vip.address)
-            self._upkeep.report(held)
+                self._reconciler.missing.add(held)
+            if self._conflict_probe is not None:
+                self._conflict_probe.record_announcement(vip.address)
+            self._reconciler.report(held)
             yield
         finally:
             await self._withdraw(held)
@@ -237,14 +239,14 @@ class AddressAnnouncer:
             prepared = self._prepared.get(vip.address)
             if prepared is None or (device := self._devices.device(prepared.place.index)) is None or device.trouble:
                 continue
-            if self._inquiry is None or not self._inquiry.has_to_ask(vip, tenure, device):
+            if self._conflict_probe is None or not self._conflict_probe.has_to_ask(vip, tenure, device):
                 free.append((vip, tenure, device, prepared))
             elif prepared.deferred_in is not tenure:
                 prepared.deferred_in = tenure
             elif self._is_free(vip):
                 to_ask.append((vip, tenure, device, prepared))
-        if to_ask and self._inquiry is not None:
-            refused = await self._inquiry.ask((vip, tenure, device) for vip, tenure, device, _ in to_ask)
+        if to_ask and self._conflict_probe is not None:
+            refused = await self._conflict_probe.ask((vip, tenure, device) for vip, tenure, device, _ in to_ask)
             for vip, tenure, device, prepared in to_ask:
                 if vip.address in refused:
                     prepared.refusal = tenure, refused[vip.address]
@@ -255,23 +257,25 @@ class AddressAnnouncer:
             async with self._raising:
                 some, free = free[:BATCH], free[BATCH:]
                 raised.update(await self._raise_free(some))
-            if to_ask and self._inquiry is not None:  # or a lease that lapses now would have the network asked again
+            if (
+                to_ask and self._conflict_probe is not None
+            ):  # or a lease that lapses now would have the network asked again
                 for address in [vip.address for vip, *_ in some if vip.name in raised]:
-                    self._inquiry.record_announcement(address)
+                    self._conflict_probe.record_announcement(address)
         return raised
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
         """Put up the addresses that are still wanted, and that no other program on this machine has."""
         raising = [
-            self._upkeep.hold(vip, tenure, device, prepared.place)
+            self._reconciler.hold(vip, tenure, device, prepared.place)
             for vip, tenure, device, prepared in free
             if tenure not in self._silenced and self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
-        self._upkeep.unclaimed.update(dict.fromkeys(raising))
-        await self._upkeep.put_up(raising)
+        self._reconciler.unclaimed.update(dict.fromkeys(raising))
+        await self._reconciler.put_up(raising)
         for held in raising:
             if held.problem:
-                self._upkeep.lower_unclaimed(held)
+                self._reconciler.lower_unclaimed(held)
         return [held.vip.name for held in raising if not held.problem]
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
@@ -282,20 +286,20 @@ class AddressAnnouncer:
         """
         tenures = set(tenures)
         self._silenced.update(tenures)
-        leaving, lowered = [held for held in self._upkeep.held.values() if held.tenure in tenures], Event()
+        leaving, lowered = [held for held in self._reconciler.held.values() if held.tenure in tenures], Event()
         for held in leaving:
-            self._upkeep.let_go(held)
-            if held in self._upkeep.unclaimed:
-                self._upkeep.lower_unclaimed(held)
+            self._reconciler.let_go(held)
+            if held in self._reconciler.unclaimed:
+                self._reconciler.lower_unclaimed(held)
         for tenure in tenures:
-            self._upkeep.leaders.lower(tenure)
-        await self._upkeep.have_done()
-        if not self._upkeep.fence.problem:
+            self._reconciler.held_groups.lower(tenure)
+        await self._reconciler.flush()
+        if not self._reconciler.fence.problem:
             return True
         for held in leaving:
             held.is_lowering, held.lowered = True, lowered
-        self._upkeep.lowering.update(dict.fromkeys(leaving))
-        await self._upkeep.have_done()
+        self._reconciler.lowering.update(dict.fromkeys(leaving))
+        await self._reconciler.flush()
         return not any(held.problem for held in leaving)
 
     async def _ask_network(
@@ -326,9 +330,9 @@ class AddressAnnouncer:
             (asked_in, refusal), prepared.refusal = prepared.refusal, None
             if asked_in is tenure:
                 return refusal
-        if self._inquiry is None:
+        if self._conflict_probe is None:
             return None
-        return (await self._inquiry.ask([(vip, tenure, device)])).get(vip.address)
+        return (await self._conflict_probe.ask([(vip, tenure, device)])).get(vip.address)
 
     @property
     def _log_level(self) -> int:
@@ -336,10 +340,10 @@ class AddressAnnouncer:
 
     def _is_free(self, vip: VirtualIP) -> bool:
         """Return whether nothing on this machine has an address."""
-        if vip.address in self._upkeep.held:
+        if vip.address in self._reconciler.held:
             return False
         try:
-            self._occupants.refuse_on_devices(vip)
+            self._local_conflicts.refuse_on_devices(vip)
         except AnnounceError:
             return False
         return True
@@ -351,14 +355,14 @@ class AddressAnnouncer:
         """
         give_up_at = current_time() + _RAISE_SECONDS
         while True:
-            await self._upkeep.put_up([held])
+            await self._reconciler.put_up([held])
             if held.problem not in (OVER, SHUT) or current_time() >= give_up_at or held.tenure.remaining_seconds <= 0:
                 return
             await sleep(_FIRST_PAUSE_SECONDS)
 
     async def _withdraw(self, held: Held) -> None:
         """Close the fence if nothing else needs it, take the address off, and return when the kernel says so."""
-        self._upkeep.let_go(held)
+        self._reconciler.let_go(held)
         with CancelScope(shield=True):  # bounded: by _LOWER_SECONDS, without a fence by the address's lifetime
             await self._lower(held)
         if held.problem:  # fenced, and with a lifetime that nobody renews
@@ -381,20 +385,20 @@ class AddressAnnouncer:
         while True:
             if not held.is_lowering or held.lowered is None:
                 held.lowered = Event()
-                self._upkeep.ask(self._upkeep.lowering, held)
+                self._reconciler.ask(self._reconciler.lowering, held)
             held.is_lowering = False
             if not held.lowered.is_set():
                 await held.lowered.wait()
-            is_fenced = is_fenced and not self._upkeep.fence.problem  # as it was when it was to close
-            dies_at = self._upkeep.lives_until(held)
+            is_fenced = is_fenced and not self._reconciler.fence.problem  # as it was when it was to close
+            dies_at = self._reconciler.lives_until(held)
             if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
                 held.problem = ""  # by itself
-                self._belongings.remove([held.place.address], self._upkeep.held)
+                self._owned_addresses.remove([held.place.address], self._reconciler.held)
             if held.problem and held.problem != told:
                 told = held.problem
                 _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, told)
             left = (give_up_at if is_fenced else max(give_up_at, dies_at + _EXPIRY_SECONDS)) - current_time()
-            if not held.problem or left <= 0 or (self._upkeep.is_over and is_fenced):
+            if not held.problem or left <= 0 or (self._reconciler.is_over and is_fenced):
                 return
             await sleep(min(pause, left))
             pause = min(2 * pause, CHECK_SECONDS)

@@ -14,11 +14,11 @@ from anyio import CancelScope, create_task_group, to_thread
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
-from kubevip_announce_arp._address.inquiry import Inquiry
+from kubevip_announce_arp._address.conflict_probe import ConflictProbe
+from kubevip_announce_arp._address.instance_lock import answer, lock_instance
+from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
-from kubevip_announce_arp._address.occupants import other_instances
 from kubevip_announce_arp._address.parked import is_parked
-from kubevip_announce_arp._address.presence import answer, only_one
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
 from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
 from kubevip_announce_arp._fence.tables import FAMILIES, FenceTables, key_of, table_name
@@ -50,7 +50,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         runs already in this network namespace.
     """
     devices = Devices()
-    with only_one(host.instance) as presence, closing(devices), closing(AddressSocket()) as addresses:
+    with lock_instance(host.instance) as lock, closing(devices), closing(AddressSocket()) as addresses:
         before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
         adopted = [Place.described(it) for key in ("places", "places_by_shared_chains") for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
@@ -77,7 +77,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
             lost: LostAddresses | None = None
             try:
                 async with create_task_group() as tg:
-                    inquiry = Inquiry(config, host, tg, known) if config.probes else None
+                    conflict_probe = ConflictProbe(config, host, tg, known) if config.probes else None
                     announcer = AddressAnnouncer(
                         host=host,
                         devices=devices,
@@ -85,17 +85,17 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                         table=table,
                         unfenced=reason,
                         renew_seconds=renew,
-                        inquiry=inquiry,
+                        conflict_probe=conflict_probe,
                         look=partial(other_instances, table_name(host.instance)),
                         silenced=parked,
                     )
                     lost = LostAddresses(devices, announcer.owns, [ip_address(entry.address) for entry in left - kept])
                     tg.start_soon(lost.run)
-                    tg.start_soon(answer, presence)
+                    tg.start_soon(answer, lock)
                     tg.start_soon(devices.run)
                     tg.start_soon(announcer.run)
-                    if inquiry is not None:
-                        tg.start_soon(inquiry.run)
+                    if conflict_probe is not None:
+                        tg.start_soon(conflict_probe.run)
                     if adopted:
                         announcer.adopt(adopted)
                         tg.start_soon(announcer.take_off_unused, adopted)
@@ -230,7 +230,7 @@ def cleanup(instance: str, state_dir: Path) -> Sequence[str]:
     :return: one line for each thing removed.
     :raises AnnounceError: when something cannot be removed, or the instance runs in this network namespace.
     """
-    with only_one(instance), closing(AddressSocket()) as addresses:
+    with lock_instance(instance), closing(AddressSocket()) as addresses:
         removed = remove_leftovers(state_dir, addresses)
         return removed + _remove_tables(table_name(instance))
 

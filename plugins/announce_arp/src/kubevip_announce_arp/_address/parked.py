@@ -34,7 +34,7 @@ def is_parked(devices: Devices, entry: AddressEvent) -> bool:
 
 
 class ParkedAddresses:
-    """Reports the shared local addresses among those on standby to the fence. In the event-loop thread only.
+    """Reports to the fence which addresses on standby are parked. In the event-loop thread only.
 
     :param owns: tells whether this instance put an address where it is.
     """

@@ -40,19 +40,23 @@ class StandbyWatch:
     @contextmanager
     def watching(self, vip: VirtualIP, device: Device) -> Generator[Latest[Health]]:
         """Yield a cell that says, while the body runs, whether `vip` could be raised."""
-        outlook = Latest(Health())
-        self._watched[outlook] = vip, device
+        standby_health = Latest(Health())
+        self._watched[standby_health] = vip, device
         self._indexes.add(device.index)
         if (now := self._devices.device(device.index)) is None or now.trouble:
             self._changed.set()
         try:
-            yield outlook
+            yield standby_health
         finally:
-            del self._watched[outlook]
+            del self._watched[standby_health]
 
     def working(self, group: str) -> list[tuple[VirtualIP, Device]]:
         """Return the addresses of a group whose devices work, each with its device."""
-        return [it for outlook, it in self._watched.items() if it[0].group == group and not outlook.value.reason]
+        return [
+            it
+            for standby_health, it in self._watched.items()
+            if it[0].group == group and not standby_health.value.reason
+        ]
 
     def see(self, event: AddressEvent | LinkEvent | None) -> None:
         """Look again soon if the kernel's news may matter: on a node of Kubernetes devices come and go all the time."""
@@ -67,25 +71,25 @@ class StandbyWatch:
             await self._changed.wait()
             await sleep(SETTLE_SECONDS)
             self._changed, self._has_trouble = Event(), True
-            troubles, news = 0, Counter[bool]()
+            troubles, changes = 0, Counter[bool]()
             example = ""
-            async for outlook in in_turns(tuple(self._watched), PER_TURN):
-                trouble = await self._find_trouble(outlook)
+            async for standby_health in in_turns(tuple(self._watched), PER_TURN):
+                trouble = await self._find_trouble(standby_health)
                 troubles += bool(trouble)
-                if trouble != outlook.value.reason:
-                    news[bool(trouble)] += 1
+                if trouble != standby_health.value.reason:
+                    changes[bool(trouble)] += 1
                     example = example or trouble
-                    outlook.set(Health(level=Level.FAILED, reason=trouble) if trouble else Health())
+                    standby_health.set(Health(level=Level.FAILED, reason=trouble) if trouble else Health())
             self._has_trouble = troubles > 0
-            if news[True]:
+            if changes[True]:
                 _logger.warning("this node cannot hold %d of its addresses: %s", troubles, example)
-            elif news[False]:
-                _logger.info("this node can hold %d of its addresses again", news[False])
+            elif changes[False]:
+                _logger.info("this node can hold %d of its addresses again", changes[False])
 
-    async def _find_trouble(self, outlook: Latest[Health]) -> str:
-        if outlook not in self._watched:
+    async def _find_trouble(self, standby_health: Latest[Health]) -> str:
+        if standby_health not in self._watched:
             return ""
-        vip, before = self._watched[outlook]
+        vip, before = self._watched[standby_health]
         try:
             device = await self._devices.find(vip)
         except AnnounceError as error:
@@ -93,7 +97,7 @@ class StandbyWatch:
         is_other = device.index != before.index and device.name != before.name and vip.interface == "auto"
         if is_other and not self._devices.machine().has_subnet_for(vip.address, device.name):  # the default route's
             return f"{before.name} is gone, or has lost the subnet of {vip.address}"
-        if outlook in self._watched:
-            self._watched[outlook] = vip, device
+        if standby_health in self._watched:
+            self._watched[standby_health] = vip, device
             self._indexes.add(device.index)
         return device.trouble

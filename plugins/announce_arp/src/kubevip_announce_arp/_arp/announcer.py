@@ -62,7 +62,7 @@ class _Announced:
     """Why the last frames could not be sent; "" when they could."""
     is_gone: bool = False
     """Whether the address went from its device and has not come back."""
-    tell_gone_at: float = math.inf
+    report_gone_at: float = math.inf
     """When to report that it is gone; infinite when that is done."""
     health: Health | None = None
 
@@ -70,7 +70,7 @@ class _Announced:
         """Return when the next frame or report is due."""
         send_at = math.inf if self.is_gone else self.schedule.due_at
         settled_at = self.conflict.settled_at if self.rival else math.inf
-        return min(send_at, settled_at, self.tell_gone_at)
+        return min(send_at, settled_at, self.report_gone_at)
 
 
 @asynccontextmanager
@@ -261,8 +261,8 @@ class ArpAnnouncer:
         now = current_time()
         if announced.rival and now >= announced.conflict.settled_at:
             announced.rival = b""
-        if now >= announced.tell_gone_at:
-            announced.tell_gone_at = math.inf
+        if now >= announced.report_gone_at:
+            announced.report_gone_at = math.inf
             _logger.log(
                 self._log_level,
                 "gone vip=%s: %s has left its device; it is announced again when it is back",
@@ -371,10 +371,10 @@ class ArpAnnouncer:
         """See whether an address that was on its device still is, or is again."""
         if not self._devices.has(announced.segment.device.index, announced.vip.address):
             if not announced.is_gone:
-                announced.is_gone, announced.tell_gone_at = True, current_time() + _GONE_SECONDS
+                announced.is_gone, announced.report_gone_at = True, current_time() + _GONE_SECONDS
                 self._look_at(announced)
         elif announced.is_gone or announced.trouble:
-            announced.is_gone, announced.tell_gone_at = False, math.inf
+            announced.is_gone, announced.report_gone_at = False, math.inf
             self._again(announced)
 
     def _follow(self, segment: Segment, device: Device) -> None:
@@ -399,7 +399,7 @@ class ArpAnnouncer:
         self._look_at(announced)
 
     def _report_health(self, announced: _Announced) -> None:
-        if announced.is_gone and announced.tell_gone_at == math.inf:
+        if announced.is_gone and announced.report_gone_at == math.inf:
             reason = f"{announced.vip.address} is gone from its device"
             health = Health(level=Level.DEGRADED, reason=reason)
         elif announced.trouble:

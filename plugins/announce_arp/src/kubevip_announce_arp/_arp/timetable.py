@@ -18,17 +18,17 @@ class Timetable(Generic[T]):
         self._due_at: dict[T, tuple[float, int]] = {}  # the valid entries; other entries are out of date
         self._numbers = count()
 
-    def set(self, thing: T, due_at: float) -> None:
+    def set(self, item: T, due_at: float) -> None:
         """Make `item` due at `due_at`, in the place of any earlier time; never, if that is infinite."""
         if due_at == math.inf:
-            self._due_at.pop(thing, None)
+            self._due_at.pop(item, None)
             return
-        entry = self._due_at[thing] = (due_at, next(self._numbers))
-        heapq.heappush(self._entries, (*entry, thing))
+        entry = self._due_at[item] = (due_at, next(self._numbers))
+        heapq.heappush(self._entries, (*entry, item))
 
-    def remove(self, thing: T) -> None:
+    def remove(self, item: T) -> None:
         """Forget `item`."""
-        self._due_at.pop(thing, None)
+        self._due_at.pop(item, None)
 
     @property
     def next_at(self) -> float:

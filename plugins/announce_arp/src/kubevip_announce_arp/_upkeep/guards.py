@@ -29,7 +29,7 @@ class Guards:
         self._adding: list[tuple[Guarded, Event]] = []
         self._removing: list[Guarded] = []
         self._parked: dict[bytes, bool] = {}
-        self._in_hand: list[tuple[Guarded, Event]] = []
+        self._in_progress: list[tuple[Guarded, Event]] = []
 
     @property
     def count(self) -> int:
@@ -69,7 +69,7 @@ class Guards:
         if self._adding:
             self._wake()
         removing, self._removing = self._removing, []
-        self._in_hand += adding
+        self._in_progress += adding
         return (
             tuple(guarded for guarded, _ in adding if guarded in self._wanted),
             tuple(guarded for guarded in removing if guarded not in self._wanted),
@@ -77,13 +77,13 @@ class Guards:
 
     def done(self) -> None:
         """Wake the tasks whose addresses were sent to the fence."""
-        for _, told in self._in_hand:
+        for _, told in self._in_progress:
             told.set()
-        self._in_hand.clear()
+        self._in_progress.clear()
 
     def stop(self) -> None:
         """Wake all waiting tasks: no more work is carried out."""
-        self._in_hand += self._adding
+        self._in_progress += self._adding
         self._adding = []
         self.done()
 

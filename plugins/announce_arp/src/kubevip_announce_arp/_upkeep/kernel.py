@@ -89,11 +89,11 @@ class Work:
     owned: frozenset[records.Ownership] | None = None
     """The ownerships to record before an address is put up; None: nothing new."""
     until: Mapping[str, float] = field(factory=dict[str, float])
-    """Until when each opener may pass, and each held group that this work is about."""
+    """Until when each key may pass, and each held group that this work is about."""
     renew: frozenset[str] = frozenset()
-    """Groups, or openers, to renew in the fence now."""
-    openers: Mapping[str, str] = field(factory=dict[str, str])
-    """For groups that are not renewed themselves: which opener is renewed for them."""
+    """Groups, or keys, to renew in the fence now."""
+    fence_keys: Mapping[str, str] = field(factory=dict[str, str])
+    """For groups that are not renewed themselves: which key is renewed for them."""
     put: tuple[Place, ...] = ()
     """Addresses to put up. One that this process had put there before is only renewed."""
     refresh: tuple[Place, ...] = ()
@@ -303,15 +303,15 @@ class Kernel:
     def _open(self, fence: Fence, work: Work, installs: int) -> tuple[frozenset[str], frozenset[str]]:
         if work.put:
             fence.add(place.guarded for place in work.put)
-        if work.openers:
-            fence.lead(work.openers)
+        if work.fence_keys:
+            fence.lead(work.fence_keys)
         if work.check:
             fence.check()
         renew = set(work.renew)
         renewal = fence.renew({name: work.until[name] for name in renew if name in work.until})
         if fence.installs != installs:  # new tables are closed for everybody
-            renewal = fence.renew({name: end for name, end in work.until.items() if name not in work.openers})
-        led = {group for group, opener in work.openers.items() if opener in renewal.opened}
+            renewal = fence.renew({name: end for name, end in work.until.items() if name not in work.fence_keys})
+        led = {group for group, fence_key in work.fence_keys.items() if fence_key in renewal.opened}
         return renewal.opened | led, renewal.lapsed
 
     def lives_until(self, place: Place) -> float:

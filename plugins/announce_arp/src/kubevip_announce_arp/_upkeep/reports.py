@@ -37,7 +37,7 @@ class Reports:
         self._waiting: dict[Held, None] = {}
         self._has_any, self._is_urgent = Event(), Event()
 
-    def tell(self, addresses: Collection[Held], *, may_pass: bool) -> None:
+    def queue_reports(self, addresses: Collection[Held], *, may_pass: bool) -> None:
         """Report a few addresses now, and many soon; a while later if their trouble `may_pass` by itself."""
         if len(addresses) <= PER_TURN:
             for held in addresses:

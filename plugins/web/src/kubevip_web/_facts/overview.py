@@ -8,7 +8,7 @@ from attrs import evolve, frozen
 
 from kubevip.status import number, part, problems_of, rows, text
 from kubevip_web._facts.report import Problem
-from kubevip_web._facts.rows import Address, Balancer, Member, Part, address, balancer, member, service
+from kubevip_web._facts.rows import Address, Balancer, Member, Service, address, balancer, member, service
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -27,7 +27,7 @@ FEW_SERVERS, MOST_SERVERS = 24, 1000  # backends that are shown, of one load bal
 
 
 @frozen(kw_only=True)
-class Wish:
+class Filter:
     """A visitor's filter: rows that contain all words of `words`, at most `most` of each table."""
 
     words: str = ""
@@ -63,7 +63,7 @@ class Overview:
     config: str
     config_since: float | None
     fence: str
-    wish: Wish
+    row_filter: Filter
     problems: tuple[Problem, ...]
     addresses: Table[Address]
     held: int
@@ -75,7 +75,7 @@ class Overview:
     connections_since: float
     takeovers: tuple[Takeover, ...]
     watched_since: float
-    parts: tuple[Part, ...]
+    parts: tuple[Service, ...]
     silent: tuple[str, ...]
 
 
@@ -85,7 +85,7 @@ def overview(
     others: Sequence[Report],
     led: Mapping[str, Led],
     takeovers: Sequence[Takeover],
-    wish: Wish,
+    row_filter: Filter,
 ) -> Overview:
     """Combine this node's view of the group with each node's report on itself.
 
@@ -118,11 +118,11 @@ def overview(
         config=text(config, "digest")[:8],
         config_since=number(config, "since"),
         fence=text(status, "fence"),
-        wish=wish,
+        row_filter=row_filter,
         problems=_together(reports, [Problem.of(it) for it in unheld if it.kind == "vip-unheld"]),
         addresses=_table(
             vips,
-            wish,
+            row_filter,
             lambda it: [text(it, key) for key in ("name", "address", "group", "holder")],
             lambda it: not text(it, "holder") or bool(text(part(it, "health"), "reason")),
             lambda it, _: address(it, led.get(text(it, "group")), node),
@@ -130,7 +130,11 @@ def overview(
         held=sum(bool(text(it, "holder")) for it in vips),
         members=members,
         balancers=_table(
-            listening, wish, _listener_texts, _is_listener_troubled, lambda it, count: _balancer(it, wish, count)
+            listening,
+            row_filter,
+            _listener_texts,
+            _is_listener_troubled,
+            lambda it, count: _balancer(it, row_filter, count),
         ),
         backends=len(backends),
         backends_up=sum(backends.values()),
@@ -169,7 +173,7 @@ def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeov
 
 def _table(
     found: Sequence[T],
-    wish: Wish,
+    row_filter: Filter,
     texts: Callable[[T], Sequence[str]],
     is_troubled: Callable[[T], bool],
     make: Callable[[T, int], T_co],
@@ -178,12 +182,12 @@ def _table(
 
     :param make: is called for these alone, with how many they are.
     """
-    fitting = [it for it in found if wish.fits(*texts(it))] if wish.words else found
+    fitting = [it for it in found if row_filter.fits(*texts(it))] if row_filter.words else found
     troubled = [it for it in fitting if is_troubled(it)]
-    shown = troubled[: wish.most]
-    if len(shown) < wish.most:
+    shown = troubled[: row_filter.most]
+    if len(shown) < row_filter.most:
         well = (it for it in fitting if not is_troubled(it))
-        shown += [it for it, _ in zip(well, range(wish.most - len(shown)), strict=False)]
+        shown += [it for it, _ in zip(well, range(row_filter.most - len(shown)), strict=False)]
     return Table(rows=tuple(make(it, len(shown)) for it in shown), fitting=len(fitting), all=len(found))
 
 
@@ -198,10 +202,10 @@ def _is_listener_troubled(listening: Listening) -> bool:
     return bool(text(listener, "problem")) or any(it.get("is_up") is not True for it in rows(listener, "backends"))
 
 
-def _balancer(listening: Listening, wish: Wish, count: int) -> Balancer:
+def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:
     node, listener, samples = listening
-    most = FEW_SERVERS if wish.most == FEW_ROWS else max(FEW_SERVERS, MOST_SERVERS // count)
-    return balancer(node, listener, tuple(samples), wish.fits, most)
+    most = FEW_SERVERS if row_filter.most == FEW_ROWS else max(FEW_SERVERS, MOST_SERVERS // count)
+    return balancer(node, listener, tuple(samples), row_filter.fits, most)
 
 
 def _sum(series: Sequence[Sequence[int]]) -> tuple[int, ...]:

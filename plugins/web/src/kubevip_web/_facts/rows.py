@@ -92,7 +92,7 @@ class Balancer:
 
 
 @frozen(kw_only=True)
-class Part:
+class Service:
     """A service or an agent that this node consists of."""
 
     kind: str
@@ -107,11 +107,11 @@ def address(vip: Row, led: Led | None, node: str) -> Address:
 
     :param led: this node's record of its group's leader.
     """
-    holder, is_told_by_holder = text(vip, "holder"), bool(vip.get("is_held"))
-    since, is_older = number(vip, "held_since") if is_told_by_holder else None, False
+    holder, is_from_holder = text(vip, "holder"), bool(vip.get("is_held"))
+    since, is_older = number(vip, "held_since") if is_from_holder else None, False
     if since is None and led is not None and led.holder == holder:
         since, is_older = led.since, led.is_older
-    outage = part(vip if is_told_by_holder else {}, "last_outage")
+    outage = part(vip if is_from_holder else {}, "last_outage")
     return Address(
         name=text(vip, "name"),
         address=text(vip, "address"),
@@ -120,7 +120,7 @@ def address(vip: Row, led: Led | None, node: str) -> Address:
         is_here=bool(holder) and holder == node,
         since=since,
         is_older=is_older,
-        why=text(vip, "why") if is_told_by_holder else "",
+        why=text(vip, "why") if is_from_holder else "",
         outage_ms=numbers(outage, "parts"),
         outage_total_ms=number(outage, "milliseconds"),
         trouble=text(part(vip, "health"), "reason"),
@@ -178,10 +178,10 @@ def balancer(node: str, listener: Row, samples: tuple[int, ...], fits: Callable[
     )
 
 
-def service(row: Row) -> Part:
+def service(row: Row) -> Service:
     """Read a service or an agent."""
     state = text(row, "state")
-    return Part(
+    return Service(
         kind=text(row, "kind"),
         name=text(row, "name"),
         provider=text(row, "provider"),

@@ -59,7 +59,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
         note=_missing(seen.silent),
         nothing="None listens here. A load balancer that is bound to an address listens on its holder.",
     )
-    most = MOST_TAKEOVERS if seen.wish.most == FEW_ROWS else MOST_ROWS
+    most = MOST_TAKEOVERS if seen.row_filter.most == FEW_ROWS else MOST_ROWS
     yield _section("takeovers", "Takeovers", _takeovers(seen, pages, most), seen, note=legend())
     yield _section("members", "Members", tables.members(seen.members, pages) if seen.members else None, seen)
     yield _parts(seen)
@@ -91,7 +91,7 @@ def _header(seen: Overview) -> Markup:
             type="search",
             id="filter",
             name="q",
-            value=seen.wish.words,
+            value=seen.row_filter.words,
             placeholder="Filter: address, name, node, backend",
             autocomplete="off",
             spellcheck="false",
@@ -224,11 +224,11 @@ def _section(
 
 
 def _more(seen: Overview, shown: int, fitting: int, count: int) -> Markup:
-    words = {"q": seen.wish.words} if seen.wish.words else {}
+    words = {"q": seen.row_filter.words} if seen.row_filter.words else {}
     if shown < fitting:
         said = f"{shown:,} of {fitting:,} are shown, those with problems first. "
         more = element("a", f"Show up to {MOST_ROWS:,}", href=f"/?{urlencode({**words, 'all': '1'})}")
-        return join(said, more if seen.wish.most < MOST_ROWS else "Use the filter to find others.")
+        return join(said, more if seen.row_filter.most < MOST_ROWS else "Use the filter to find others.")
     return join(f"{fitting:,} of {count:,} fit the filter. ", element("a", "Show all", href="/"))
 
 

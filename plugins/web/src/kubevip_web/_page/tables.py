@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from kubevip_web._facts.history import Takeover
-    from kubevip_web._facts.rows import Address, Balancer, Member, Part, Requests, Server
+    from kubevip_web._facts.rows import Address, Balancer, Member, Requests, Server, Service
 
 
 def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> Markup:
@@ -153,10 +153,10 @@ def _server(server: Server, now: float) -> Markup:
     return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
 
 
-def parts(rows: Iterable[Part]) -> Markup:
+def parts(rows: Iterable[Service]) -> Markup:
     """The services and agents that this node consists of."""
     return table(
-        ("Part", "Plugin", "State"),
+        ("Service", "Plugin", "State"),
         (
             _row(
                 [f"{it.kind} {it.name}", it.provider, badge(it.state or "unknown", "good" if it.is_well else "bad")],

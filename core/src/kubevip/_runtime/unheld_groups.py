@@ -1,0 +1,183 @@
+"""Logs the addresses without a holder, the reason, and the end of the vacancy.
+
+Clients notice it, so it is a warning. A holder that lost a group says so a moment later, when it is known which peers
+are heard. That no holder is known is told when it lasts: most takeovers are over in a moment. Groups that have the same
+fate at the same time share one line.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from typing import TYPE_CHECKING
+
+from anyio import Event, current_time, move_on_after, sleep
+from attrs import define, field, frozen
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+
+logger = logging.getLogger("kubevip.leadership")
+
+#: A lost group is logged after this time: dead peers have missed some heartbeats by then.
+LOST_SECONDS = 0.4
+
+#: That no holder is known is told when it has lasted for so long.
+UNKNOWN_SECONDS = 5.0
+
+#: The reason logged for a lost group when its election gives none.
+LAPSED = "its lease ran out before it was renewed"
+
+#: Thousands of groups change hands one after the other; the log gathers the changes at this interval.
+GATHER_SECONDS = 0.1
+
+#: So many names or addresses are listed; more are counted.
+MOST_LISTED = 3
+
+
+@define(kw_only=True, eq=False)
+class _UnheldGroup:
+    """A group without a known holder."""
+
+    since: float
+    explain: Callable[[], str]
+    is_lost: bool
+    """Whether this node held it, and did not mean to give it away."""
+    cause: str = ""
+    """Why this node lost it, if that was known at the time."""
+    holder: str | None = None
+    """The new holder, if it was known before anything was logged."""
+    is_logged: bool = False
+
+    @property
+    def due_at(self) -> float:
+        return self.since + (LOST_SECONDS if self.is_lost else UNKNOWN_SECONDS)
+
+
+@frozen(kw_only=True)
+class Outcome:
+    """The fate of some groups: `holder` has them now (None: unknown); `reason` may be empty.
+
+    `seconds` is set when it is over: so long no holder was known.
+    """
+
+    is_lost: bool = False
+    holder: str | None = None
+    reason: str = ""
+    seconds: int | None = None
+
+
+class UnheldGroups:
+    """The groups of this node that have no known holder."""
+
+    def __init__(self) -> None:
+        self._open: dict[str, _UnheldGroup] = {}
+        self._over: defaultdict[Outcome, list[str]] = defaultdict(list)
+
+    def follow(
+        self, group: str, holder: str | None, now: float, explain: Callable[[], str], *, is_lost: bool, cause: str = ""
+    ) -> bool:
+        """Note the holder of `group`; return whether there is a line to log, now or later.
+
+        :param explain: says why no holder is known, "" if there is nothing to say; asked when that is told.
+        :param is_lost: whether this node held it until now, and did not mean to give it away.
+        :param cause: why it lost it, if that is known now.
+        """
+        unheld = self._open.get(group)
+        if holder is None:
+            if unheld is None or is_lost:
+                self._open[group] = _UnheldGroup(since=now, explain=explain, is_lost=is_lost, cause=cause)
+            else:
+                unheld.holder = None
+            return True
+        if is_lost:  # the holder was known at once
+            unheld = self._open[group] = _UnheldGroup(since=now, explain=explain, is_lost=True, cause=cause)
+        if unheld is None:
+            return False
+        if unheld.is_lost and not unheld.is_logged:
+            unheld.holder = holder
+            return True
+        del self._open[group]
+        if unheld.is_logged:
+            self._over[Outcome(holder=holder, seconds=max(1, round(now - unheld.since)))].append(group)
+        return unheld.is_logged
+
+    def forget(self, group: str) -> None:
+        """Forget a group that is no longer configured."""
+        self._open.pop(group, None)
+
+    def due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
+        """Yield the outcomes that are due for the log, each with its groups."""
+        found: defaultdict[Outcome, list[str]] = defaultdict(list)
+        for group, unheld in tuple(self._open.items()):
+            if not unheld.is_logged and unheld.due_at <= now:
+                unheld.is_logged = True
+                reason = unheld.cause or unheld.explain() or (LAPSED if unheld.is_lost else "")
+                found[Outcome(is_lost=unheld.is_lost, holder=unheld.holder, reason=reason)].append(group)
+                if unheld.holder is not None:
+                    del self._open[group]
+        over, self._over = self._over, defaultdict(list)
+        yield from over.items()
+        yield from found.items()
+
+    def next_at(self) -> float | None:
+        """Return when the next line is due; None if no line is."""
+        return min((it.due_at for it in self._open.values() if not it.is_logged), default=None)
+
+
+def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
+    """Return the line that `node` logs for groups that had the same fate; `addresses` are those of each group."""
+    what = (
+        _listed([address for group in groups for address in addresses.get(group, ())], "addresses") or "its leadership"
+    )
+    whose = f"group {groups[0]}" if len(groups) == 1 else _listed(groups, "groups")
+    reason = f": {outcome.reason}" if outcome.reason else ""
+    if outcome.seconds is not None:
+        return f"{whose}: {outcome.holder} holds {what} now, after {outcome.seconds} s"
+    if not outcome.is_lost:
+        return f"{whose}: nobody is known to hold {what}{reason}"
+    if outcome.holder == node:
+        return f"{whose}: lost {what} for a moment{reason}"
+    return f"{whose}: gave up {what}{f', {outcome.holder} has it now' if outcome.holder else ''}{reason}"
+
+
+def _listed(names: Sequence[str], noun: str) -> str:
+    """List a few names, or count more: "12 groups (a, b, c ...)"."""
+    if len(names) <= MOST_LISTED:
+        return ", ".join(names)
+    return f"{len(names)} {noun} ({', '.join(sorted(names)[:MOST_LISTED])} ...)"
+
+
+@define(eq=False)
+class UnheldGroupsLog:
+    """Writes the log of vacancies; `addresses_of` returns the addresses of each group."""
+
+    addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]]
+    node: str = ""
+    _unheld_groups: UnheldGroups = field(factory=UnheldGroups, init=False)
+    _changed: Event = field(factory=Event, init=False)
+
+    def follow(
+        self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
+    ) -> None:
+        """Note the holder of `group`; see `UnheldGroups.follow`."""
+        if self._unheld_groups.follow(group, holder, current_time(), explain, is_lost=is_lost, cause=cause):
+            self._changed.set()
+
+    def forget(self, group: str) -> None:
+        """Forget a group that is no longer configured."""
+        self._unheld_groups.forget(group)
+
+    async def run(self) -> None:
+        """Write until cancelled."""
+        while True:
+            next_at = self._unheld_groups.next_at()
+            with move_on_after(None if next_at is None else max(next_at - current_time(), 0.0)):
+                await self._changed.wait()
+            await sleep(GATHER_SECONDS)
+            self._changed = Event()
+            if due := tuple(self._unheld_groups.due(current_time())):
+                addresses = await self.addresses_of()
+                for outcome, groups in due:
+                    level = logging.INFO if outcome.seconds is not None else logging.WARNING
+                    logger.log(level, "%s", describe(outcome, groups, addresses, self.node))

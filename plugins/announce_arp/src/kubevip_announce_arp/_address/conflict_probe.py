@@ -1,0 +1,293 @@
+"""Asking the network whether a machine has an address, before this node claims it (RFC 5227 2.1).
+
+The answer takes time, which an ordinary takeover does not have. So a node that stands by finds out before, from the
+marks of announcements, who holds the address:
+
+| who announced it last | before the claim |
+|---|---|
+| this node, or a member that elects with it | nothing is asked |
+| perhaps a member: it was one before this process began, or its mark names the group alone | two quick probes |
+| another cluster, after a member did | two quick probes |
+| nobody, or never a member | all probes that are configured |
+
+A tenure that `needs_probes` always has the two quick probes, whoever announced the address last.
+
+A node that begins to stand by sends one question with its mark, and a holder that runs kubevip announces the address
+again. Which node leads, and in which term, says nothing: the one that led before may have been refused.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import Counter
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, move_on_after, sleep, to_thread
+
+from kubevip import in_turns
+from kubevip_announce_arp._address.questions import Question, ask
+from kubevip_announce_arp._arp.frames import question
+from kubevip_announce_arp._arp.marks import Marks, Sender
+from kubevip_announce_arp._arp.segment import Segment, Segments
+from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, PER_TURN
+from kubevip_announce_arp._upkeep import records
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
+
+    from anyio.abc import TaskGroup
+
+    from kubevip import Host, IPAddress, Tenure, VirtualIP
+    from kubevip.errors import AnnounceError
+    from kubevip_announce_arp._arp.frames import Claim
+    from kubevip_announce_arp._config import AddressConfig
+    from kubevip_announce_arp._netlink.devices import Device
+
+_logger = logging.getLogger("kubevip.address")
+
+_RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
+#: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
+#: after some questions, since the holder announces an address for each.
+_STANDBY_DELAY_SECONDS, _STANDBY_PAUSE_SECONDS = 0.5, 0.01
+#: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
+_UNHEARD_SECONDS = 0.2
+#: The record is written whole. While thousands of addresses are learned, it rests for so long for each that it has.
+_RECORD_PAUSE_SECONDS = 0.001
+#: Where a member has most likely announced the address: a machine that has it answers within a millisecond.
+_QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
+#: How long `look_for_holder` waits for the answers.
+_LOOK_SECONDS = 0.2
+
+
+class ConflictProbe:
+    """Knows which addresses were announced before, and asks for others. In the event-loop thread only.
+
+    :param tasks: where the sockets are listened to; belongs to the instance.
+    :param recorded: the addresses that were announced at some time, as the record has them.
+    """
+
+    def __init__(self, config: AddressConfig, host: Host, tasks: TaskGroup, recorded: frozenset[str]) -> None:
+        self._count, self._wait_seconds = config.probes, float(config.probe_interval)
+        self._quick_pauses = [min(self._wait_seconds, _QUICK_SECONDS)] * _QUICK_PROBES
+        self._host, self._marks = host, Marks(host)
+        self._announced = set(recorded)  # at some time, perhaps by a member
+        self._certain: set[IPAddress] = set()  # a member announced them last; none at the start
+        self._segments = Segments(
+            tasks, lambda device: Segment(device, _RATE_HZ, self._heard, host.keep_open, with_marked=True)
+        )
+        self._followed: dict[IPAddress, Counter[str]] = {}  # the groups that this node stands by for
+        self._holders: dict[str, Sender] = {}  # by group: a member was heard, or perhaps one
+        self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
+        self._to_ask: dict[IPAddress, tuple[str, Device]] = {}
+        self._asked: dict[IPAddress, Question] = {}
+        self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
+        self._listeners: list[Callable[[Claim], None]] = []
+        self._changed, self._has_questions, self._limiter = Event(), Event(), CapacityLimiter(1)
+        self._is_recorded, self._sending = True, Lock(fast_acquire=True)
+
+    def record_announcement(self, address: IPAddress) -> None:
+        """Note that a member of the group has announced an address."""
+        self._announced_by.pop(address, None)
+        if address not in self._certain:
+            self._record_address(address, is_certain=True)
+
+    @contextmanager
+    def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
+        """Hear while the body runs whether another member of the group announces the address."""
+        groups = self._followed.setdefault(vip.address, Counter())
+        groups[vip.group] += 1
+        if not device.unfit_for_arp:
+            try:
+                self._segments.opened(device)
+            except OSError as error:  # asking says so, should it come to that
+                _logger.debug("device=%s: no raw socket: %s", device.name, error)
+            self._standing_by.setdefault(vip.group, {})[vip.address] = device
+            # Ask for a sample of a group, and for the rest when the group is known to have a holder.
+            if vip.group in self._holders or len(self._standing_by[vip.group]) <= PER_TURN:
+                self._queue_questions(vip.group, (vip.address,))
+        try:
+            yield
+        finally:
+            groups[vip.group] -= 1
+            if not groups[vip.group] and (others := self._standing_by.get(vip.group)) is not None:
+                others.pop(vip.address, None)
+                if not others:
+                    del self._standing_by[vip.group]
+            if not +groups:
+                self._followed.pop(vip.address, None)
+                self._announced_by.pop(vip.address, None)
+
+    def unheard(self) -> tuple[str, ...]:
+        """Return the addresses without a holder, although a member holds others of their group.
+
+        So it is with an address that is new in this node's file and missing in the holder's.
+        """
+        return tuple(
+            str(address)
+            for address, groups in self._followed.items()
+            if address not in self._certain and Sender.MEMBER in map(self._holders.get, groups)
+        )
+
+    def has_to_ask(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
+        """Return whether `ask` would ask."""
+        is_certain = vip.address in self._certain and not tenure.needs_probes
+        return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
+
+    async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
+        """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
+
+        However many there are, it takes (probes + 1) x probeInterval where no member ever announced one, and less than
+        a tenth of a second where one may have.
+        """
+        wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, tenure, device)]
+        if not wanted:
+            return {}
+        new, known = list[Question](), list[Question]()
+        async for vip, tenure, device in in_turns(wanted, BATCH):
+            frame = question(vip.address, device.hardware_address)
+            is_known = tenure.needs_probes or str(vip.address) in self._announced
+            (known if is_known else new).append(Question(vip, tenure, device, frame))
+        pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
+        asked = {each.vip.address: each for each in (*new, *known)}
+        self._asked |= asked
+        try:
+            async with create_task_group() as tg:
+                if new:
+                    tg.start_soon(partial(ask, new, self._segments, self._sending, pauses=pauses))
+                if known:
+                    tg.start_soon(partial(ask, known, self._segments, self._sending, pauses=self._quick_pauses))
+        finally:
+            for address, each in asked.items():
+                if self._asked.get(address) is each:
+                    del self._asked[address]
+        if free := [each.vip for each in asked.values() if each.refusal is None]:
+            level = logging.INFO if len(free) == 1 else logging.DEBUG  # many come in parts, which the core sums up
+            _logger.log(level, "free %s: no machine answered", _named(free))
+        return {address: each.refusal for address, each in asked.items() if each.refusal is not None}
+
+    async def look_for_holder(self, wanted: Sequence[tuple[VirtualIP, Device]]) -> dict[str, bool]:
+        """Ask the network once for each address; return, by name, whether a member answered for it.
+
+        A member is the machine whose marked announcement was heard last. Without the announcer `arp` there are no
+        marks, so any answer counts. An address that cannot be asked for is left out.
+        """
+        asked: dict[IPAddress, VirtualIP] = {}
+        answered: set[IPAddress] = set()
+        has_all = Event()
+
+        def hear(claim: Claim) -> None:
+            if claim.is_probe or (vip := asked.get(claim.address)) is None:
+                return
+            if "arp" not in vip.announcers or self._announced_by.get(claim.address) == claim.hardware_address:
+                answered.add(claim.address)
+                if len(answered) == len(wanted):
+                    has_all.set()
+
+        with ExitStack() as stack:
+            self._listeners.append(hear)
+            stack.callback(self._listeners.remove, hear)
+            for number, (vip, device) in enumerate(wanted, start=1):
+                if device.unfit_for_arp:
+                    continue
+                with suppress(OSError):
+                    segment = self._segments.opened(device)
+                    if len(wanted) <= ASKED_AT_ONCE or "arp" not in vip.announcers:
+                        segment.watch(vip.address)  # a kernel answers at once; a new announcement may take a second
+                        stack.callback(segment.unwatch, vip.address)
+                    mark = self._marks.own(vip.group)[-1]
+                    segment.send(vip.address, question(vip.address, device.hardware_address, mark=mark))
+                    asked[vip.address] = vip
+                if number % ASKED_AT_ONCE == 0:
+                    await sleep(_STANDBY_PAUSE_SECONDS)
+            with move_on_after(_LOOK_SECONDS if asked else 0):
+                await has_all.wait()
+            for segment in tuple(self._segments.values()):
+                await segment.catch_up()
+        return {vip.name: address in answered for address, vip in asked.items()}
+
+    async def run(self) -> None:
+        """Record the announced addresses, and ask for the addresses on standby, until cancelled; saves at the end."""
+        try:
+            async with create_task_group() as tg:
+                tg.start_soon(self._ask_holders)
+                while True:
+                    await self._changed.wait()
+                    await self._record()
+                    await sleep(_RECORD_PAUSE_SECONDS * len(self._announced))
+        finally:
+            with CancelScope(shield=True):  # bounded: one small file
+                await self._record()
+
+    async def _ask_holders(self) -> None:
+        """Ask the holders to announce the addresses that this node stands by for, one after the other."""
+        while True:
+            await self._has_questions.wait()
+            await sleep(_STANDBY_DELAY_SECONDS)
+            asked = 0
+            while self._to_ask:
+                address, (group, device) = self._to_ask.popitem()
+                if address not in self._followed or address in self._certain or device.trouble:
+                    continue
+                frame = question(address, device.hardware_address, mark=self._marks.own(group)[-1])
+                try:
+                    self._segments.opened(device).send(address, frame)
+                except OSError as error:  # then the claim takes longer
+                    _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
+                if (asked := asked + 1) % ASKED_AT_ONCE == 0:
+                    await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._to_ask else _UNHEARD_SECONDS)
+            self._has_questions = Event()
+
+    async def _record(self) -> None:
+        if self._is_recorded:
+            return
+        self._changed, self._is_recorded = Event(), True
+        try:
+            known = frozenset(self._announced)
+            await to_thread.run_sync(records.write_announced, self._host.state_dir, known, limiter=self._limiter)
+        except OSError as error:  # the next first claim asks once more
+            _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
+
+    def _heard(self, claim: Claim) -> None:
+        if claim.is_probe and claim.marks:  # of a node that stands by
+            return
+        groups = self._followed.get(claim.address, ()) if claim.marks else ()
+        senders = {group: self._marks.sender(group, claim.marks) for group in groups}
+        if any(sender is not Sender.STRANGER for sender in senders.values()):
+            self._announced_by[claim.address] = claim.hardware_address
+        for hear in self._listeners:
+            hear(claim)
+        asked = self._asked.get(claim.address)
+        # This node leads the group, so no other member has the address: a member's claim must have been delayed.
+        if asked is not None and Sender.MEMBER not in senders.values():
+            asked.answer(claim)
+        if claim.is_probe or not senders:
+            return
+        if Sender.MEMBER in senders.values():
+            self._record_address(claim.address, is_certain=True)
+        elif Sender.UNKNOWN in senders.values() or str(claim.address) in self._announced:
+            self._record_address(claim.address, is_certain=False)
+        for group, sender in senders.items():
+            if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
+                self._holders[group] = sender  # others of its addresses may have been announced before, too
+                self._queue_questions(group, self._standing_by.get(group, ()))
+
+    def _queue_questions(self, group: str, addresses: Iterable[IPAddress]) -> None:
+        """Queue questions to a group's holder, for the addresses whose last announcer is unknown."""
+        new = [address for address in addresses if address not in self._certain]
+        if new:
+            self._to_ask |= {address: (group, self._standing_by[group][address]) for address in new}
+            self._has_questions.set()
+
+    def _record_address(self, address: IPAddress, *, is_certain: bool) -> None:
+        if address not in self._certain and (text := str(address)) not in self._announced:
+            self._announced.add(text)
+            self._is_recorded = False
+            self._changed.set()
+        (self._certain.add if is_certain else self._certain.discard)(address)
+
+
+def _named(vips: Sequence[VirtualIP]) -> str:
+    """Name virtual IPs for the log: one by its name, more by their number."""
+    return f"vip={vips[0].name} address={vips[0].address}" if len(vips) == 1 else f"{len(vips)} addresses"

@@ -1,0 +1,167 @@
+"""Finds local conflicts: a virtual IP that the machine itself, a program or another kubevip has.
+
+Such an address is neither fenced nor raised here, because the fence would silence it. This also holds when the machine
+gets the address later, while this node stands by for it. kubevip never silences an address that a human or another
+program gave this machine, even if another machine has it, too. Another instance of kubevip is recognized by its fence,
+which has the addresses that it holds and those that it stands by for.
+"""
+
+from __future__ import annotations
+
+import logging
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import CancelScope, CapacityLimiter, to_thread
+from attrs import define
+
+from kubevip.errors import AddressInUse, AnnounceError
+from kubevip_announce_arp._address.parked import is_parked
+from kubevip_announce_arp._fence.tables import instance_of, key_of, map_of
+from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._upkeep.batches import Batches
+from kubevip_netfilter.nftables import INET
+from kubevip_netfilter.nftables_socket import NftablesSocket
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Collection, Mapping
+
+    from kubevip import IPAddress, VirtualIP
+    from kubevip_announce_arp._netlink.devices import Devices
+    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+
+_logger = logging.getLogger("kubevip.address")
+
+
+class OtherInstances(NamedTuple):
+    """The other instances that have a fence on this machine, and which of them has each address that was asked for."""
+
+    names: frozenset[str]
+    having: Mapping[IPAddress, str]
+
+
+def other_instances(own_table: str, addresses: Collection[IPAddress]) -> OtherInstances:
+    """Return the other instances on this machine, and which of them fence one of the addresses.
+
+    An instance without a fence is found only by its addresses on devices. A kernel without nf_tables has no fences; one
+    before Linux 4.15 cannot be asked for an element.
+
+    :param own_table: the name of this instance's tables.
+    """
+    others: dict[str, str] = {}
+    having: dict[IPAddress, str] = {}
+    try:
+        with NftablesSocket() as netlink:
+            others = {name: instance for name in netlink.tables(INET) if (instance := instance_of(name))}
+            others.pop(own_table, None)
+            for table, instance in others.items():
+                for address in addresses:
+                    if netlink.has_element(INET, table, map_of(key := key_of(address)), key):
+                        having[address] = instance
+    except OSError as error:
+        _logger.debug("fences of other instances cannot be read: %s", error)
+    return OtherInstances(frozenset(others.values()), having)
+
+
+@define(eq=False)
+class _Wanted:
+    """A virtual IP that is fenced or raised here as long as nothing else on this machine has its address."""
+
+    vip: VirtualIP
+    scope: CancelScope
+    refusal: AnnounceError | None = None
+
+
+class LocalConflicts:
+    """Refuses virtual IPs that another owner on this machine has or gets. In the event-loop thread only.
+
+    :param look: tells which other instances there are, and which have one of the addresses it is given; may block.
+    """
+
+    def __init__(
+        self,
+        devices: Devices,
+        owned_addresses: OwnedAddresses,
+        look: Callable[[Collection[IPAddress]], OtherInstances],
+    ) -> None:
+        self._devices, self._owned_addresses, self._look = devices, owned_addresses, look
+        self._wanted: dict[IPAddress, list[_Wanted]] = {}
+        self._limiter, self._looking = CapacityLimiter(1), Batches(self._find_instances)
+        self.has_neighbours = False
+        """Whether there was another instance on this machine when it was looked at last."""
+
+    async def run(self) -> None:
+        """Look for other instances whenever `refuse_of_instances` asks, until cancelled."""
+        await self._looking.run()
+
+    async def _find_instances(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, str]:
+        found = await to_thread.run_sync(self._look, addresses, limiter=self._limiter)
+        self.has_neighbours = bool(found.names)
+        return found.having
+
+    def refuse_on_devices(self, vip: VirtualIP) -> None:
+        """Refuse a virtual IP that is on a device of this machine, unless this instance put it there or it is parked.
+
+        :raises AnnounceError: naming the device and the remedy.
+        """
+        for entry in self._devices.where(vip.address):
+            if self._owned_addresses.owns(entry) or is_parked(self._devices, entry):
+                continue
+            device = self._devices.device(entry.ifindex)
+            name = device.name if device is not None else f"device {entry.ifindex}"
+            is_machines = entry.is_permanent or entry.prefix_length < vip.address.max_prefixlen
+            whose = "as an address of this machine" if is_machines else "put there by another program"
+            raise AddressInUse(
+                f"virtual IP {vip.name}: {vip.address} is already on {name}, {whose}; remove it there, or choose "
+                "another virtual IP"
+            )
+
+    async def refuse_of_instances(self, vip: VirtualIP) -> None:
+        """Refuse a virtual IP that another instance on this machine holds or stands by for.
+
+        :raises AnnounceError: naming the instance and the remedy.
+        """
+        if instance := (await self._looking.submit(vip.address)).get(vip.address):
+            raise AddressInUse(
+                f"virtual IP {vip.name}: {vip.address} is a virtual IP of instance {instance!r} on this "
+                "machine; take it out of the configuration of one of them. Should that instance run no more: `kubevip "
+                f"cleanup --instance {instance}`"
+            )
+
+    @asynccontextmanager
+    async def give_way(self, vip: VirtualIP) -> AsyncGenerator[None]:
+        """Run the body unless another owner on this machine has the address; cancel the body when one gets it.
+
+        :raises AnnounceError: then; names who has the address, and the remedy.
+        """
+        wanted = _Wanted(vip, CancelScope())
+        self._wanted.setdefault(vip.address, []).append(wanted)  # first, so that nothing is missed while asking
+        try:
+            with wanted.scope:
+                await self.refuse_of_instances(vip)
+                self.refuse_on_devices(vip)
+                yield
+        finally:
+            self._wanted[vip.address].remove(wanted)
+            if not self._wanted[vip.address]:
+                del self._wanted[vip.address]
+        if wanted.scope.cancelled_caught and wanted.refusal is not None:
+            raise wanted.refusal
+
+    def see(self, event: AddressEvent | LinkEvent | None) -> None:
+        """Check for conflicts after an event of the kernel, which `Devices` saw first; None: any address may differ."""
+        if event is None:
+            for address in self._wanted:
+                self._see_on_devices(address)
+        elif isinstance(event, AddressEvent) and not event.is_gone and event.address in self._wanted:
+            self._see_on_devices(event.address)
+
+    def _see_on_devices(self, address: IPAddress) -> None:
+        for wanted in self._wanted[address]:
+            try:
+                self.refuse_on_devices(wanted.vip)
+            except AnnounceError as error:
+                if wanted.refusal is None:
+                    wanted.refusal = error
+                    wanted.scope.cancel()

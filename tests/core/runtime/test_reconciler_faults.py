@@ -1,0 +1,401 @@
+"""The reconciler with failing units: fitness, retries and the status."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from ipaddress import IPv4Address
+from pathlib import Path
+from typing import Any
+
+import pytest
+from anyio import CancelScope, current_time, sleep
+from attrs import evolve
+from tests.core.runtime.node_rig import (
+    API,
+    BOUND,
+    SHOP,
+    WEB,
+    Crashing,
+    FakeCheck,
+    NoConfig,
+    Refused,
+    Rig,
+    Watching,
+    fitness_of,
+)
+
+from kubevip import (
+    Backend,
+    Cause,
+    Health,
+    Host,
+    Kind,
+    Leading,
+    Level,
+    LoadBalancer,
+    NodeCheck,
+    Tenure,
+    VirtualIP,
+)
+from kubevip._config.resolved import Resolved, ResolvedInstance
+from kubevip._runtime.leadership.fitness import PARTLY_FIT, RISE_SECONDS
+from kubevip.errors import AnnounceError, ProxyError
+
+pytestmark = pytest.mark.anyio
+
+
+@pytest.fixture
+def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
+    return virtual_time
+
+
+@pytest.fixture
+def rig(tmp_path: Path) -> Rig:
+    return Rig(tmp_path)
+
+
+async def test_address_that_cannot_be_raised_fails_alone(
+    rig: Rig,
+) -> None:
+    """Scenario 118."""
+    rig.election.follows_fitness = True  # as raft does
+    api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
+    async with rig.running(rig.resolved(API, api6)):
+        original = rig.outer.announce
+
+        def announce(vip: VirtualIP, tenure: Any, report: Callable[[Health], None]) -> Any:
+            if vip.name == "api":
+                raise AnnounceError("api: the address belongs to another host; remove it there")
+            return original(vip, tenure, report)
+
+        rig.outer.announce = announce
+        rig.election.lead("api", 1000)
+        await sleep(0.5)
+        assert rig.election.candidacies["api"].fitness.value == 50
+        assert "address announce api6" in rig.record.words
+        assert not [word for word in rig.record.words if word.startswith(("release", "address withdraw"))]
+        status = {vip.name: vip for vip in rig.store.snapshot().vips}
+        assert status["api"].health == Health(
+            level=Level.FAILED, reason="api: the address belongs to another host; remove it there"
+        )
+        assert status["api6"].is_held
+
+
+async def test_node_is_fit_again_a_while_after_its_link_returned(rig: Rig) -> None:
+    rig.election.follows_fitness = True  # as raft does
+    async with rig.running(rig.resolved(API)):
+        rig.election.lead("api", 1000)
+        await sleep(1)
+        rig.outer.reports["api"](Health(level=Level.FAILED, reason="link e0 has no carrier"))
+        rig.election.follow("api", "n2")
+        await sleep(RISE_SECONDS - 0.5)
+        assert rig.election.candidacies["api"].fitness.value == 0
+        await sleep(1)
+        assert rig.election.candidacies["api"].fitness.value == 100
+
+
+async def test_address_does_not_fail_because_its_tenure_ended(rig: Rig) -> None:
+    rig.election.follows_fitness = True  # as raft does
+    async with rig.running(rig.resolved(API)):
+
+        @asynccontextmanager
+        async def announce(vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
+            with CancelScope(shield=True):
+                while tenure.remaining_seconds > 0:
+                    await sleep(0.01)
+            if tenure.remaining_seconds <= 0:
+                raise AnnounceError("the leadership ended meanwhile")
+            yield
+
+        rig.inner.announce = announce
+        rig.election.lead("api", 0.5)
+        await sleep(1)
+        assert rig.election.candidacies["api"].fitness.value == 100
+        assert "address withdraw api" in rig.record.words
+
+
+async def test_announcer_prepares_before_the_candidacy(rig: Rig) -> None:
+    @asynccontextmanager
+    async def prepare(vip: VirtualIP) -> AsyncGenerator[None]:
+        rig.record(f"prepare {vip.name}")
+        yield
+        rig.record(f"unprepare {vip.name}")
+
+    rig.inner.prepare = prepare
+    async with rig.running(rig.resolved(API)):
+        rig.election.lead("api", 1000)
+        await sleep(1)
+        words = rig.record.words
+        assert words.index("prepare api") < words.index("address announce api")
+        assert words.count("prepare api") == 1
+
+
+async def test_node_is_unfit_before_it_leads_when_it_cannot_announce(rig: Rig) -> None:
+    @asynccontextmanager
+    async def prepare(vip: VirtualIP) -> AsyncGenerator[None]:
+        if vip.name == "api":
+            raise AnnounceError("virtual IP api: this machine has no device ens19")
+        yield
+
+    rig.inner.prepare = prepare
+    async with rig.running(rig.resolved(API)):
+        assert rig.election.candidacies["api"].fitness.value == 0
+
+
+async def test_node_is_partly_fit_when_it_cannot_announce_one(rig: Rig) -> None:
+    @asynccontextmanager
+    async def prepare(vip: VirtualIP) -> AsyncGenerator[None]:
+        if vip.name == "api":
+            raise AnnounceError("virtual IP api: this machine has no device ens19")
+        yield
+
+    rig.inner.prepare = prepare
+    api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
+    async with rig.running(rig.resolved(API, api6)):
+        assert rig.election.candidacies["api"].fitness.value == PARTLY_FIT
+        await rig.change(rig.resolved(api6))
+        assert rig.election.candidacies["api"].fitness.value == 100
+
+
+async def test_drained_node_is_unfit_for_later_groups_too(rig: Rig) -> None:
+    rig.election.follows_fitness = True  # as raft does
+    async with rig.running(rig.resolved(API)):
+        rig.reconciler.drain()
+        await rig.change(rig.resolved(API, WEB))
+        assert [rig.election.candidacies[group].fitness.value for group in ("api", "web")] == [0, 0]
+        rig.reconciler.drain(undo=True)
+        assert [rig.election.candidacies[group].fitness.value for group in ("api", "web")] == [100, 100]
+
+
+async def test_unfit_leader_stands_aside_for_a_moment(
+    rig: Rig,
+) -> None:
+    rig.outer.refusal = AnnounceError("no")
+    async with rig.running(rig.resolved(API)):
+        rig.record.clear()
+        rig.election.lead("api", 1000)
+        await sleep(1)
+        assert rig.record.words == ["release api"]
+        await sleep(2)
+        assert rig.record.words == ["release api", "stand api"]
+
+
+async def test_address_is_raised_although_a_port_is_taken(rig: Rig) -> None:
+    """Scenario 106."""
+    rig.proxy.refusal = ProxyError("192.0.2.1:6443 is taken by process 42")
+    async with rig.running(rig.resolved(API, balancers=(BOUND,))):
+        rig.election.lead("api", 1000)
+        await sleep(1)
+        assert "address announce api" in rig.record.words
+        (listener,) = rig.store.snapshot().listeners
+        assert (listener.is_listening, listener.health.problem) == (False, "192.0.2.1:6443 is taken by process 42")
+        rig.proxy.refusal = None
+        await sleep(5)
+        assert "listen apiserver" in rig.record.words
+        assert rig.store.snapshot().listeners[0].is_listening
+
+
+async def test_service_that_is_refused_for_good_is_not_tried_again(rig: Rig) -> None:
+    rig.opening["raft"] = Refused("peers have no keys; see --insecure")
+    async with rig.running(rig.resolved(API)):
+        await sleep(1000)
+        task = rig.reconciler.service(Kind.ELECTION, "raft")
+        assert task is not None
+        assert isinstance(task.refused, Refused)
+        assert "stand api" not in rig.record.words
+
+
+async def test_service_that_fails_to_open_is_tried_again(rig: Rig) -> None:
+    rig.opening["arp"] = AnnounceError("no such device")
+    async with rig.running(rig.resolved(API)):
+        await sleep(10)
+        assert "stand api" not in rig.record.words
+        del rig.opening["arp"]
+        await sleep(60)
+        assert rig.record.words[-1] == "stand api"
+
+
+async def test_board_tells_who_holds_what(rig: Rig) -> None:
+    async with rig.running(rig.resolved(API, WEB)):
+        rig.election.lead("api", 1000)
+        rig.election.follow("web", "n3")
+        await sleep(1)
+        snapshot = rig.store.snapshot()
+        assert [(vip.name, vip.is_held, vip.holder) for vip in snapshot.vips] == [
+            ("api", True, "n1"),
+            ("web", False, "n3"),
+        ]
+        assert [(group.name, group.is_leading, group.leader) for group in snapshot.groups] == [
+            ("api", True, None),
+            ("web", False, "n3"),
+        ]
+        assert {service.state for service in snapshot.services} == {"open"}
+
+
+async def test_board_tells_why_an_address_came_and_its_outage(rig: Rig) -> None:
+    async with rig.running(rig.resolved(API)):
+        now = current_time()
+        cause = Cause(why="n3 is silent", silent_since=now - 0.17, stood_at=now - 0.01)
+        rig.election.candidacies["api"].report(Leading(term=1, valid_until=now + 100, cause=cause))
+        await sleep(1)
+        (vip,) = rig.store.snapshot().vips
+        assert vip.why == "n3 is silent"
+        assert vip.last_outage is not None
+        assert [round(part) for part in vip.last_outage.parts] == [160, 10, 0, 0]
+        rig.election.follow("api", "n2")
+        await sleep(1)
+        (vip,) = rig.store.snapshot().vips
+        assert (vip.is_held, vip.why) == (False, "")
+        assert vip.last_outage is not None
+
+
+async def test_address_that_is_new_had_no_outage(rig: Rig) -> None:
+    api6 = VirtualIP(name="api6", address=IPv4Address("192.0.2.6"), group="api")
+    async with rig.running(rig.resolved(API)):
+        now = current_time()
+        cause = Cause(why="n3 is silent", silent_since=now - 0.17, stood_at=now - 0.01)
+        rig.election.candidacies["api"].report(Leading(term=1, valid_until=now + 1000, cause=cause))
+        await sleep(60)
+        await rig.change(rig.resolved(API, api6))
+        await sleep(1)
+        outages = {vip.name: vip.last_outage for vip in rig.store.snapshot().vips}
+        assert outages["api6"] is None
+        assert outages["api"] is not None
+
+
+async def test_address_raised_again_keeps_its_last_outage(rig: Rig) -> None:
+    async with rig.running(rig.resolved(API)):
+        now = current_time()
+        cause = Cause(why="n3 is silent", silent_since=now - 0.17, stood_at=now - 0.01)
+        rig.election.candidacies["api"].report(Leading(term=1, valid_until=now + 1000, cause=cause))
+        await sleep(60)
+        (before,) = rig.store.snapshot().vips
+        address = ResolvedInstance(
+            kind=Kind.ANNOUNCER, name="arp", provider=rig.providers[Kind.ANNOUNCER, "arp"], config=NoConfig(1)
+        )
+        changed = rig.resolved(API)
+        kept = tuple(it for it in changed.instances if it.name != "arp")
+        await rig.change(evolve(changed, instances=(*kept, address)))
+        await sleep(1)
+        assert rig.record.words[-1] == "arp announce api"
+        (after,) = rig.store.snapshot().vips
+        assert after.is_held
+        assert after.last_outage == before.last_outage
+
+
+async def test_health_check_changes_while_the_group_is_held(rig: Rig) -> None:
+    check = FakeCheck()
+    rig.providers[Kind.CHECK, "api"] = rig._provider("check", check)
+    plain = rig.resolved(API)
+
+    def checked(node_check: NodeCheck) -> Resolved:
+        return evolve(plain, groups=(evolve(plain.groups[0], health_check=node_check),))
+
+    async with rig.running(plain):
+        await sleep(1)
+        rig.record.clear()
+        rig.wanted.set(checked(NodeCheck(check="api")))
+        await sleep(10)
+        check.is_good = False
+        await sleep(7)  # three probes, and not in the instant of one
+        (status,) = rig.store.snapshot().groups
+        assert (status.fitness, status.problem) == (0, "health check: /readyz: 500")
+        rig.wanted.set(checked(NodeCheck(check="api", fall=5)))
+        await sleep(0.5)
+        assert rig.store.snapshot().groups[0].fitness == 0
+        rig.wanted.set(plain)
+        await sleep(0.5)
+        (status,) = rig.store.snapshot().groups
+        assert (status.fitness, status.problem) == (100, "")
+        assert rig.record.words == []  # nobody stood again
+
+
+async def test_reconciler_stops_all_in_order_when_a_unit_raises(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def fail(task: object) -> None:
+        await sleep(1)
+        raise ZeroDivisionError
+
+    monkeypatch.setattr("kubevip._runtime.reconciler.VirtualIPTask.run", fail)
+    rig.wanted.set(rig.resolved(API))
+    with pytest.raises(ExceptionGroup) as raised:
+        await rig.reconciler.run(rig.wanted)
+    assert raised.group_contains(ZeroDivisionError)
+    assert rig.record.words.index("released") < rig.record.words.index("close raft")
+
+
+async def test_drained_backend_gets_the_weight_zero_in_place(rig: Rig) -> None:
+    backends = (Backend(address="192.0.2.8", port=80, weight=3), Backend(address="192.0.2.9", port=80))
+    balancers = (evolve(BOUND, backends=backends), evolve(SHOP, backends=backends))
+    drained, reconciler = rig.reconciler._host.drained_backends, rig.reconciler
+
+    def weights() -> list[int]:
+        bound = reconciler._bound["api"].value[0].balancer.backends
+        return [it.weight for it in (*bound, *reconciler._running["listener", "shop"].task.backends.value)]
+
+    drained.change(["192.0.2.8:80"], is_drained=True)
+    async with rig.running(rig.resolved(API, balancers=balancers)):
+        rig.election.lead("api", 100)
+        await sleep(1)
+        assert weights() == [0, 1, 0, 1]
+        rig.record.clear()
+        drained.change(["192.0.2.8:80"], is_drained=False)
+        await sleep(1)
+        assert weights() == [3, 1, 3, 1]
+        assert sorted(rig.record.words) == ["backends apiserver 2", "backends shop 2"]
+
+
+@pytest.mark.parametrize(("is_taken", "events"), [(True, []), (False, ["close raft", "open raft"])])
+async def test_service_is_reopened_unless_it_takes_the_change(rig: Rig, is_taken: bool, events: list[str]) -> None:
+    offered = []
+
+    def open_election(config: NoConfig, host: Host) -> AbstractAsyncContextManager[Any]:
+        host.on_reconfigure(lambda new: offered.append(new) or is_taken)
+        return rig._open("raft", rig.election)
+
+    rig.providers[Kind.ELECTION, "raft"] = evolve(rig.providers[Kind.ELECTION, "raft"], open=open_election)
+    async with rig.running(rig.resolved(API)):
+        await rig.change(rig.resolved(API, generation=1))
+        assert offered == [NoConfig(1)]
+        assert [it for it in rig.record.words if it.endswith(" raft")] == events
+
+
+async def test_standby_is_unfit_while_its_link_is_down(rig: Rig) -> None:
+    announcer, down = Watching(rig.record), Health(level=Level.FAILED, reason="link eth1 has no carrier")
+    rig.providers[Kind.ANNOUNCER, "address"] = rig._provider("address", announcer)
+    async with rig.running(rig.resolved(API)):
+        for _ in range(3):  # it is foreseen, so it costs no patience
+            announcer.outlook.set(down)
+            assert (fitness_of(rig), rig.store.snapshot().vips[0].health) == ([0], down)
+            announcer.outlook.set(Health())
+            await sleep(RISE_SECONDS + 0.1)
+            assert fitness_of(rig) == [100]
+        rig.election.lead("api", 100)
+        await sleep(1)
+        announcer.outlook.set(down)
+        assert fitness_of(rig) == [100]  # a holder's announcer reports by itself
+        rig.election.follow("api", "n2")
+        await sleep(1)
+        assert fitness_of(rig) == [0]
+
+
+@pytest.mark.parametrize(("balancer", "fitness"), [(BOUND, [0, 100]), (SHOP, [0, 0])])
+async def test_broken_listener_makes_the_node_unfit(rig: Rig, balancer: LoadBalancer, fitness: list[int]) -> None:
+    rig.providers[Kind.PROXY, "tcp"] = rig._provider("tcp", Crashing(rig.record))
+    rig.election.follows_fitness = True
+    async with rig.running(rig.resolved(API, WEB, balancers=(balancer,))):
+        rig.election.lead("api", 100)
+        await sleep(1)
+        assert fitness_of(rig) == fitness
+        await rig.change(rig.resolved(API, WEB))
+        assert fitness_of(rig) == [100, 100]
+
+
+async def test_log_blames_no_lease_for_a_reload(rig: Rig, caplog: pytest.LogCaptureFixture) -> None:
+    async with rig.running(rig.resolved(API)):
+        rig.election.lead("api", 100)
+        await sleep(1)
+        await rig.change(rig.resolved(API, generation=1), seconds=0.3)
+        rig.election.lead("api", 100)
+        await sleep(1)
+    assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft was closed, to be opened again"]
