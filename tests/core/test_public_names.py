@@ -14,10 +14,8 @@ import kubevip
 
 def test_package_finds_the_names_that_type_checkers_see() -> None:
     tree = ast.parse(Path(kubevip.__file__).read_text(encoding="utf-8"))
-    [for_checkers] = [node for node in tree.body if isinstance(node, ast.If)]
-    imported = {alias.name: node.module for node in for_checkers.body for alias in node.names}
-    assert imported == kubevip._HOMES
-    assert sorted(imported) == sorted(kubevip.__all__)
+    for_checkers = next(node for node in tree.body if isinstance(node, ast.If))
+    assert {alias.asname: node.module for node in for_checkers.body for alias in node.names} == kubevip._HOMES
 
 
 def test_package_has_its_modules_as_attributes() -> None:

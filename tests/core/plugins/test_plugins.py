@@ -115,7 +115,7 @@ def test_registry_imports_only_what_is_selected() -> None:
         == "announcer 'arp' is installed but not loaded; add it to --plugins"
     )
     assert registry.why_missing(Kind.ANNOUNCER, "address").endswith("not loaded; add arp to --plugins")
-    assert registry.why_missing(Kind.ANNOUNCER, "bgp").endswith("(there is none; not loaded: broken, arp)")
+    assert registry.why_missing(Kind.ANNOUNCER, "smoke").endswith("(there is none; not loaded: broken, arp)")
 
 
 def test_hint_names_only_an_extra_that_has_the_provider() -> None:

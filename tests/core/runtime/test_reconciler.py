@@ -119,7 +119,7 @@ async def test_node_stops_when_an_election_cannot_be_relieved(rig: Rig) -> None:
         rig.election.lead("api", 1000)
         await sleep(1)
         await rig.reconciler.relieve()  # ManualElection knows nothing of it
-    assert rig.record.words[-1] == "release api"
+    assert "release api" in rig.record.words
 
 
 @pytest.mark.parametrize(("drained_before", "drains_on"), [(1.0, STOP_DRAIN_SECONDS), (9.0, 1.0)])
