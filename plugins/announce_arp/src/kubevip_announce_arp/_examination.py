@@ -16,7 +16,7 @@ from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_so
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, require
 from kubevip_announce_arp._config import FencePolicy
 from kubevip_announce_arp._netlink.devices import Device
-from kubevip_announce_arp._netlink.inventory import read_devices
+from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_netfilter.reverse_path import SYSCTLS, setting, strict_filter

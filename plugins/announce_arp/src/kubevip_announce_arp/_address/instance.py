@@ -23,11 +23,11 @@ from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_REN
 from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
 from kubevip_announce_arp._fence.tables import FAMILIES, FenceTables, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_announce_arp._netlink.inventory import read_devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
 from kubevip_announce_arp._netlink.route_socket import AddressSocket
 from kubevip_announce_arp._upkeep import records, will
 from kubevip_announce_arp._upkeep.kernel import Kernel, Place
+from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 if TYPE_CHECKING:
