@@ -108,14 +108,14 @@ class Pair:
                 return
             logs = (f"--- {it.log.name}\n" + "\n".join(it.last_lines(25)) for it in self.daemons.values())
             assert time.monotonic() < end, "\n".join((f"answers: {self.answers}", *logs))
-            for _ in range(15):
+            for _ in range(10):
                 self._ask()
 
     def _ask(self) -> None:
         own = bytes.fromhex("0001080006040001") + self._arp.getsockname()[4] + ip_address(ADDRESSES["client"]).packed
         for address in self.watched:
             self._arp.sendto(own + bytes(6) + ip_address(address).packed, ("e0", 0x0806, 0, 0, b"\xff" * 6))
-        select.select([], [], [], 0.006)
+        select.select([], [], [], 0.01)
         self.answers = {}
         while select.select([self._arp], [], [], 0)[0]:
             frame = self._arp.recv(64)

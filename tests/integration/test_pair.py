@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import signal
 from ipaddress import ip_address
@@ -176,7 +177,7 @@ FIREWALL = "table ip f {{ chain f {{ type filter hook {} priority 0; ip protocol
 
 
 def test_two_kubevip_have_two_holders_only_when_arp_is_cut(tmp_path: Path) -> None:
-    """A firewall makes no second holder. Isolated ports do, and `kubevip listen` shows it."""
+    """A firewall makes no second holder. Nor does a crash. Isolated ports do, and `listen` shows it."""
 
     def body() -> None:
         with open_pair(tmp_path) as pair:
@@ -209,5 +210,10 @@ def test_two_kubevip_have_two_holders_only_when_arp_is_cut(tmp_path: Path) -> No
 
             pair.network.partition("lb1", ["router"])
             pair.wait_until(lambda: pair.holds("lb2") and is_told("lb1", "its gateway 10.77.0.1 on e0 does not answer"))
+
+            pair.doubles.clear()
+            os.kill(pair.daemons["lb2", "kubevip"].children()[0], signal.SIGKILL)
+            pair.wait_until(lambda: pair.holds("lb1") and "done function=kubevip_election_vrrp" in pair.log("lb2", "kubevip"))
+            assert pair.doubles == set()
 
     call(body)

@@ -289,6 +289,8 @@ async def test_address_added_on_one_node_is_warned_of_and_obeyed(tmp_path, caplo
         assert second.problems() == [
             "router 51: `addresses` differs: 10.0.0.1 has also 10.0.0.101, this node has 10.0.0.100"
         ]
+        second.vips = first.vips
+        assert (await segment.watch(0.2), second.problems()) == ([["n1"]], [])
 
 
 async def test_advert_lists_255_of_a_thousand_addresses(tmp_path) -> None:

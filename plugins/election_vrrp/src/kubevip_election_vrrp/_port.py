@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from kubevip_election_vrrp._config import RouterConfig, VrrpConfig
     from kubevip_election_vrrp._network.link import Link
     from kubevip_election_vrrp._protocol.advert import Advert, Packet
+    from kubevip_election_vrrp._protocol.mismatch import Mismatch
     from kubevip_election_vrrp._site import Site
 
 logger = logging.getLogger("kubevip.vrrp")
@@ -44,6 +45,15 @@ class Network:
     open_link: Callable[[Site], Link]
 
 
+@frozen
+class _Shown:
+    """A mismatch with the adverts of `source`, which the status shows until a time."""
+
+    problem: ProblemDetail
+    source: IPAddress
+    until: float
+
+
 class Port:
     """One virtual router on this machine.
 
@@ -60,7 +70,7 @@ class Port:
         self._machine: Machine | None = None
         self._vips: Collection[VirtualIP] = ()
         self._in_use, self._trouble, self._is_refused = CancelScope(), "", False
-        self._mismatches: dict[str, tuple[ProblemDetail, float]] = {}  # by key, and until when each is shown
+        self._mismatches: dict[str, _Shown] = {}  # by key
 
     async def open(self) -> None:
         """Try to open the socket; `problems` tells of a failure.
@@ -170,8 +180,10 @@ class Port:
             if is_foreign(advert, self.advert):
                 self.ignored["other router"] += 1
                 continue
-            if (mismatch := find_mismatch(packet, advert, self.advert, self.site.peers)) is not None:
-                self._show_mismatch(mismatch.key, mismatch.explain(str(packet.source)), advert.interval_seconds)
+            if (mismatch := find_mismatch(packet, advert, self.advert, self.site.peers)) is None:
+                self._mismatches = {key: it for key, it in self._mismatches.items() if it.source != packet.source}
+            else:
+                self._show_mismatch(mismatch, packet.source, advert.interval_seconds)
                 if not mismatch.is_obeyed:
                     self.ignored[mismatch.key] += 1
                     continue
@@ -179,23 +191,24 @@ class Port:
 
     def problems(self) -> list[ProblemDetail]:
         """Return everything that is wrong now."""
-        found = [problem for problem, until in self._mismatches.values() if current_time() < until]
+        found = [it.problem for it in self._mismatches.values() if current_time() < it.until]
         if self._trouble:
             consequence, remedy = "the peers do not hear this node", "see to the device, its address and the firewall"
             found.insert(0, ProblemDetail("vrrp-unheard", (str(self._router.id),), self._trouble, consequence, remedy))
         return found
 
-    def _show_mismatch(self, key: str, explanation: str, interval_seconds: float) -> None:
+    def _show_mismatch(self, mismatch: Mismatch, source: IPAddress, interval_seconds: float) -> None:
         problem = ProblemDetail(
             kind="vrrp-mismatch",
-            objects=(str(self._router.id), key),
-            message=f"router {self._router.id}: {explanation}",
+            objects=(str(self._router.id), mismatch.key),
+            message=f"router {self._router.id}: {mismatch.explain(str(source))}",
             consequence="keepalived ignores such adverts, and holds the addresses as well",
             remedy="make both alike; if that is another cluster, choose another ID",
         )
-        if key not in self._mismatches or self._mismatches[key][1] <= current_time():
+        if (shown := self._mismatches.get(mismatch.key)) is None or shown.until <= current_time():
             logger.warning("%s; %s", problem.message, problem.consequence)
-        self._mismatches[key] = problem, current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
+        until = current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
+        self._mismatches[mismatch.key] = _Shown(problem, source, until)
 
     def _list_addresses(self) -> None:
         assert self._machine is not None  # it was read before the socket was opened

@@ -131,12 +131,12 @@ def _merge(ours: Section, theirs: Section, path: str, file: str, draft: Draft) -
         if key not in ours:
             ours[key] = dict(cast("Section", value)) if isinstance(value, dict) else value
         elif key == "routers" and [it["id"] for it in known] == [it["id"] for it in value]:
-            for index, router in enumerate(cast("list[Section]", value)):
+            for index, router in enumerate(value):
                 _merge(known[index], router, f"{path}.routers[{index}]", file, draft)
         elif isinstance(known, dict) and isinstance(value, dict):
             _merge(cast("Section", known), cast("Section", value), f"{path}.{key}", file, draft)
         elif key == "peers":
-            ours[key] = sorted({*known, *value})
+            ours[key] = sorted({*ours[key], *theirs[key]})
         elif known != value and key != "priority":
             difference = Statement((f"{path}.{key}",), file)
             if key == "interface":
