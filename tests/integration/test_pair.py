@@ -213,7 +213,9 @@ def test_two_kubevip_have_two_holders_only_when_arp_is_cut(tmp_path: Path) -> No
 
             pair.doubles.clear()
             os.kill(pair.daemons["lb2", "kubevip"].children()[0], signal.SIGKILL)
-            pair.wait_until(lambda: pair.holds("lb1") and "done function=kubevip_election_vrrp" in pair.log("lb2", "kubevip"))
+            pair.wait_until(
+                lambda: pair.holds("lb1") and "done function=kubevip_election_vrrp" in pair.log("lb2", "kubevip")
+            )
             assert pair.doubles == set()
 
     call(body)

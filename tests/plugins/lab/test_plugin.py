@@ -141,6 +141,14 @@ def test_native_file_has_raft_when_there_are_several_nodes(nodes: int, election:
     assert ("elections" in document) == (nodes > 1)
 
 
+def test_native_file_elects_by_vrrp_when_the_plan_says_so() -> None:
+    pair = plan(2)
+    pair.uses_vrrp = True
+    file = yaml.safe_load(native_file(pair))
+    assert [member["name"] for member in file["elections"]["vrrp"]["members"]] == ["n1", "n2"]
+    assert file["groups"] == {"web": {"election": "vrrp"}}
+
+
 def test_native_file_has_the_timing() -> None:
     assert yaml.safe_load(native_file(plan(3), "fast"))["elections"]["raft"]["timing"] == "fast"
 
