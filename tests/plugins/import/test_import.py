@@ -119,6 +119,13 @@ def test_script_becomes_a_check(script, check) -> None:
     assert (config["elections"]["web"]["weight"], lost) == (-20, [])
 
 
+def test_script_that_would_have_no_effect_is_pointed_out() -> None:
+    text = (TRACKED % ("/root/check.sh", "weight 2")).replace("eth0", "eth0\npriority 255")
+    comments = write_draft(convert([File(name="k", text=text)]))
+    assert "hides /root" in comments
+    assert "priority 255 takes no weight" in comments
+
+
 def test_check_of_haproxy_goes_with_haproxy_and_its_weight_stays() -> None:
     config, _ = run(TRACKED % ("killall -0 haproxy", "weight 2"), LISTEN % ("", ""))
     assert ("healthCheck" in config["groups"]["web"], config["elections"]["web"]["weight"]) == (False, 2)

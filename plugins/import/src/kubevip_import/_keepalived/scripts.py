@@ -66,6 +66,8 @@ class Trackers:
 
     def _weigh(self, priority: int, weighted: list[tuple[int, Statement]]) -> tuple[int, int | None]:
         weights = [weight for weight, _ in weighted]
+        for entry in [entry for weight, entry in weighted if weight and priority == 255]:
+            self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as in keepalived: it moves nothing")
         if len(weights) <= 1 or not any(weights):
             return priority, sum(weights) or None
         for _, entry in weighted:
@@ -113,6 +115,7 @@ class Trackers:
             draft.remark(
                 Fate.CHANGED, script, "kept; remove this check if it looks for HAProxy, which kubevip replaces"
             )
+        draft.remark(Fate.CHANGED, script, "a check runs without capabilities: it cannot signal other users' processes")
         return {"type": "exec", "command": command, **pace}
 
     def _read_process(self, block: Statement) -> Section | None:
@@ -159,6 +162,10 @@ def _read_command(origin: Statement, text: str, draft: Draft) -> list[str]:
         words = shlex.split(text)
     except ValueError:
         words = []
+    if re.search(r"(^|\s)/(root|home)/", text):
+        draft.remark(
+            Fate.CHANGED, origin, "kubevip's unit hides /root and /home; move the script, as to /usr/local/bin"
+        )
     if words and text.isprintable() and re.search(r"[|&;<>`$]", text):
         return ["bash" if re.search(r"&>|</dev/tcp|\[\[", text) else "sh", "-c", text]
     if words and text.isprintable() and re.fullmatch(r"/\S+|[^/\s]+", words[0]):
