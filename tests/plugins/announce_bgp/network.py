@@ -149,7 +149,7 @@ class Node:
             return {}
 
     def peers(self):
-        return {row["name"]: row for it in self.status().get("services", ()) for row in it["detail"].get("peers", ())}
+        return {it["name"]: it for it in self.status().get("peers", ())}
 
     def wait_for(self, test, seconds=PATIENCE_SECONDS, explain=lambda: ""):
         return wait_for(

@@ -48,6 +48,17 @@ STATUS: dict[str, Any] = {
             ],
         }
     ],
+    "peers": [
+        {
+            "announcer": "bgp",
+            "name": "rack",
+            "address": "10.0.0.1",
+            "state": "established",
+            "since": 1.79e9,
+            "routes_sent": 2,
+            "bfd": "down",
+        }
+    ],
     "groups": [
         {
             "name": "api",

@@ -134,3 +134,11 @@ def test_page_shows_requests_and_drained_backends() -> None:
     assert text.count("1,200 requests (2xx: 1,197, 5xx: 3), 12 ms on average") == 2
     assert "192.0.2.22:80 (drained)" in text
     assert "1 problem" not in text
+
+
+def test_page_shows_routers_and_addresses_that_all_nodes_hold() -> None:
+    peer = {"name": "rack", "address": "10.0.0.1", "asn": 65000, "state": "down", "problem": EVIL, "routes_sent": 1200}
+    groups = [{"name": "all", "has_many_holders": True}]
+    text = Text(shown(status(peers=[peer], groups=groups, vips=[vip(group="all", holder=None)]))).text
+    for fact in ("All is well", "10.0.0.1, AS 65000", "1,200", "not this node", "<script>"):
+        assert fact in text

@@ -71,7 +71,7 @@ def render(status: Mapping[str, object], *, check: bool = False) -> str:
     """
     problems = problems_of(status)
     lines = [_heading(status), *(it.message for it in problems if it.kind in _ABOVE)]
-    for table in (_elections(status), _members(status), _vips(status), _listeners(status), _agents(status)):
+    for table in (make(status) for make in (_elections, _members, _peers, _vips, _listeners, _agents)):
         if len(table) > 1:  # more than the column names
             lines += _aligned(table)
     weak = [text(it, "name", "?") for it in rows(status, "elections") if it.get("is_exclusive") is False]
@@ -140,6 +140,14 @@ def _members(status: Mapping[str, object]) -> list[list[str]]:
                     (config or "-") + differs,
                 ]
             )
+    return table
+
+
+def _peers(status: Mapping[str, object]) -> list[list[str]]:
+    table = [["PEER", "ADDRESS", "AS", "STATE", "SINCE", "BFD", "ROUTES SENT"]]
+    for it in rows(status, "peers"):
+        first = [text(it, key, "-") for key in ("name", "address", "asn", "state")]
+        table.append([*first, date(number(it, "since")), text(it, "bfd", "-"), text(it, "routes_sent", "-")])
     return table
 
 

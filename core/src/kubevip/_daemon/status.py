@@ -22,6 +22,8 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                 requests: null | {count, by_class: {"2xx": count}, latency: as `renewals`},
                                 backends: [{name, host, weight, is_up, reason, since, connections, accepted,
                                             transferred_bytes, requests}]}
+    peers[]                     {announcer, name, address, asn, state: "established" | "down", since, problem,
+                                routes_sent, bfd: null | "up" | "down"}: the routers that announcers list as `peers`
     drained_backends[]          text
     services[], agents[]        {kind, name, provider, state, problem, detail}
     problems[]                  text: those of the configuration
@@ -41,6 +43,7 @@ from attrs import asdict
 
 from kubevip._contract.toolbox.latencies import histogram_status
 from kubevip.status import problems_of
+from kubevip.status._reading import rows
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
@@ -117,6 +120,12 @@ def status_of(
         ],
         "vips": [_vip(it, unheard) for it in snapshot.vips],
         "listeners": [_listener(it) for it in snapshot.listeners],
+        "peers": [
+            {"announcer": name, **row}
+            for (kind, name), detail in services.items()
+            if kind == "announcer"
+            for row in rows(detail, "peers")
+        ],
         "drained_backends": sorted(drained),
         "services": [_service(it, services) for it in snapshot.services],
         "agents": [_service(it, services) for it in snapshot.agents],

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Finding
 from kubevip.errors import AnnounceError
-from kubevip.status import part, rows, text
+from kubevip.status import rows, text
 from kubevip_announce_bgp._control.peers import make_session, try_to_listen
 
 if TYPE_CHECKING:
@@ -23,8 +23,7 @@ _CONSEQUENCE = "this router sends the node no clients"
 
 def examine_bgp(config: BgpConfig, outlook: Outlook) -> Iterator[Finding]:
     """Yield a finding for each peer: from the daemon if it runs, else from this machine's routes and files."""
-    services = rows(outlook.status or {}, "services")
-    running = {text(row, "name"): row for it in services for row in rows(part(it, "detail"), "peers")}
+    running = {text(it, "name"): it for it in rows(outlook.status or {}, "peers")}
     peers = config.peers_of(outlook.node_name)
     if not peers:
         fact = f"{outlook.node_name} has no BGP peer"

@@ -175,6 +175,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     demo.add_argument(
         "--election", choices=("raft", "vrrp"), default="raft", help="vrrp: two machines, not three; default: raft"
     )
+    demo.add_argument(
+        "--announce", choices=("arp", "bgp"), default="arp", help="bgp: to a real router, BIRD; default: arp"
+    )
     for command in (demo, failover, idle, load, up):
         command.add_argument(
             "--format",
@@ -212,6 +215,10 @@ def run(args: argparse.Namespace, client: Client) -> int:
             raise KubevipError(f"--election {election} needs --format native: the original format has no key for it")
         if timing != "default":
             raise KubevipError("--timing is raft's: leave it out, or use --election raft")
+        args.format = "native"
+    if getattr(args, "announce", "arp") == "bgp":
+        if args.format == "original" or election != "raft":
+            raise KubevipError("--announce bgp needs the native format and raft; leave out --format and --election")
         args.format = "native"
     if election == "vrrp" and "move" in (getattr(args, "fault", None) or ()):
         raise KubevipError("--fault move: VRRP cannot be told to hand over to a certain node")

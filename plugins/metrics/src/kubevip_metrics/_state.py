@@ -28,6 +28,7 @@ def state_metrics(status: Row) -> Iterator[Metric]:
     yield from _elections(rows(status, "elections"))
     yield _renewals(rows(status, "elections"))
     yield from _members(rows(status, "elections"))
+    yield from _peers(rows(status, "peers"))
     yield from _groups(rows(status, "groups"))
     yield from _vips(rows(status, "vips"))
     yield from _listeners(rows(status, "listeners"))
@@ -230,6 +231,33 @@ def _members(elections: Sequence[Row]) -> Iterator[Metric]:
         "The version that a member runs.",
         (*labels, "version"),
         (((*name, text(it, "version")), 1) for name, (_, it) in zip(names, members, strict=True) if it.get("version")),
+    )
+
+
+def _peers(peers: Sequence[Row]) -> Iterator[Metric]:
+    def each(name: str, documentation: str, values: Iterable[float | None]) -> Metric:
+        return _gauge(name, documentation, ("announcer", "peer", "address"), zip(names, values, strict=True))
+
+    names = [(text(it, "announcer"), text(it, "name"), text(it, "address")) for it in peers]
+    yield each(
+        "kubevip_peer_up",
+        "Whether the BGP peering with a router is established.",
+        (text(it, "state") == "established" for it in peers),
+    )
+    yield each(
+        "kubevip_peer_since_timestamp_seconds",
+        "Since when a peering is established, or down.",
+        (number(it, "since") for it in peers),
+    )
+    yield each(
+        "kubevip_peer_routes_sent",
+        "How many routes a router has of this node.",
+        (number(it, "routes_sent") for it in peers),
+    )
+    yield each(
+        "kubevip_peer_bfd_up",
+        "Whether BFD with a router is up, where it is configured.",
+        (text(it, "bfd") == "up" if text(it, "bfd") else None for it in peers),
     )
 
 

@@ -17,6 +17,7 @@ from kubevip.errors import KubevipError, NotPermittedError
 from kubevip_lab._commands.subcommands import COMMANDS, keep_up
 from kubevip_lab._network.sandbox import INTERRUPTED, Interrupted, call
 from kubevip_lab._rounds.show import open_show
+from kubevip_lab._subjects.bird import find_bird
 from kubevip_lab._subjects.nginx import find_nginx
 from kubevip_lab._subjects.peers import PEERS
 
@@ -77,6 +78,8 @@ def run_command(args: argparse.Namespace) -> int:
         PEERS[peer].find()
     if "nginx" in (getattr(args, "fault", None) or ()):
         find_nginx()
+    if getattr(args, "announce", None) == "bgp":
+        find_bird()
     with run_directory() as directory:
         try:
             outcome = call(partial(_in_sandbox, args, directory))

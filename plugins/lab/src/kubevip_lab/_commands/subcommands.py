@@ -6,6 +6,7 @@ import os
 import signal
 from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
+from ipaddress import IPv4Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
@@ -24,6 +25,7 @@ from kubevip_lab._rounds.comparison import Comparison
 from kubevip_lab._rounds.failover import measure
 from kubevip_lab._rounds.many import DONE, Many, measure_many
 from kubevip_lab._subjects.api_server import FIRST_SERVICE, open_api_server
+from kubevip_lab._subjects.bird import ROUTER_ADDRESS, open_router
 from kubevip_lab._subjects.etcd_server import open_etcd_server
 from kubevip_lab._subjects.keepalived import USUAL_SECONDS, prepare_keepalived
 from kubevip_lab._subjects.kubevip import prepare_kubevip
@@ -103,7 +105,8 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
-    with _lab(args, plan(_DEMO_NODES[args.election]), directory, show.report_progress) as lab:
+    what = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
+    with _lab(args, what, directory, show.report_progress) as lab:
         return demonstrate(lab, show)
 
 
@@ -229,6 +232,9 @@ def _lab(
     def make(network: Network, what: Plan) -> Subject:
         say(f"starting {peer or 'kubevip'} on {', '.join(what.nodes)}")
         kubeconfig = etcd = None
+        if what.is_routed:
+            stack.enter_context(open_router(network, what, directory, [IPv4Network(VIP)]))
+            say(f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns")
         if election == "k8s" if peer is None else PEERS[peer].needs_api:
             servers.append(api := stack.enter_context(open_api_server(network, directory, services=what.services)))
             kubeconfig = api.kubeconfig

@@ -39,7 +39,7 @@ class Plan:
     Services of a Kubernetes API are served, too, each with an address of its own, and with `balances_services` a
     listener. `observers`: the observers that the nodes run, with their defaults. `follows_nginx`: the address
     follows an nginx on the nodes, by a health check. `uses_vrrp`: kubevip elects by VRRP, and keepalived has its
-    interval.
+    interval. `is_routed`: the nodes announce by BGP, to a router between them and the client.
     """
 
     nodes: dict[str, IPv4Address]
@@ -55,6 +55,7 @@ class Plan:
     observers: tuple[str, ...] = ()
     follows_nginx: bool = False
     uses_vrrp: bool = False
+    is_routed: bool = False
 
 
 def plan(

@@ -14,6 +14,7 @@ from kubevip.errors import ControlError, KubevipError, NoDaemonError
 from kubevip_lab._network.daemon import Daemon, command_line
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
+from kubevip_lab._subjects.bird import NODE_AS, ROUTER_ADDRESS, ROUTER_AS
 from kubevip_lab._subjects.nginx import pid_file
 
 if TYPE_CHECKING:
@@ -93,6 +94,8 @@ class Kubevip:
                 heard, _, members = str(election["quorum"] or "").partition("/")
                 if heard != members and members:
                     return f"{node} hears {heard} of {members} members of {election['name']}"
+            if down := [it for it in answer.get("peers", ()) if it["state"] != "established"]:
+                return f"{node} does not peer with the router: {down[0]['problem'] or 'connecting'}"
             if len(answer["vips"]) < self.services:
                 return f"{node} knows {len(answer['vips'])} virtual IPs, and there are {self.services} Services"
             if not answer["groups"]:
@@ -139,6 +142,7 @@ def prepare_kubevip(
     speaks_raft = config is None and election == "raft" and len(plan.nodes) > 1
     keys = make_keys(plan, directory / "keys") if speaks_raft and not is_insecure else None
     plugins = ",".join((election, "arp", "checks" if plan.follows_nginx else "tcp", *plan.observers))
+    plugins += ",bgp" if plan.is_routed else ""
     # Unbuffered, so that the log of a killed process is complete.
     environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
     for node in plan.nodes:
@@ -256,16 +260,17 @@ def native_file(
             lines += ["sources:", f"  k8s: {source}"]
     if plan.observers:
         lines.append(f"observers: {{{', '.join(f'{name}: {{}}' for name in plan.observers)}}}")
+    where = f"interface: {DEVICE}"
+    if plan.is_routed:
+        where = "interface: lo, announce: [address, bgp]"
+        lines += ["announcers:", f"  bgp: {{asn: {NODE_AS}, peers: [{{address: {ROUTER_ADDRESS}, asn: {ROUTER_AS}}}]}}"]
     vips = {group_name(number): vip for number, vip in enumerate((plan.vip, *plan.more_vips))}
     groups = {name: group_name(0) if plan.is_one_group else name for name in vips}
     lines += [
         "groups:",
         *(f"  {name}: {{election: {election}{check}}}" for name in dict.fromkeys(groups.values())),
         "virtualIPs:",
-        *(
-            f"- {{name: {name}, address: {vip}, interface: {DEVICE}, group: {groups[name]}}}"
-            for name, vip in vips.items()
-        ),
+        *(f"- {{name: {name}, address: {vip}, {where}, group: {groups[name]}}}" for name, vip in vips.items()),
     ]
     if not plan.backends:
         return "\n".join(lines) + "\n"

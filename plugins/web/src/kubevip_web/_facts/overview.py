@@ -8,7 +8,18 @@ from attrs import evolve, frozen
 
 from kubevip.status import number, part, problems_of, rows, text
 from kubevip_web._facts.report import Problem
-from kubevip_web._facts.rows import Address, Balancer, Member, Service, address, balancer, member, service
+from kubevip_web._facts.rows import (
+    Address,
+    Balancer,
+    Member,
+    Router,
+    Service,
+    address,
+    balancer,
+    member,
+    router,
+    service,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -68,6 +79,7 @@ class Overview:
     addresses: Table[Address]
     held: int
     members: tuple[Member, ...]
+    routers: tuple[Router, ...]
     balancers: Table[Balancer]
     backends: int
     backends_up: int
@@ -109,6 +121,7 @@ def overview(
             key = text(listener, "name"), text(it, "name")
             backends[key] = backends.get(key, True) and it.get("is_up") is True
     unheld = problems_of({"vips": vips, "groups": rows(status, "groups")})
+    shared = {text(it, "name") for it in rows(status, "groups") if it.get("has_many_holders") is True}
     heard = {it.node for it in reports}
     return Overview(
         node=node,
@@ -125,10 +138,11 @@ def overview(
             row_filter,
             lambda it: [text(it, key) for key in ("name", "address", "group", "holder")],
             lambda it: not text(it, "holder") or bool(text(part(it, "health"), "reason")),
-            lambda it, _: address(it, led.get(text(it, "group")), node),
+            lambda it, _: evolve(address(it, led.get(text(it, "group")), node), is_shared=text(it, "group") in shared),
         ),
         held=sum(bool(text(it, "holder")) for it in vips),
         members=members,
+        routers=tuple(map(router, rows(status, "peers"))),
         balancers=_table(
             listening,
             row_filter,

@@ -31,6 +31,8 @@ class Address:
     outage_ms: tuple[float, ...]
     outage_total_ms: float | None
     trouble: str
+    is_shared: bool = False
+    """Whether every fit node holds it; `holder` is then this node, or empty."""
 
 
 @frozen(kw_only=True)
@@ -46,6 +48,20 @@ class Member:
     heard_ms: float | None
     round_trip_ms: float | None
     version: str
+    trouble: str
+
+
+@frozen(kw_only=True)
+class Router:
+    """A BGP peer of this node; `since` is the wall-clock time of its last change, `bfd` "" where there is none."""
+
+    name: str
+    address: str
+    asn: str
+    state: str
+    since: float | None
+    bfd: str
+    routes_sent: int
     trouble: str
 
 
@@ -140,6 +156,20 @@ def member(election: Row, row: Row, node: str) -> Member:
         heard_ms=number(row, "heard_ms"),
         round_trip_ms=number(row, "rtt_ms"),
         version=text(row, "version"),
+        trouble=text(row, "problem"),
+    )
+
+
+def router(row: Row) -> Router:
+    """Read a BGP peer."""
+    return Router(
+        name=text(row, "name"),
+        address=text(row, "address"),
+        asn=text(row, "asn"),
+        state=text(row, "state"),
+        since=number(row, "since"),
+        bfd=text(row, "bfd"),
+        routes_sent=_count(row, "routes_sent"),
         trouble=text(row, "problem"),
     )
 

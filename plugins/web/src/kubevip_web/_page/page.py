@@ -62,6 +62,8 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
     most = MOST_TAKEOVERS if seen.row_filter.most == FEW_ROWS else MOST_ROWS
     yield _section("takeovers", "Takeovers", _takeovers(seen, pages, most), seen, note=legend())
     yield _section("members", "Members", tables.members(seen.members, pages) if seen.members else None, seen)
+    if seen.routers:
+        yield _section("routers", "Routers", tables.routers(seen.routers, seen.now), seen)
     yield _parts(seen)
     yield "</main>"
     yield _footer(seen, can_leave=can_leave)

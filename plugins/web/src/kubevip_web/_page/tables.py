@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
 
     from kubevip_web._facts.history import Takeover
-    from kubevip_web._facts.rows import Address, Balancer, Member, Requests, Server, Service
+    from kubevip_web._facts.rows import Address, Balancer, Member, Requests, Router, Server, Service
 
 
 def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> Markup:
@@ -30,7 +30,7 @@ def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> 
                     it.why or None,
                     outage(it.outage_ms, it.outage_total_ms, longest),
                 ],
-                is_bad=not it.holder,
+                is_bad=not it.holder and not it.is_shared,
             )
             for it in found
         ),
@@ -39,9 +39,10 @@ def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> 
 
 def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
     if not address.holder:
-        return badge("nobody", "bad")
+        return badge("not this node", "quiet") if address.is_shared else badge("nobody", "bad")
     trouble = element("span", address.trouble, class_="trouble") if address.trouble else None
-    return join(node(address.holder, pages), badge("this node", "here") if address.is_here else None, trouble)
+    here = badge("this node", "here") if address.is_here else None
+    return join(node(address.holder, pages), here, _aside("and every other fit node" * address.is_shared), trouble)
 
 
 def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -> Markup:
@@ -81,6 +82,29 @@ def members(rows: Iterable[Member], pages: Mapping[str, str]) -> Markup:
                     it.version or None,
                 ],
                 is_bad=not it.is_heard,
+            )
+            for it in rows
+        ),
+    )
+
+
+def routers(rows: Iterable[Router], now: float) -> Markup:
+    """Return the table of this node's BGP peers."""
+    return table(
+        ("Router", "State", "Since", "BFD", "Routes sent"),
+        (
+            _row(
+                [
+                    join(element("b", it.name), _aside(f"{it.address}, AS {it.asn}")),
+                    join(
+                        badge(it.state or "unknown", "good" if it.state == "established" else "bad"),
+                        element("span", it.trouble, class_="trouble") if it.trouble else None,
+                    ),
+                    ago(it.since, now),
+                    it.bfd or None,
+                    f"{it.routes_sent:,}",
+                ],
+                is_bad=it.state != "established",
             )
             for it in rows
         ),
