@@ -81,6 +81,7 @@ if TYPE_CHECKING:
     from kubevip.abc import SourceProvider as SourceProvider
     from kubevip.hookspecs import hookimpl as hookimpl
     from kubevip_keeper._backoff import Backoff as Backoff
+    from kubevip_keeper._state.files import save_file as save_file
 
 #: Where the names above come from; a test compares it with the imports at the top.
 _HOMES = {
@@ -117,6 +118,7 @@ _HOMES = {
         ),
         "kubevip.hookspecs": "hookimpl",
         "kubevip_keeper._backoff": "Backoff",
+        "kubevip_keeper._state.files": "save_file",
     }.items()
     for name in names.split()
 }

@@ -139,8 +139,11 @@ def test_record_of_another_boot_owns_nothing(tmp_path: Path, monkeypatch: pytest
     assert records.read_owned(tmp_path) == frozenset()
 
 
-def test_error_names_a_record_that_cannot_be_written(tmp_path: Path) -> None:
-    (tmp_path / "announced.new").symlink_to("/dev/full")
+def test_error_names_a_record_that_cannot_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def fail(descriptor: int) -> None:
+        raise OSError(28, "No space left on device")
+
+    monkeypatch.setattr("os.fsync", fail)
     with pytest.raises(OSError, match="No space left on device") as caught:
         records.write_announced(tmp_path, {"192.0.2.1"})
     assert caught.value.filename == str(tmp_path / "announced.json")

@@ -19,10 +19,9 @@ from kubevip._config.loading import base_of, load_now, node_name
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.machine import read_machine
 from kubevip.errors import ConfigError
+from kubevip_keeper._state.files import save_file
 
 if TYPE_CHECKING:
-    from pathlib import Path
-
     from kubevip._config.loading import Loaded
     from kubevip._config.options import Options
     from kubevip._plugins.registry import PluginRegistry
@@ -87,21 +86,3 @@ class LastGood:
                 judge_change = ChangeJudge(options=self._options, registry=self._registry, node=node)
                 return bool(judge_change((loaded.base,), loaded.file, kept.file))
         return bool(judge((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet
-
-
-def save_file(path: Path, content: bytes) -> None:
-    """Replace a file of the state directory in one step, readable for this user alone; return when it is on disk.
-
-    :raises OSError: when the disk refuses; the old file stays.
-    """
-    new = path.with_suffix(".new")
-    with open(new, "wb", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
-        file.write(content)
-        file.flush()
-        os.fsync(file.fileno())
-    new.replace(path)
-    folder = os.open(path.parent, os.O_RDONLY)
-    try:
-        os.fsync(folder)
-    finally:
-        os.close(folder)

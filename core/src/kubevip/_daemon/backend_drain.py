@@ -8,10 +8,10 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, move_on_after, to_thread
 
-from kubevip._config.last_good import save_file
 from kubevip._contract.drained import MOST_BACKENDS, DrainedBackends
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.errors import ControlError
+from kubevip_keeper._state.files import save_file
 
 if TYPE_CHECKING:
     from collections.abc import Collection

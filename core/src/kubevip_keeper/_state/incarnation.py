@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import os
 
+from kubevip_keeper._state.files import save_file
+
 
 class IncarnationError(Exception):
     """The file of the incarnation is damaged; no number is known to be new."""
@@ -17,19 +19,7 @@ def next_incarnation(state_dir: str) -> int:
     """
     path = os.path.join(state_dir, "incarnation")
     incarnation = _read(path) + 1
-    fresh = path + ".new"
-    fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    try:
-        os.write(fd, b"%d\n" % incarnation)
-        os.fsync(fd)
-    finally:
-        os.close(fd)
-    os.rename(fresh, path)
-    folder = os.open(state_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(folder)  # the rename is on the disk as well
-    finally:
-        os.close(folder)
+    save_file(path, b"%d\n" % incarnation)
     return incarnation
 
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import json
 import logging
-import os
 from typing import TYPE_CHECKING, NamedTuple, cast
+
+from kubevip import save_file
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -79,18 +80,4 @@ def _read(path: Path) -> dict[str, object]:
 
 
 def _replace(path: Path, content: object, *, sync: bool) -> None:
-    """Write a file anew.
-
-    :raises OSError: naming the file, as those of a write to a full disk do not by themselves.
-    """
-    temporary = path.with_suffix(".new")
-    try:
-        with open(temporary, "w", encoding="utf-8") as file:
-            file.write(json.dumps(content) + "\n")  # json.dump encodes in Python, ten times as slowly
-            if sync:
-                file.flush()
-                os.fsync(file.fileno())
-        os.replace(temporary, path)
-    except OSError as error:
-        error.filename = str(path)
-        raise
+    save_file(path, json.dumps(content).encode() + b"\n", sync=sync)

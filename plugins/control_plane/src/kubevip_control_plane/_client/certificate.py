@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 from pathlib import Path
 
 from cryptography import x509
@@ -11,6 +10,8 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
+
+from kubevip import save_file
 
 
 def sign_certificate(user: str, ca_cert: bytes, ca_key: bytes) -> tuple[bytes, bytes]:
@@ -60,14 +61,6 @@ def write_login(folder: Path, certificate: bytes, key: bytes, server_ca: str) ->
         "users": [{"name": "kubevip", "user": {"client-certificate": "tls.crt", "client-key": "tls.key"}}],
     }
     folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-    replace_file(folder / "tls.key", key)
-    replace_file(folder / "tls.crt", certificate)
-    replace_file(folder / "kubeconfig", json.dumps(kubeconfig).encode())
-
-
-def replace_file(path: Path, data: bytes) -> None:
-    """Write a file for its owner alone; a reader sees the old one or the whole new one."""
-    fresh = path.with_name(f".{path.name}.new")
-    with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
-        file.write(data)
-    fresh.replace(path)
+    save_file(folder / "tls.key", key)
+    save_file(folder / "tls.crt", certificate)
+    save_file(folder / "kubeconfig", json.dumps(kubeconfig).encode())

@@ -10,6 +10,7 @@ import argparse
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from kubevip import save_file
 from kubevip.errors import KubevipError, how_to_install
 from kubevip_control_plane._installers import CLIENT_FOLDER, INSTALLERS
 from kubevip_control_plane._manifest.objects import static_pod_rights
@@ -41,7 +42,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
     :raises KubevipError: a file cannot be read or written, or the CA cannot sign.
     """
     try:
-        from kubevip_control_plane._client.certificate import replace_file, sign_certificate, write_login
+        from kubevip_control_plane._client.certificate import sign_certificate, write_login
     except ImportError:
         raise KubevipError(f"signing needs the library cryptography: {how_to_install('keys')}") from None
     installer = INSTALLERS[args.installer]
@@ -57,7 +58,7 @@ def run(args: argparse.Namespace, client: Client) -> int:
         if args.grant is not None:
             rights = render(*static_pod_rights(args.grant))
             Path(files.auto_deploy).mkdir(exist_ok=True)
-            replace_file(Path(files.auto_deploy, f"{STATIC_POD_USER.name}.yaml"), rights.encode())
+            save_file(Path(files.auto_deploy, f"{STATIC_POD_USER.name}.yaml"), rights.encode())
     except OSError as error:
         raise KubevipError(f"{error.filename}: {error.strerror}") from None
     except ValueError as error:

@@ -20,8 +20,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
+from kubevip import save_file
 from kubevip_election_raft._tls.authority import Issued, authority_with, issue
-from kubevip_election_raft._tls.key_store import write_private
 from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, FILES, KEY_FILE, MADE_BY, PREVIOUS, KeysError
 
 #: Part of what is derived. Members that differ in it, or in `_secret_of`, do not believe each other: never change it.
@@ -60,11 +60,11 @@ def write_keys(shared: Path, name: str, folder: Path) -> None:
     issued = issue(authority, name)
     folder.mkdir(mode=0o700, exist_ok=True)
     _keep_previous(folder, authority_name)
-    write_private(folder / CA_FILE, authority.certificate)
-    write_private(folder / KEY_FILE, issued.key)
-    write_private(folder / CERTIFICATE_FILE, issued.certificate)
+    save_file(folder / CA_FILE, authority.certificate)
+    save_file(folder / KEY_FILE, issued.key)
+    save_file(folder / CERTIFICATE_FILE, issued.certificate)
     made_by = {"shared": sha256(secret).hexdigest(), "name": name, "authority": authority_name}
-    write_private(folder / MADE_BY, json.dumps(made_by).encode())
+    save_file(folder / MADE_BY, json.dumps(made_by).encode())
 
 
 def _keep_previous(folder: Path, authority_name: str) -> None:
@@ -78,7 +78,7 @@ def _keep_previous(folder: Path, authority_name: str) -> None:
         fresh = folder / f".{PREVIOUS}.new"
         fresh.mkdir(mode=0o700, exist_ok=True)
         for file, data in files.items():
-            write_private(fresh / file, data)
+            save_file(fresh / file, data)
         fresh.rename(folder / PREVIOUS)
 
 

@@ -13,11 +13,11 @@ another that it does not believe, in whatever order the copies arrive. Which ste
 from __future__ import annotations
 
 import enum
-import os
 import re
 from collections.abc import Sequence
 from pathlib import Path
 
+from kubevip import save_file
 from kubevip_election_raft._tls.authority import Issued, is_issued_by, issue, new_authority
 from kubevip_election_raft._tls.keys import CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE, KeysError
 
@@ -153,8 +153,8 @@ class KeyStore:
         return Issued(certificate=(self._ca / certificate).read_bytes(), key=(self._ca / key).read_bytes())
 
     def _write_ca(self, authority: Issued, certificate: str, key: str) -> None:
-        write_private(self._ca / certificate, authority.certificate)
-        write_private(self._ca / key, authority.key)
+        save_file(self._ca / certificate, authority.certificate)
+        save_file(self._ca / key, authority.key)
 
     # The members
 
@@ -162,29 +162,17 @@ class KeyStore:
         folder = self.folder / name
         folder.mkdir(mode=0o700, exist_ok=True)
         issued = issue(authority, name)
-        write_private(folder / CA_FILE, self._trusted())
-        write_private(folder / KEY_FILE, issued.key)
-        write_private(folder / CERTIFICATE_FILE, issued.certificate)
+        save_file(folder / CA_FILE, self._trusted())
+        save_file(folder / KEY_FILE, issued.key)
+        save_file(folder / CERTIFICATE_FILE, issued.certificate)
         return folder
 
     def _write_trusted(self) -> None:
         trusted = self._trusted()
         for name in self.members:
-            write_private(self.folder / name / CA_FILE, trusted)
+            save_file(self.folder / name / CA_FILE, trusted)
 
 
 def _check_name(name: str) -> None:
     if not _NAME.fullmatch(name):
         raise KeysError(f"{name[:80]!r} is no name of a node: 1 to 63 of A-Z, a-z, 0-9, '.', '_' and '-'")
-
-
-def write_private(path: Path, data: bytes) -> None:
-    """Write a file that its owner alone can read; a concurrent reader sees the old one or the new one whole."""
-    fresh = path.with_name(f".{path.name}.new")
-    fd = os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600)
-    with open(fd, "wb") as file:
-        os.fchmod(fd, 0o600)  # regardless of the umask, now or earlier
-        file.write(data)
-        file.flush()
-        os.fsync(fd)
-    fresh.replace(path)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, to_thread
 
-from kubevip import Backoff, Health, Level
+from kubevip import Backoff, Health, Level, save_file
 from kubevip_k8s import (
     MERGE_PATCH,
     NODES,
@@ -29,7 +29,6 @@ from kubevip_k8s import (
     as_mapping,
 )
 from kubevip_k8s.fields import text
-from kubevip_source_k8s._cluster.memory import replace_file
 from kubevip_source_k8s._objects.quorum.group import (
     SEED_BYTES,
     Founding,
@@ -172,4 +171,4 @@ class GroupAgent:
         files = [(self._key_file, founding.key), (self._config.file, file)]
         for path, content in reversed(files) if self._key_file.exists() else files:
             if not path.exists() or path.read_text() != content:
-                replace_file(path, (content,))
+                save_file(path, content.encode())

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import os
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from anyio import CapacityLimiter, Event, move_on_after, to_thread
 
+from kubevip import save_file
 from kubevip_k8s import Reflector, SupportsCredentials
 from kubevip_source_k8s._objects.copies import Copy, lines_of, read_copies
 
@@ -87,7 +87,7 @@ class Memory:
             self._cluster, self._copies = cluster, {copy.path: copy for copy in copies}
             lines = (f"{line}\n" for line in lines_of(cluster, copies))
             try:
-                await to_thread.run_sync(replace_file, self._path, lines, limiter=self._limiter)
+                await to_thread.run_sync(self._save, lines, limiter=self._limiter)
             except OSError as error:
                 log.warning("%s cannot be written: %s", self._path, error.strerror)
 
@@ -98,15 +98,8 @@ class Memory:
             return ""
         return hashlib.sha256((credentials.authority or credentials.server).encode()).hexdigest()
 
-
-def replace_file(path: Path, parts: Iterable[str]) -> None:
-    """Replace a file in one step, readable for this user alone; return when its text is on the disk."""
-    fresh = path.with_name(f".{path.name}.new")
-    with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "w") as file:
-        file.writelines(parts)
-        file.flush()
-        os.fsync(file.fileno())
-    fresh.replace(path)
+    def _save(self, lines: Iterable[str]) -> None:
+        save_file(self._path, "".join(lines).encode())
 
 
 def _copy_of(reflector: Reflector[Any]) -> Copy | None:

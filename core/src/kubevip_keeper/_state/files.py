@@ -1,0 +1,32 @@
+"""Replaces a file so that a reader, or a start after a power cut, finds the old content or the new one whole."""
+
+from __future__ import annotations
+
+import os
+
+
+def save_file(path: str | os.PathLike[str], content: bytes, *, sync: bool = True) -> None:
+    """Replace a file in one step, readable for this user alone. Blocks.
+
+    :param sync: return only when content and name are on the disk.
+    :raises OSError: naming a file, also for a full disk; the old file stays.
+    """
+    path = os.fspath(path)
+    new = path + ".new"
+    try:
+        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
+            os.fchmod(file.fileno(), 0o600)  # regardless of the umask, now or earlier
+            file.write(content)
+            file.flush()
+            if sync:
+                os.fsync(file.fileno())
+        os.rename(new, path)
+        if sync:
+            folder = os.open(os.path.dirname(path) or ".", os.O_RDONLY)
+            try:
+                os.fsync(folder)
+            finally:
+                os.close(folder)
+    except OSError as error:
+        error.filename = error.filename or path
+        raise
