@@ -34,6 +34,13 @@ groups:
         annotations:
           summary: No other node can take over {{ $labels.group }} from {{ $labels.instance }}
           description: "`kubevip status` on the other nodes says why."
+      - alert: KubevipPeerDown
+        expr: kubevip_peer_up == 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no BGP peering with {{ $labels.peer }}"
+          description: "`kubevip status` on that node says why."
       - alert: KubevipManyTakeovers
         expr: sum by (job) (increase(kubevip_takeovers_total{cause=~"lost|restarted|returned|unfit"}[15m])) > 5
         labels: {severity: warning}

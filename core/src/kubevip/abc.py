@@ -205,8 +205,9 @@ class SupportsStatus(Protocol):
     """A service that has a status of its own for `kubevip status`.
 
     The core reads some keys: `problem_details` (see `kubevip.status.ProblemDetail`) and `problems` (texts) of any
-    service, `unready` (a text) of a source, `fence` and `unfenced` (why there is none) of an announcer, and
-    `groups_without_spare` of an election: the names of the groups that no node but the holder could hold.
+    service, `unready` (a text) of a source, `fence` and `unfenced` (why there is none) and `peers` (as in the
+    JSON status) of an announcer, and `groups_without_spare` of an election: the names of the groups that no node but
+    the holder could hold.
     """
 
     def status(self) -> Mapping[str, object]:
@@ -373,7 +374,7 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     sockets: Callable[[ConfigT], Iterable[Socket]] | None = None
     """Where it listens itself, on whatever node: a load balancer that would be in the way is refused beforehand."""
     stays_open: Callable[[ConfigT], bool] | None = None
-    """Elections: whether an instance is open even while this node stands for nothing, because its peers count on it."""
+    """Elections, announcers: whether a configured instance is open even while unused, because its peers count on it."""
     is_exclusive: bool = True
     """Elections: False if a partition can leave two nodes leading one group; `plan` and `status` then say so."""
     has_many_holders: bool = False

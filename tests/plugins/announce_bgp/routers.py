@@ -95,6 +95,9 @@ class Bird(Router):
                 connect delay time 1; connect retry time 2; error wait time 1, 1;
                 ipv4 {{ {channel} {"extended next hop;" * is_unnumbered} }}; ipv6 {{ {channel} }};
             }}\n"""
+        self.start_with(text)
+
+    def start_with(self, text):
         (self.folder / "bird.conf").write_text(text)
         self.run_daemon("bird", "-f", "-c", self.folder / "bird.conf", "-s", self.folder / "bird.ctl")
         wait_for((self.folder / "bird.ctl").exists, explain=(self.folder / "log").read_text)
@@ -137,8 +140,11 @@ class Frr(Router):
             lines += [f"neighbor {it.address} {setting}" for setting in settings]
         lines += ["address-family ipv4 unicast", *(f"network {it}" for it in static_routes), "exit-address-family"]
         lines += ["address-family ipv6 unicast", *(f"neighbor {it.address} activate" for it in self.neighbors)]
-        files = {"zebra": "", "bfdd": "bfd\nprofile fast\nreceive-interval 100\ntransmit-interval 100\n"}
-        for name, text in {**files, "bgpd": "\n".join(lines) + "\n"}.items():
+        self.start_with("\n".join(lines) + "\n")
+
+    def start_with(self, bgpd, zebra=""):
+        files = {"zebra": zebra, "bfdd": "bfd\nprofile fast\nreceive-interval 100\ntransmit-interval 100\n"}
+        for name, text in {**files, "bgpd": bgpd}.items():
             (self.folder / f"{name}.conf").write_text(text)
             (self.folder / f"{name}.vty").unlink(missing_ok=True)
             places = ["-f", self.folder / f"{name}.conf", "-i", self.folder / f"{name}.pid", "-z", self.folder / "api"]
@@ -162,7 +168,8 @@ class Frr(Router):
 
 
 @contextmanager
-def open_router(kind, host, neighbors):
+def open_router(kind, host, neighbors=(), texts=()):
+    """Run a router for these neighbors, or with the files `texts`."""
     if reason := kind.why_missing():
         pytest.skip(reason)
     with tempfile.TemporaryDirectory() as folder:
@@ -170,7 +177,7 @@ def open_router(kind, host, neighbors):
             shutil.chown(folder, "frr", "frr")
         router = kind(host, Path(folder), neighbors)
         try:
-            router.start()
+            router.start_with(*texts) if texts else router.start()
             yield router
         finally:
             router.stop()

@@ -108,7 +108,7 @@ def test_password_file_without_a_password_is_refused(tmp_path, content):
 def test_next_hops_come_from_the_device_of_the_source(own, more, next_hops):
     machine = Machine(interfaces=(Interface(name="e0", addresses=tuple(map(ip_interface, own))),))
     peer = read_peer(f"{PEER}, families: [ipv4, ipv6]{more}")
-    assert _find_next_hops(peer, ip_address(own[0].partition("/")[0]), machine) == next_hops
+    assert _find_next_hops(peer, ip_address(own[0].partition("/")[0]), lambda: machine) == next_hops
 
 
 def look(tmp_path, *vips, bfd="{}"):

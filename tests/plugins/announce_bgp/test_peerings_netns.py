@@ -139,7 +139,7 @@ def test_router_gets_routes_by_every_kind_of_peering(both, tmp_path):
     node.wait_for(lambda: router.count_bfd_up() == 3 and [it["bfd"] for it in node.peers().values()].count("up") == 3)
     node.wait_for(lambda: [it["routes_sent"] for it in node.peers().values()] == [3, 1, 1, 1, 1, 1, 2])
     node.wait_for(lambda: not node.status()["problem_details"])
-    assert re.search(r"^main +10.0.1.1 +65000 +established +20\S+ \S+ +up +3$", render(node.status()), re.MULTILINE)
+    assert re.search(r"^main +10.0.1.1 +65000 +established +\S+ \S+ +up +3$", render(node.status()), re.MULTILINE)
 
 
 def test_bad_peers_fail_alone_and_say_why(both, tmp_path):

@@ -44,7 +44,7 @@ def _examine_peer(config: BgpConfig, peer: PeerConfig, outlook: Outlook) -> Find
         fact = f"{what}: {peer.interface} is missing, down or without IPv6"
         return Finding(fact=fact, consequence=_CONSEQUENCE, remedy=remedy)
     try:
-        session = make_session(config, peer, peer.address, outlook.node_name, outlook.machine)
+        session = make_session(config, peer, peer.address, outlook.node_name, lambda: outlook.machine)
         if session.is_passive:
             try_to_listen(session)
     except AnnounceError as error:

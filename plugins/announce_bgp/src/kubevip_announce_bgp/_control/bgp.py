@@ -212,7 +212,7 @@ class BgpAnnouncer(RouteAnnouncer):
             else:
                 address = config.address or await find_neighbour(config.interface)
                 session = await in_background(
-                    lambda: make_session(self._config, config, address, node, self._host.machine())
+                    lambda: make_session(self._config, config, address, node, self._host.machine)
                 )
                 self._check_session(peer, session)
                 peer.session, peer.is_planned = session, True

@@ -14,6 +14,8 @@ from kubevip_announce_bgp._rules.bfd import BfdSettings
 from kubevip_announce_bgp._rules.session import Session
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from kubevip import IPAddress, Machine
     from kubevip_announce_bgp._config import BgpConfig, PeerConfig
 
@@ -37,9 +39,12 @@ def read_password(peer: PeerConfig) -> str:
     return base64.b64encode(password).decode()
 
 
-def make_session(config: BgpConfig, peer: PeerConfig, address: IPAddress, node: str, machine: Machine) -> Session:
+def make_session(
+    config: BgpConfig, peer: PeerConfig, address: IPAddress, node: str, machine: Callable[[], Machine]
+) -> Session:
     """Return the session with the router at `address`. It sends nothing.
 
+    :param machine: reads the devices, which takes long beside thousands of addresses; called only for a second family.
     :raises AnnounceError: when this machine has no way to the router, or no next hop for any family.
     """
     source = _find_source(peer, address)
@@ -99,9 +104,11 @@ def _find_source(peer: PeerConfig, address: IPAddress) -> IPAddress:
     return source
 
 
-def _find_next_hops(peer: PeerConfig, source: IPAddress, machine: Machine) -> dict[str, str]:
+def _find_next_hops(peer: PeerConfig, source: IPAddress, machine: Callable[[], Machine]) -> dict[str, str]:
     """Return the next hop of each family that has one."""
-    device = machine.interface(machine.device_of(source)) if peer.address is not None else None
+    device = None
+    if peer.address is not None and peer.carried != (f"ipv{source.version}",):
+        device = (devices := machine()).interface(devices.device_of(source))
     own = [it for it in device.addresses if it.network.prefixlen < it.max_prefixlen] if device is not None else []
     choices = [*peer.next_hops, source, *(it.ip for it in own if not it.is_link_local)]
     found = {f"ipv{it.version}": str(it) for it in reversed(choices)}

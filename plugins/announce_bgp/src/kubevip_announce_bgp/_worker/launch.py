@@ -56,7 +56,7 @@ def main() -> int:
     confinement.die_with_parent()
     for name in [name for name in os.environ if name.lower().startswith("exabgp")]:
         del os.environ[name]
-    os.environ.update(_SETTINGS, exabgp_daemon_user=pwd.getpwuid(0).pw_name)  # no other user may enter the directory
+    os.environ.update(_SETTINGS, exabgp_daemon_user=pwd.getpwuid(0).pw_name)  # its default may not exist here
     configure(())
 
     from exabgp.configuration.configuration import Configuration
@@ -72,6 +72,7 @@ def main() -> int:
     reactor = make_reactor(configuration([FILE_NAME]))
     os.chdir(folder)  # the reactor has left it, and the worker needs it
     reactor._poller = _Poller()
+    reactor.daemon.drop_privileges = lambda: True  # done above; another user could not enter the directory
     return int(reactor.run())
 
 
