@@ -29,7 +29,8 @@ def site(tmp_path):
 
 
 def announce(node, announcer, section, *, is_on_node=True):
-    vip = {"name": "web", "address": "192.0.2.11", "interface": "lo", "announce": ["address"] * is_on_node + [announcer]}
+    announcers = ["address", announcer] if is_on_node else [announcer]
+    vip = {"name": "web", "address": "192.0.2.11", "interface": "lo", "announce": announcers}
     node.configure(elections={"anycast": {"lease": "60s"}}, announcers={announcer: section}, virtualIPs=[vip])
 
 
