@@ -36,9 +36,10 @@ NEIGHBORS = [
     Neighbor("10.0.1.8"),
     Neighbor("10.254.0.1", source="10.255.0.1", bfd=True),
     Neighbor("fd00:1::2", bfd=True),
-    Neighbor("u0"),
+    Neighbor("u0", bfd=True),
 ]
-PATIENT_BFD = {"multiplier": 100, "receiveInterval": "3s"}  # neither side gives up on a busy machine
+#: Neither side gives up on a busy machine. Not longer: FRR ignores a new session until the old one has timed out.
+PATIENT_BFD = {"interval": "1s", "multiplier": 5, "receiveInterval": "2s"}
 CONTROL = "kubevip\0run"
 
 
@@ -104,7 +105,7 @@ def test_router_gets_routes_by_every_kind_of_peering(both, tmp_path):
         peer("passive", "10.0.1.5", passive=True),
         peer("far", "10.254.0.1", address="10.255.0.1", multihop=3, bfd=PATIENT_BFD),
         peer("six", address="fd00:1::1", bfd=PATIENT_BFD),
-        {"name": "bare", "interface": "u0", "asn": "external"},
+        {"name": "bare", "interface": "u0", "asn": "external", "bfd": PATIENT_BFD},
         peer("elsewhere", "10.0.1.8", nodes=["n2"]),
     ]
     vips = [
@@ -136,7 +137,7 @@ def test_router_gets_routes_by_every_kind_of_peering(both, tmp_path):
     communities = {"65000:1", "65000:100", "65001:1:2", "65535:65281"}
     node.wait_for(lambda: router.paths("192.0.2.1/32") == {"10.0.1.2": (None, communities, 100)})
     assert router.paths("192.0.2.3/32")["10.0.1.4"].local_preference == 250
-    node.wait_for(lambda: router.count_bfd_up() == 3 and [it["bfd"] for it in node.peers().values()].count("up") == 3)
+    node.wait_for(lambda: router.count_bfd_up() == 4 and [it["bfd"] for it in node.peers().values()].count("up") == 4)
     node.wait_for(lambda: [it["routes_sent"] for it in node.peers().values()] == [3, 1, 1, 1, 1, 1, 2])
     node.wait_for(lambda: not node.status()["problem_details"])
     assert re.search(r"^main +10.0.1.1 +65000 +established +\S+ \S+ +up +3$", render(node.status()), re.MULTILINE)
