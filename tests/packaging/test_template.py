@@ -19,24 +19,24 @@ pytestmark = [pytest.mark.packaging, pytest.mark.deadlines, pytest.mark.slow, py
 
 @pytest.fixture(scope="module")
 def made(clone: Path, offline: dict[str, str]) -> tuple[Path, str]:
-    """A plugin called "bgp" with an environment, and what the commands that made it printed: those of the README."""
+    """A plugin called "ospf" with an environment, and what the commands that made it printed: those of the README."""
     readme = (ROOT / "templates" / "plugin" / "README.md").read_text()
     commands = "\n".join(re.findall(r"^    (.*)$", readme, re.MULTILINE))
     variables = {**offline, "PATH": f"{Path(sys.executable).parent}:{offline['PATH']}"}
     output = run("sh", "-ec", commands, cwd=clone, env=variables).stdout
-    return clone.parent / "kubevip-announce-bgp", output
+    return clone.parent / "kubevip-announce-ospf", output
 
 
 def test_readme_of_the_template_makes_a_plugin_that_works(made: tuple[Path, str]) -> None:
     _, output = made
     assert re.search(r"[5-9] passed", output), output
-    assert re.search(r"announcer +bgp +kubevip-announce-bgp", output), output
+    assert re.search(r"announcer +ospf +kubevip-announce-ospf", output), output
 
 
 def test_nothing_of_the_template_is_left_in_a_copy(made: tuple[Path, str]) -> None:
     folder, _ = made
     written = [*folder.glob("*.*"), *(folder / "src").rglob("*.py"), *(folder / "tests").glob("*.py")]
-    assert folder / "src" / "kubevip_announce_bgp" / "plugin.py" in written
+    assert folder / "src" / "kubevip_announce_ospf" / "plugin.py" in written
     assert [path.name for path in written if path.is_file() and "example" in path.read_text().lower()] == []
 
 

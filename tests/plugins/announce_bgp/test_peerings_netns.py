@@ -82,12 +82,6 @@ def shared(request, tmp_path_factory):
 
 
 @pytest.fixture
-def both(shared):
-    """The node and each router."""
-    return shared
-
-
-@pytest.fixture
 def lab(shared):
     """The node and BIRD; FRR, too, in a thorough run."""
     if isinstance(shared[1], Frr) and not IS_THOROUGH:
@@ -95,8 +89,8 @@ def lab(shared):
     return shared
 
 
-def test_router_gets_routes_by_every_kind_of_peering(both, tmp_path):
-    node, router = both
+def test_router_gets_routes_by_every_kind_of_peering(shared, tmp_path):
+    node, router = shared
     (tmp_path / "key").write_text("secret\n")
     peers = [
         MAIN,
@@ -143,8 +137,8 @@ def test_router_gets_routes_by_every_kind_of_peering(both, tmp_path):
     assert re.search(r"^main +10.0.1.1 +65000 +established +\S+ \S+ +up +3$", render(node.status()), re.MULTILINE)
 
 
-def test_bad_peers_fail_alone_and_say_why(both, tmp_path):
-    node, router = both
+def test_bad_peers_fail_alone_and_say_why(lab, tmp_path):
+    node, router = lab
     configure(node, [MAIN], [vip("192.0.2.1")])
     node.wait_for(lambda: router.routes() == {"192.0.2.1": {"10.0.1.2"}} and len(router.connections()) == 1)
     before = router.connections()
