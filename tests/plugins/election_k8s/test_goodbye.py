@@ -21,7 +21,7 @@ from kubevip_election_k8s._election import goodbye
 from kubevip_k8s import LEASES, Credentials
 from kubevip_k8s._login.tls import tls_context
 from kubevip_k8s.testing import FakeCluster, Request
-from kubevip_keeper._wills import FIRST_STATEMENT
+from kubevip_keeper._wills import FIRST_NOTICE
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/lock"
 
@@ -145,7 +145,22 @@ def test_goodbye_releases_its_own_tenure_only(holder: str, transitions: int, is_
 
 
 def test_goodbye_needs_the_standard_library_only() -> None:
-    assert goodbye.ORDER >= FIRST_STATEMENT
+    assert goodbye.ORDER >= FIRST_NOTICE
     script = f"import sys; import {goodbye.__name__}; print(*sys.modules)"
     found = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True, timeout=60)
     assert not {"anyio", "attr", "kubevip", "kubernetes"} & set(found.stdout.split())
+
+
+def test_goodbye_updates_where_it_may_not_patch() -> None:
+    """The first Lease comes in chunks, and is ours; the second has another holder by now."""
+    ours = {"metadata": {"resourceVersion": "7"}, "spec": {"holderIdentity": "n1_1", "leaseTransitions": 3}}
+    text = json.dumps(ours).encode()
+    chunks = b"".join(b"%x\r\n%s\r\n" % (len(it), it) for it in (text[:20], text[20:], b""))
+    chunked = b"HTTP/1.1 200 X\r\nTransfer-Encoding: chunked\r\n\r\n" + chunks
+    with answering(chunked, answer(200), answer(200, text.replace(b"n1_1", b"n2_1"))) as (port, served):
+        patches = [(PATH, goodbye.patch("n1_1", 3))] * 2
+        list(goodbye.say(goodbye.make({"host": "127.0.0.1", "port": port}, patches, may_patch=False)))
+        first, update, last = served.result().split(PATH.encode())[1:]
+    assert (first[-4:], update[-4:], last[-4:]) == (b"PUT ", b"GET ", b"\r\n\r\n")
+    released = {"holderIdentity": "", "leaseTransitions": 3, "leaseDurationSeconds": 1}
+    assert json.loads(update.partition(b"\r\n\r\n")[2][:-4]) == {**ours, "spec": released}

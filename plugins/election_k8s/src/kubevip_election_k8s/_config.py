@@ -19,6 +19,7 @@ class Scope(enum.Enum):
 
     LEASE = "lease"
     SERVICE = "service"
+    NAMED = "named"
 
 
 def _check_lease(_: object, __: object, value: str) -> None:
@@ -33,7 +34,13 @@ class LeaseConfig(ApiOptions):
     """NAMESPACE/NAME of the Lease. Other programs that elect on it, such as those with client-go, take part."""
     scope: Scope = Scope.LEASE
     """lease: one holder for all groups of this election, so a thousand groups cost one renewal. service: each group
-    elects on a Lease of its own, named after this one and the group; groups spread, and each costs a renewal."""
+    elects on a Lease of its own, named after this one and the group; groups spread, and each costs a renewal.
+    named: the source `k8s` names the Leases of each group, with `leasePerService`."""
+    namespace: str | None = None
+    """With scope named: the only namespace whose Leases are watched; default: all."""
+    may_patch: bool = True
+    """Whether the credentials may patch Leases. Without that right, the parent of a process that died updates them, and
+    other nodes do not learn of drained backends."""
     lease_duration: Duration = field(default=Duration(5.0))
     """How long others wait after the last renewal they saw, in whole seconds. kube-vip's default: 15 s."""
     renew_deadline: Duration = field(default=Duration(3.0))
@@ -54,6 +61,8 @@ class LeaseConfig(ApiOptions):
                 "context: also set kubeconfig. With controlPlane the file is found automatically, and may not have "
                 "this context"
             )
+        if self.namespace is not None and self.scope is not Scope.NAMED:
+            raise ValueError("namespace: use it with scope named; else `lease` has the namespace")
         self.timing  # noqa: B018  its checks are those of this class
 
     @property

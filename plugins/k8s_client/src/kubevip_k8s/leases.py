@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable
 from datetime import UTC, datetime
 
 from kubevip_k8s.options import LEASE_NAME, LONGEST_NAME
@@ -30,6 +31,27 @@ def lease_of_group(base: LeaseName, group: str) -> LeaseName:
     digest = hashlib.sha256(group.encode()).hexdigest()[:_DIGEST_DIGITS]
     kept = re.sub(r"[^a-z0-9]+", "-", derived.lower())[: LONGEST_NAME - 1 - _DIGEST_DIGITS]
     return LeaseName(base.namespace, f"{kept.rstrip('-')}-{digest}")
+
+
+def group_with_leases(name: str, leases: Iterable[LeaseName]) -> str:
+    """Return the name of a group that needs these Leases, in an election with `scope: named`: "NAME@shop/a,shop/b"."""
+    return f"{name}@{','.join(sorted(set(map(str, leases))))}"
+
+
+def leases_of_group(group: str) -> tuple[LeaseName, ...]:
+    """Return the Leases in the name of a group, in the order in which all nodes take them; none if it has none.
+
+    :raises ValueError: one of them is no name of a Lease.
+    """
+    return tuple(map(parse_lease_name, filter(None, group.partition("@")[2].split(","))))
+
+
+def lease_of_service(namespace: str, name: str, annotated: str) -> LeaseName:
+    """Return the Lease of a Service as kube-vip names it; `annotated` is its annotation kube-vip.io/leaseName, or "".
+
+    :raises ValueError: the annotation is no name of a Lease.
+    """
+    return parse_lease_name(annotated if "/" in annotated else f"{namespace}/{annotated or f'kubevip-{name}'}")
 
 
 def scope_label(base: LeaseName) -> str:

@@ -18,13 +18,14 @@ from kubevip_election_k8s._election.elector import Elector
 from kubevip_election_k8s._election.groups import Clock
 from kubevip_election_k8s._election.last_will import LastWill
 from kubevip_election_k8s._election.pace import Pace
+from kubevip_election_k8s._election.several import stand_for_all
 from kubevip_election_k8s._election.watch import LeaseWatch
 from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_election_k8s._lease.leftovers import Leftovers
-from kubevip_election_k8s._lease.record import uid_of, warning_about
+from kubevip_election_k8s._lease.record import full_name_of, name_of, uid_of, warning_about
 from kubevip_election_k8s._lease.timing import Timing
 from kubevip_k8s import LEASES, Api, ApiError, Conflict, CountsAnswers, Forbidden, JsonObject, NotFound
-from kubevip_k8s.leases import SCOPE_LABEL, LeaseName, lease_of_group, scope_label
+from kubevip_k8s.leases import SCOPE_LABEL, LeaseName, lease_of_group, leases_of_group, scope_label
 
 logger = logging.getLogger("kubevip.lease")
 
@@ -39,6 +40,9 @@ SETTLE_SECONDS = 10.0
 
 #: When no Lease has been refused for so long, the API bears them all again.
 ROOM_SECONDS = 60.0
+
+#: The namespace of the kubelets' heartbeats.
+NODE_LEASES = "kube-node-lease"
 
 
 class LeaseElection:
@@ -59,25 +63,32 @@ class LeaseElection:
         will: LastWill,
         last_terms: MutableMapping[str, int],
         drained: DrainedBackends,
+        namespace: str | None = None,
+        may_patch: bool = True,
     ) -> None:
         """Store the arguments; nothing happens before `run`.
 
         :param identity: this process's name in a Lease; no other process ever has it.
         :param last_terms: by group, the last term that this process has reported.
+        :param namespace: with scope named, the namespace that is watched; None: all.
         """
         self._lease, self._scope, self._api, self._identity, self._node = lease, scope, api, identity, node
         self._timing, self._clock, self._rng, self._will, self._last_terms = timing, clock, rng, will, last_terms
         self._electors: dict[str, Elector] = {}
         self._scopes: dict[str, CancelScope] = {}
         self._leftovers, self._drained = Leftovers(), DrainedAnnotation(api, lease.namespace, drained)
-        self._tasks = tasks
+        self._tasks, self._may_patch = tasks, may_patch
         self._pace = Pace(clock, timing.retry_seconds)
         self._overload = ""
         self._is_wanted = Event()
         is_shared = scope is Scope.LEASE
         selector = {"fieldSelector": f"metadata.name={lease.name}"} if is_shared else {"labelSelector": self._label}
+        watched: str | None = lease.namespace
+        key_of = name_of
+        if scope is Scope.NAMED:  # kube-vip's Leases have no label; those of the kubelets are most of the others
+            watched, key_of, selector = namespace, full_name_of, {"fieldSelector": f"metadata.namespace!={NODE_LEASES}"}
         self._watch = LeaseWatch(
-            api, lease.namespace, selector, self._on_lease, self._on_list, timing=timing, clock=clock, rng=rng
+            api, watched, selector, self._on_lease, self._on_list, timing=timing, clock=clock, rng=rng, key_of=key_of
         )
 
     @property
@@ -91,23 +102,25 @@ class LeaseElection:
 
     def marks(self, group: str) -> Sequence[str]:
         """Return the unique number that the API server gave the Lease; empty until the Lease was read."""
-        elector = self._electors.get(self._lease_of(group).name)
+        elector = self._electors.get(self._key(self._leases_of(group)[0]))
         seen = elector.candidate.seen if elector is not None else None
         return (uid,) if seen is not None and seen.lease is not None and (uid := uid_of(seen.lease)) else ()
 
     def why_nobody_leads(self, group: str) -> str:
         """Return the problem of the Lease of `group`, if it has one."""
-        elector = self._electors.get(self._lease_of(group).name)
-        return elector.problem if elector is not None else ""
+        electors = (self._electors.get(self._key(lease)) for lease in self._leases_of(group))
+        return next((it.problem for it in electors if it is not None and it.problem), "")
 
     async def run(self) -> None:
         """Follow the Leases from the first candidacy on, until cancelled."""
         await self._is_wanted.wait()
         async with create_task_group() as tg:
             tg.start_soon(self._watch.run)
-            tg.start_soon(self._drained.run)
+            if self._may_patch:
+                tg.start_soon(self._drained.run)
             if self._scope is Scope.SERVICE:
                 tg.start_soon(self._clear_up)
+            if self._scope is not Scope.LEASE:
                 tg.start_soon(self._log_overload)
 
     async def _log_overload(self) -> None:
@@ -153,23 +166,25 @@ class LeaseElection:
 
     async def campaign(self, candidacy: Candidacy) -> None:
         """Stand until cancelled; returns with the Lease released, unless another group still needs it."""
-        lease = self._lease_of(candidacy.group)
-        elector = self._elector_of(lease)
+        await stand_for_all(self._leases_of(candidacy.group), candidacy, self._stand)
+
+    async def _stand(self, lease: LeaseName, candidacy: Candidacy) -> None:
+        elector, key = self._elector_of(lease), self._key(lease)
         self._is_wanted.set()
         try:
             await elector.stand(candidacy)
         finally:
-            if elector.is_idle and self._scope is Scope.SERVICE and self._electors.get(lease.name) is elector:
-                del self._electors[lease.name]
-                self._scopes.pop(lease.name).cancel()
+            if elector.is_idle and self._scope is not Scope.LEASE and self._electors.get(key) is elector:
+                del self._electors[key]
+                self._scopes.pop(key).cancel()
 
     async def move(self, group: str, to: str) -> None:
         """Move the Lease that elects for `group`, with all groups that share it; return when `to` holds it.
 
         :raises ElectionError: it did not come forward, or somebody else was faster; nothing has changed if nobody was.
         """
-        lease = self._lease_of(group)
-        if (elector := self._electors.get(lease.name)) is None:
+        lease = self._leases_of(group)[0]  # the others follow it
+        if (elector := self._electors.get(self._key(lease))) is None:
             raise ElectionError(f"group {group!r}: this node does not stand for Lease {lease}")
         await elector.move(to)
 
@@ -194,7 +209,7 @@ class LeaseElection:
             described["answers"] = dict(self._api.answers)
             described["renewal_ms"] = round(1000 * self._pace.answer_seconds, 1) or None
             described["renewals"] = self._pace.writes.status()
-        if self._scope is Scope.SERVICE:
+        if self._scope is not Scope.LEASE:
             described["held"] = sum(elector.candidate.holds(now) for elector in electors)
             described["bearable"] = self._pace.most_leases
         if self._scope is Scope.LEASE and electors:
@@ -219,15 +234,23 @@ class LeaseElection:
             if seen is not None and not elector.candidate.is_ours:
                 yield warning_about(elector.lease, seen.record)
 
-    def _lease_of(self, group: str) -> LeaseName:
-        return self._lease if self._scope is Scope.LEASE else lease_of_group(self._lease, group)
+    def _leases_of(self, group: str) -> Sequence[LeaseName]:
+        if self._scope is Scope.LEASE:
+            return (self._lease,)
+        named = leases_of_group(group) if self._scope is Scope.NAMED else ()
+        return named or (lease_of_group(self._lease, group),)
+
+    def _key(self, lease: LeaseName) -> str:
+        """Return the name by which the watch reports a Lease."""
+        return str(lease) if self._scope is Scope.NAMED else lease.name
 
     def _elector_of(self, lease: LeaseName) -> Elector:
-        if (found := self._electors.get(lease.name)) is not None:
+        key = self._key(lease)
+        if (found := self._electors.get(key)) is not None:
             return found
-        elector = self._electors[lease.name] = Elector(
+        elector = self._electors[key] = Elector(
             lease,
-            Candidate(self._identity, self._timing, self._watch.absent_since(lease.name)),
+            Candidate(self._identity, self._timing, self._watch.absent_since(key)),
             self._api,
             node=self._node,
             clock=self._clock,
@@ -238,7 +261,7 @@ class LeaseElection:
             pace=self._pace,
             is_alone=self._is_alone,
         )
-        self._scopes[lease.name] = scope = CancelScope()
+        self._scopes[key] = scope = CancelScope()
         self._tasks.start_soon(_run_in, scope, elector)
         return elector
 
@@ -246,15 +269,16 @@ class LeaseElection:
         return not any(it.problem for it in self._electors.values() if it is not elector)
 
     def _on_lease(self, name: str, lease: JsonObject | None, version: str, absent_since: float) -> None:
-        self._leftovers.apply_lease(name, lease, self._clock.now())
-        self._drained.apply_lease(name, lease)
+        if self._scope is not Scope.NAMED:  # its watch also brings the Leases of other programs
+            self._leftovers.apply_lease(name, lease, self._clock.now())
+            self._drained.apply_lease(name, lease)
         if (elector := self._electors.get(name)) is not None:
             elector.apply_lease(lease, version, absent_since)
 
     def _on_list(self, names: frozenset[str], version: str) -> None:
         self._leftovers.apply_list(names)
         for name, elector in self._electors.items():
-            if name not in names and self._scope is Scope.LEASE:  # others may be there without the label
+            if name not in names and self._scope is not Scope.SERVICE:  # others may be there without the label
                 elector.apply_lease(None, version, math.inf)
 
 

@@ -353,4 +353,7 @@ class Elector:
 
     def _report(self, now: float) -> None:
         self._before = self.candidate.holder_node or self._before
+        seen = self.candidate.seen
+        if seen is not None and seen.record is not None and seen.holder and not self.candidate.is_ours:
+            self._candidacies.follows_foreign = seen.record.is_foreign
         self._candidacies.report_all(now, self._cause)

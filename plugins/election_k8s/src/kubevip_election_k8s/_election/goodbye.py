@@ -2,7 +2,8 @@
 
 Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
-release what somebody else holds, whenever it arrives.
+release what somebody else holds, whenever it arrives. Without the right to patch, the will reads the Lease, carries
+out the patch itself, and updates that version.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ def patch(identity: str, transitions: int) -> bytes:
     return json.dumps(steps, separators=(",", ":")).encode()
 
 
-def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]]) -> bytes:
+def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]], *, may_patch: bool = True) -> bytes:
     """Write a will.
 
     :param access: `host`, `port`, `prefix` (of paths), `name` (that the certificate has to bear, without one it is
@@ -50,7 +51,7 @@ def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]]) -> 
     :param patches: the path of each Lease, and its patch.
     """
     listed = [[path, body.decode()] for path, body in patches]
-    return json.dumps({"access": access, "patches": listed}).encode()
+    return json.dumps({"access": access, "patches": listed, "may_patch": may_patch}).encode()
 
 
 def say(payload: bytes) -> Iterator[None]:
@@ -67,12 +68,33 @@ def say(payload: bytes) -> Iterator[None]:
         answers = _Answers(connection, deadline)
         refused: list[str] = []
         for path, body in will["patches"]:
-            connection.sendall(_request(access, path, body.encode()))
-            status = answers.next_status()
+            if will.get("may_patch", True):
+                connection.sendall(_request(access, "PATCH", path, body.encode()))
+                status = answers.next_status()
+            else:
+                status = _update(connection, answers, access, path, json.loads(body))
             if status not in _SETTLED:
                 refused.append(f"{path}: {status}")
         if refused:
             raise OSError(f"{len(refused)} Leases were not released, such as {refused[0]}")
+
+
+def _update(connection: socket.socket, answers: _Answers, access: Mapping[str, Any], path: str, steps: Any) -> int:
+    """Carry out the steps of a patch by GET and PUT; return the status that the patch would have got."""
+    connection.sendall(_request(access, "GET", path, b""))
+    if (status := answers.next_status()) != 200:
+        return status
+    try:
+        lease = json.loads(answers.body)
+        for step in steps:
+            key = step["path"].removeprefix("/spec/")
+            if step["op"] == "test" and lease["spec"].get(key) != step["value"]:
+                return 422
+            lease["spec"][key] = step["value"]
+    except (ValueError, LookupError, TypeError, AttributeError) as error:
+        raise OSError(f"{path}: the answer is no Lease") from error
+    connection.sendall(_request(access, "PUT", path, json.dumps(lease).encode()))
+    return answers.next_status()
 
 
 def _connect(access: Mapping[str, str]) -> socket.socket:
@@ -118,13 +140,13 @@ class _Unnamed:
         os.close(self._fd)
 
 
-def _request(access: Mapping[str, Any], path: str, body: bytes) -> bytes:
+def _request(access: Mapping[str, Any], method: str, path: str, body: bytes) -> bytes:
     host = f"[{access['host']}]" if ":" in access["host"] else access["host"]
     lines = [
-        f"PATCH {access.get('prefix', '')}{path} HTTP/1.1",
+        f"{method} {access.get('prefix', '')}{path} HTTP/1.1",
         f"Host: {host}:{access['port']}",
         "Accept: application/json",
-        "Content-Type: application/json-patch+json",
+        f"Content-Type: application/{'json-patch+json' if method == 'PATCH' else 'json'}",
         f"Content-Length: {len(body)}",
         *(f"{name}: {value}" for name, value in access.get("headers", ())),
     ]
@@ -136,11 +158,24 @@ def _request(access: Mapping[str, Any], path: str, body: bytes) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode() + body
 
 
+def _join_chunks(data: bytes) -> bytes:
+    """Return the body of a whole chunked answer (RFC 9112 7.1); as much of it as is well-formed."""
+    body = b""
+    while True:
+        line, _, data = data.partition(b"\r\n")
+        try:
+            size = int(line, 16)
+        except ValueError:
+            return body
+        body, data = body + data[:size], data[size + 2 :]
+
+
 class _Answers:
-    """The answers on one connection, one after the other; only their status is of interest."""
+    """The answers on one connection, one after the other; `body` is that of the last one."""
 
     def __init__(self, connection: socket.socket, deadline: float) -> None:
         self._connection, self._deadline, self._data = connection, deadline, b""
+        self.body = b""
 
     def next_status(self) -> int:
         """Read one answer to its end, and return its status.
@@ -158,14 +193,14 @@ class _Answers:
         if "chunked" in headers.get("transfer-encoding", "").lower():
             while not self._data.endswith(b"0\r\n\r\n"):  # one answer at a time: nothing follows it
                 self._read()
-            self._data = b""
+            self.body, self._data = _join_chunks(self._data), b""
             return int(words[1])
         length = headers.get("content-length", "0")
         if not length.isdecimal():
             raise OSError("the server does not speak HTTP")
         while len(self._data) < int(length):
             self._read()
-        self._data = self._data[int(length) :]
+        self.body, self._data = self._data[: int(length)], self._data[int(length) :]
         return int(words[1])
 
     def _read(self) -> None:

@@ -72,6 +72,8 @@ class Candidacies:
     def __init__(self, candidate: Candidate, node: str, clock: Clock, last_terms: MutableMapping[str, int]) -> None:
         self._candidate, self._node, self._clock, self._last_terms = candidate, node, clock, last_terms
         self._candidacies: list[GroupReport] = []
+        self.follows_foreign = False
+        """Whether another program held the Lease last. kube-vip releases first, and removes its address afterwards."""
 
     def __len__(self) -> int:
         return len(self._candidacies)
@@ -147,7 +149,9 @@ class Candidacies:
                 return
             report.until = until
             rank = self._candidate.transitions + 1
-            report.candidacy.report(Leading(term=report.term, valid_until=until, cause=cause, rank=rank))
+            report.candidacy.report(
+                Leading(term=report.term, valid_until=until, cause=cause, rank=rank, needs_probes=self.follows_foreign)
+            )
             return
         leader = None if self._candidate.is_ours else self._candidate.shown_holder
         if report.term is not None or leader != report.leader:

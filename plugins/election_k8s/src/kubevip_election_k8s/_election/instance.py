@@ -63,7 +63,7 @@ async def open_election(
     """
     rng = Random(host.rng.getrandbits(64))
     identity = identity_of(host, rng)
-    will = LastWill(host.will, identity, access)
+    will = LastWill(host.will, identity, access, may_patch=config.may_patch)
     with will.left():
         async with create_task_group() as tg:
             election = LeaseElection(
@@ -79,6 +79,8 @@ async def open_election(
                 will=will,
                 last_terms=_last_terms.setdefault((host.state_dir, host.node_name, config.lease), {}),
                 drained=host.drained_backends,
+                namespace=config.namespace,
+                may_patch=config.may_patch,
             )
             tg.start_soon(will.run)
             tg.start_soon(election.run)

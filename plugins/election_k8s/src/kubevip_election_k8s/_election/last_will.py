@@ -27,12 +27,14 @@ _orders: set[int] = set()
 class LastWill:
     """Keeps the will of one instance up to date."""
 
-    def __init__(self, leave: Will, identity: str, access: Callable[[], Mapping[str, object] | None]) -> None:
+    def __init__(
+        self, leave: Will, identity: str, access: Callable[[], Mapping[str, object] | None], *, may_patch: bool = True
+    ) -> None:
         """Begin without a will; nothing is left yet.
 
         :param access: how the API is reached now (see `goodbye.make`), None if a will cannot reach it.
         """
-        self._leave, self._identity, self._access = leave, identity, access
+        self._leave, self._identity, self._access, self._may_patch = leave, identity, access, may_patch
         self._held: dict[LeaseName, bytes] = {}
         self._changed = Event()
         self._order = 0
@@ -77,7 +79,7 @@ class LastWill:
         will = None
         if access is not None:
             patches = [(LEASES.path(lease.namespace, lease.name), patch) for lease, patch in self._held.items()]
-            will = goodbye.make(access, patches)
+            will = goodbye.make(access, patches, may_patch=self._may_patch)
         self._leave(self._order, goodbye.FUNCTION, will)
 
 

@@ -42,7 +42,7 @@ class LeaseWatch:
     def __init__(
         self,
         api: Api,
-        namespace: str,
+        namespace: str | None,
         selector: Mapping[str, str],
         on_lease: OnLease,
         on_list: Callable[[frozenset[str], str], None],
@@ -50,9 +50,12 @@ class LeaseWatch:
         timing: Timing,
         clock: Clock,
         rng: Random,
+        key_of: Callable[[JsonObject], str] = name_of,
     ) -> None:
         """Store the arguments; nothing happens before `run`.
 
+        :param namespace: None: all.
+        :param key_of: returns the name by which a Lease is reported.
         :param selector: the query's `fieldSelector` or `labelSelector`.
         :param on_lease: called with the name, the Lease (None: deleted) and the version of each that was listed or
             changed, and since when there was none before this one (infinite: not known), on `clock`.
@@ -61,7 +64,7 @@ class LeaseWatch:
         self.problem = ""
         self._api, self._path, self._selector = api, LEASES.path(namespace), selector
         self._on_lease, self._on_list, self._timing, self._clock, self._rng = on_lease, on_list, timing, clock, rng
-        self._listed_at = math.inf
+        self._key_of, self._listed_at = key_of, math.inf
         self._gone_at: dict[str, float] = {}  # since then; infinite: it is there
 
     def absent_since(self, name: str) -> float:
@@ -88,7 +91,7 @@ class LeaseWatch:
         version, found = version_of(listing), set[str]()
         items = listing.get("items")
         for item in cast("list[object]", items) if isinstance(items, list) else ():
-            if isinstance(item, dict) and (name := name_of(lease := cast("JsonObject", item))):
+            if isinstance(item, dict) and (name := self._key_of(lease := cast("JsonObject", item))):
                 found.add(name)
                 self._gone_at[name] = math.inf
                 self._on_lease(name, lease, version_of(lease), math.inf)
@@ -119,7 +122,7 @@ class LeaseWatch:
     def _apply_event(self, kind: str, lease: JsonObject) -> None:
         if kind == "ERROR":
             raise error_of_event(lease)
-        name, version = name_of(lease), version_of(lease)
+        name, version = self._key_of(lease), version_of(lease)
         if kind in ("ADDED", "MODIFIED"):
             since, self._gone_at[name] = self.absent_since(name), math.inf
             self._on_lease(name, lease, version, since)

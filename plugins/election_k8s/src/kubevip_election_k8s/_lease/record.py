@@ -42,6 +42,11 @@ class Record:
         return not self.holder and self.duration_seconds == RELEASED_DURATION_SECONDS
 
     @property
+    def is_foreign(self) -> bool:
+        """Whether another program holds the Lease."""
+        return bool(self.holder) and _OURS.fullmatch(self.holder) is None
+
+    @property
     def holder_node(self) -> str | None:
         """The node of the holder."""
         return node_of(self.holder) or None
@@ -114,6 +119,11 @@ def uid_of(lease: Mapping[str, object]) -> str:
 def name_of(lease: Mapping[str, object]) -> str:
     """Return the name of an object of the API; "" if it has none."""
     return _text(metadata_of(lease).get("name"))
+
+
+def full_name_of(lease: Mapping[str, object]) -> str:
+    """Return NAMESPACE/NAME of an object of the API."""
+    return f"{_text(metadata_of(lease).get('namespace'))}/{name_of(lease)}"
 
 
 def _mapping(value: object) -> Mapping[str, object]:
@@ -198,8 +208,7 @@ def shown_holder(record: Record | None) -> str | None:
     """Return who holds a Lease, for people: the node of one of kubevip's, anybody else as it calls itself."""
     if record is None or not record.holder:
         return None
-    is_ours = _OURS.fullmatch(record.holder) is not None
-    return record.holder_node if is_ours else f"{record.holder[:_LONGEST_SHOWN]} (foreign)"
+    return f"{record.holder[:_LONGEST_SHOWN]} (foreign)" if record.is_foreign else record.holder_node
 
 
 def warning_about(lease: LeaseName, record: Record | None) -> str:
@@ -211,7 +220,7 @@ def warning_about(lease: LeaseName, record: Record | None) -> str:
             f"Lease {lease} belongs to nodes that elect by raft. To elect by it again, delete it when the last of "
             "their Pods has ended"
         )
-    is_ours, seconds = _OURS.fullmatch(record.holder) is not None, record.duration_seconds or 0
+    is_ours, seconds = not record.is_foreign, record.duration_seconds or 0
     if is_ours and seconds <= LONG_SECONDS:
         return ""
     stranger = "" if is_ours else ", another program,"
