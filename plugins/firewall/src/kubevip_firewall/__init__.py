@@ -1,0 +1,1 @@
+"""Rules of the kernel around virtual IPs: egress from an address, and a filter of its ports."""

@@ -1,0 +1,112 @@
+"""Keeps one table of nf_tables equal to an agent's configuration."""
+
+from __future__ import annotations
+
+import logging
+from contextlib import asynccontextmanager, suppress
+from typing import TYPE_CHECKING, Generic, TypeVar
+
+from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
+
+from kubevip import Health, Latest
+from kubevip.errors import AgentError
+from kubevip_firewall import _rules
+from kubevip_netfilter.nftables import INET
+from kubevip_netfilter.nftables_socket import NftablesSocket
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable, Sequence
+
+    from kubevip import Host
+    from kubevip_netfilter.nftables import Change
+
+ConfigT = TypeVar("ConfigT")
+
+log = logging.getLogger("kubevip.firewall")
+
+#: Several renewals may fail before the rules time out. A table that another program removed is back after this time.
+RENEW_SECONDS = _rules.ALIVE_SECONDS / 5
+
+
+def table_name(agent: str, instance: str) -> str:
+    """Return the name of an agent's table."""
+    return f"kubevip_{agent}_{instance}".replace("-", "_")
+
+
+def remove_table(table: str) -> bool:
+    """Remove a table; return whether there was one. A machine without nf_tables has none. Blocks."""
+    with suppress(OSError), NftablesSocket() as netlink:
+        if netlink.has_table(INET, table):
+            netlink.commit(_rules.remove(table))
+            return True
+    return False
+
+
+@asynccontextmanager
+async def open_agent(
+    name: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT, host: Host
+) -> AsyncGenerator[TableAgent[ConfigT]]:
+    """Open an agent that takes changed sections in place."""
+    agent = TableAgent(table_name(name, host.instance), make, config)
+    host.on_reconfigure(agent.reconfigure)
+    yield agent
+
+
+class TableAgent(Generic[ConfigT]):
+    """Replaces the whole table in one transaction at the start and after each change, and renews it.
+
+    :param make: returns the changes that make the table of a configuration; none: it needs no table.
+    """
+
+    def __init__(self, table: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT) -> None:
+        self._table, self._make, self._config = table, make, Latest(config)
+        self._limiter = CapacityLimiter(1)
+
+    def reconfigure(self, config: ConfigT) -> bool:
+        """Take a changed section."""
+        self._config.set(config)
+        return True
+
+    async def run(self, report: Callable[[Health], None]) -> None:
+        """Keep the table until cancelled, then remove it.
+
+        :raises AgentError: the kernel refuses the table.
+        """
+        try:
+            while True:
+                config = self._config.value
+                has_table = await to_thread.run_sync(self._replace, config, limiter=self._limiter)
+                report(Health())
+                while True:
+                    with move_on_after(RENEW_SECONDS if has_table else None):
+                        await self._config.wait_for_change(config)
+                        break
+                    if not await to_thread.run_sync(self._renew, limiter=self._limiter):
+                        log.warning("table=%s was removed or has timed out; writing it again", self._table)
+                        break
+        finally:
+            with CancelScope(shield=True):  # bounded: one transaction
+                await to_thread.run_sync(remove_table, self._table, limiter=self._limiter)
+
+    def _replace(self, config: ConfigT) -> bool:
+        """Write the table of a configuration; return whether it needs one."""
+        if not (changes := self._make(self._table, config)):
+            remove_table(self._table)
+            return False
+        try:
+            with NftablesSocket() as netlink:
+                netlink.commit([*_rules.remove(self._table), *changes])
+        except OSError as error:
+            raise AgentError(
+                f"table {self._table} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN, and nf_tables of "
+                "Linux 5.2 or later"
+            ) from error
+        return True
+
+    def _renew(self) -> bool:
+        try:
+            with NftablesSocket() as netlink:
+                netlink.commit(_rules.renew(self._table))
+        except OSError:
+            return False
+        return True

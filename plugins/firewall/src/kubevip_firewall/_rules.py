@@ -1,0 +1,163 @@
+"""The contents of the agents' tables, as changes of nf_tables. Pure.
+
+Every table has the set `alive` with one element that times out. Its rules have no effect without that element, so the
+table of a process that was killed or hangs does no harm for long.
+"""
+
+from __future__ import annotations
+
+import struct
+from typing import TYPE_CHECKING
+
+from kubevip_firewall._config import read_port
+from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import translation as to
+from kubevip_netfilter.netlink import attribute
+from kubevip_netfilter.nftables import Change
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+    from ipaddress import IPv4Network, IPv6Network
+
+    from kubevip import IPAddress
+    from kubevip_firewall._config import EgressConfig, EgressRule, PortFilterConfig
+
+#: How long the rules work after the last renewal.
+ALIVE_SECONDS = 10
+
+_JUMP, _RETURN = -3, -5
+_INPUT, _POSTROUTING = 1, 4
+#: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
+_EGRESS_PRIORITY = 90
+_PROTOCOL, _SOURCE, _DESTINATION = {4: 2, 6: 10}, {4: 12, 6: 8}, {4: 16, 6: 24}  # by the version of IP
+_SIZE, _TYPE = {4: 4, 6: 16}, {4: nft.TYPE_IPV4, 6: nft.TYPE_IPV6}
+_TYPE_TRANSPORT, _TYPE_PORT = 12, 13
+_ALIVE = struct.pack("=I", 1)
+#: An attribute is at most 64 KiB long.
+_ELEMENTS_A_MESSAGE = 1000
+
+
+def remove(table: str) -> list[Change]:
+    """Return the changes that remove a table, whether it is there or not."""
+    name = nft.text(1, table)
+    return [Change(nft.INET, nft.NEWTABLE, nft.CREATE, name), Change(nft.INET, nft.DELTABLE, 0, name)]
+
+
+def renew(table: str) -> list[Change]:
+    """Return the changes that keep a table's rules working; they fail if the table is gone or has timed out."""
+    return [*_elements(table, "alive", [_ALIVE], nft.DELSETELEM), *_elements(table, "alive", [_ALIVE])]
+
+
+def egress_table(table: str, config: EgressConfig) -> list[Change]:
+    """Return the changes that make the table of the agent `egress`; none if it has no rules."""
+    if not config.rules:
+        return []
+    changes = _begin(table)
+    inside = [_goes_to(network) + nft.verdict(nft.ACCEPT) for network in config.cluster]
+    # A connection to a Service has its Pod's address by now, and any network may hold that.
+    changes += _chain(table, "inside", [to.is_translated() + nft.verdict(nft.ACCEPT), *inside])
+    # A Pod in the host's network has the node's address, and the node's own connections must keep that.
+    first = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
+    for position, rule in enumerate(config.rules):
+        changes += _chain(table, chain := f"rule{position}", _egress_rules(rule))
+        first += (_comes_from(source) + nft.verdict(_JUMP, chain) for source in rule.sources)
+    return changes + _hooked(table, first, "nat", _POSTROUTING, _EGRESS_PRIORITY)
+
+
+def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
+    """Return the changes that make the table of the agent `port-filter`; none if it has no addresses."""
+    if not config.open:
+        return []
+    changes, rules = _begin(table), list[bytes]()
+    for version, size in _SIZE.items():
+        opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
+        keys = {
+            to.words(bytes([transport]), port.to_bytes(2, "big"), packed)
+            for packed, ports in opened.items()
+            for transport, port in map(read_port, ports)
+        }
+        kind = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, _TYPE[version]))
+        changes += _set(table, f"addresses{version}", version, _TYPE[version], size, list(opened))
+        changes += _set(table, f"open{version}", 10 + version, kind, 8 + size, sorted(keys))
+        is_open = to.load_meta(0, nft.META_L4PROTO) + to.load_payload(1, nft.TRANSPORT, 2, 2)
+        is_open += to.load_payload(2, nft.NETWORK, _DESTINATION[version], size) + to.is_in(f"open{version}")
+        is_filtered = nft.load(nft.NETWORK, _DESTINATION[version], size) + nft.is_in(f"addresses{version}")
+        rules.append(_is_of(version) + is_open + nft.verdict(nft.ACCEPT))
+        # New connections only: neighbour discovery and the errors of ICMP pass.
+        rules.append(_is_of(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
+    return changes + _hooked(table, rules, "filter", _INPUT, 0)
+
+
+def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
+    if not rule.internal:
+        yield nft.verdict(_JUMP, "inside")
+    for network in rule.denied:
+        yield _goes_to(network) + nft.verdict(_RETURN)
+    networks = [_goes_to(it) for it in rule.allowed] or [b""]
+    ports = [_goes_to_port(*read_port(it)) for it in rule.ports] or [b""]
+    source = nft.expression("immediate", nft.number(1, 1), nft.nested(2, attribute(1, rule.address.packed)))
+    source += nft.expression("nat", nft.number(1, 0), nft.number(2, _PROTOCOL[rule.address.version]), nft.number(3, 1))
+    yield from (network + port + source for network in networks for port in ports)
+
+
+def _is_of(version: int) -> bytes:
+    return nft.meta_is(nft.META_NFPROTO, bytes([_PROTOCOL[version]]))
+
+
+def _is_from_this_host() -> bytes:
+    """End the rule unless the source is a local address (`fib saddr type local`)."""
+    looked_up = nft.expression("fib", nft.number(1, 1), nft.number(2, 3), nft.number(3, 1))
+    return looked_up + nft.equals(struct.pack("=I", 2))
+
+
+def _comes_from(address: IPAddress) -> bytes:
+    version = address.version
+    return _is_of(version) + nft.load(nft.NETWORK, _SOURCE[version], _SIZE[version]) + nft.equals(address.packed)
+
+
+def _goes_to(network: IPv4Network | IPv6Network) -> bytes:
+    version, size = network.version, _SIZE[network.version]
+    mask, zero = nft.nested(4, attribute(1, network.netmask.packed)), nft.nested(5, attribute(1, bytes(size)))
+    masked = nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, size), mask, zero)
+    loaded = nft.load(nft.NETWORK, _DESTINATION[version], size)
+    return _is_of(version) + loaded + masked + nft.equals(network.network_address.packed)
+
+
+def _goes_to_port(transport: int, port: int) -> bytes:
+    is_transport = nft.meta_is(nft.META_L4PROTO, bytes([transport]))
+    return is_transport + nft.load(nft.TRANSPORT, 2, 2) + nft.equals(port.to_bytes(2, "big"))
+
+
+def _begin(table: str) -> list[Change]:
+    made = Change(nft.INET, nft.NEWTABLE, nft.CREATE, nft.text(1, table))
+    lifetime = nft.number(3, nft.SET_TIMEOUT) + attribute(11, struct.pack("!Q", ALIVE_SECONDS * 1000))
+    return [made, *_set(table, "alive", 1, nft.TYPE_MARK, 4, [_ALIVE], lifetime)]
+
+
+def _hooked(table: str, rules: Iterable[bytes], kind: str, hook: int, priority: int) -> list[Change]:
+    """Return the chain `rules`, and the base chain that leads there while the table is alive."""
+    hooked = nft.nested(4, nft.number(1, hook), nft.number(2, priority)) + nft.text(7, kind)
+    if_alive = nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
+    return [*_chain(table, "rules", rules), *_chain(table, "hook", [if_alive], hooked)]
+
+
+def _chain(table: str, name: str, rules: Iterable[bytes], hooked: bytes = b"") -> list[Change]:
+    place = nft.text(1, table) + nft.text(2, name)
+    return [
+        Change(nft.INET, nft.NEWCHAIN, nft.CREATE, nft.text(1, table) + nft.text(3, name) + hooked),
+        *(Change(nft.INET, nft.NEWRULE, nft.CREATE | nft.APPEND, place + nft.nested(4, rule)) for rule in rules),
+    ]
+
+
+def _set(
+    table: str, name: str, identity: int, kind: int, size: int, keys: Sequence[bytes], more: bytes = b""
+) -> list[Change]:
+    body = nft.text(1, table) + nft.text(2, name) + nft.number(4, kind) + nft.number(5, size) + nft.number(10, identity)
+    return [Change(nft.INET, nft.NEWSET, nft.CREATE, body + more), *_elements(table, name, keys)]
+
+
+def _elements(table: str, name: str, keys: Sequence[bytes], kind: int = nft.NEWSETELEM) -> Iterator[Change]:
+    place, flags = nft.text(1, table) + nft.text(2, name), nft.CREATE if kind == nft.NEWSETELEM else 0
+    for start in range(0, len(keys), _ELEMENTS_A_MESSAGE):
+        listed = map(nft.element, keys[start : start + _ELEMENTS_A_MESSAGE])
+        yield Change(nft.INET, kind, flags, place + nft.nested(3, *listed))

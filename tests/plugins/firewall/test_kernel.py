@@ -1,0 +1,135 @@
+"""Both agents in a real kernel: a Pod behind a node, and a server on the node's network."""
+
+from __future__ import annotations
+
+import socket
+from ipaddress import IPv4Address, ip_address
+from pathlib import Path
+
+import pytest
+from tests.integration import looking
+
+from kubevip import Section, structure
+from kubevip.errors import ConfigError
+from kubevip_firewall import _rules
+from kubevip_firewall._agent import TableAgent, remove_table
+from kubevip_firewall._config import EgressConfig, PortFilterConfig
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.network import DEVICE, open_network
+
+FOUR = {"node": "10.77.0.11", "server": "10.77.0.21", "vip": "10.77.0.100", "pod": "10.244.0.5", "gate": "10.244.0.1"}
+SIX = {"node": "fd77::11", "server": "fd77::21", "vip": "fd77::100", "pod": "fd44::5", "gate": "fd44::1"}
+
+
+def run(host, *arguments):
+    said = looking.output(host, *arguments)
+    assert not said, (arguments, said)
+
+
+def wire(network, at):
+    node, server, pod = (
+        network.add_host(name, IPv4Address(f"10.77.0.{last}")) for name, last in (("n", 11), ("s", 21), ("p", 31))
+    )
+    is_six = at is SIX
+    length, rest = ("/64", ["nodad"]) if is_six else ("/24", [])
+    settings = {
+        "ipv6/conf/default/accept_dad": "0",
+        f"ipv6/conf/{DEVICE}/accept_dad": "0",
+        "ipv6/conf/all/disable_ipv6": "0",
+    }
+    for host in (node, server, pod):
+        with host.entered():
+            for name, value in (settings | {"ipv4/ip_forward": "1", "ipv6/conf/all/forwarding": "1"}).items():
+                Path("/proc/sys/net", name).write_text(value)
+    resident = pod.start(["sleep", "60"])  # names the Pod's namespace
+    run(node, "ip", "link", "add", "v0", "up", "type", "veth", "peer", "name", "v1", "netns", str(resident.pid))
+    resident.kill()
+    resident.wait()
+    run(pod, "ip", "link", "set", DEVICE, "down")
+    run(pod, "ip", "link", "set", "v1", "up")
+    placed = [(node, "gate", "v0"), (pod, "pod", "v1"), (node, "vip", DEVICE)]
+    for host, name, device in placed + ([(node, "node", DEVICE), (server, "server", DEVICE)] if is_six else []):
+        prefix, quiet = ("", ["preferred_lft", "0"]) if name == "vip" else (length, [])
+        run(host, "ip", "address", "add", at[name] + prefix, "dev", device, *rest, *quiet)
+    run(pod, "ip", "route", "add", at["server"], "via", at["gate"])
+    run(server, "ip", "route", "add", at["pod"], "via", at["node"])
+    return node, server, pod
+
+
+def seen_as(client, server, address, port, seconds=10.0):
+    """Connect, and return the source that the server sees; None if nothing comes."""
+    with server.entered():
+        listener = socket.create_server(("::", port), family=socket.AF_INET6, dualstack_ipv6=True)
+    with listener, client.entered():
+        try:
+            with socket.create_connection((address, port), timeout=seconds):
+                accepted, (source, *_) = listener.accept()
+                accepted.close()
+        except TimeoutError:
+            return None
+    return source.removeprefix("::ffff:")
+
+
+def install(host, make, kind, **data):
+    config = structure(Section(provider="it", data=data), kind)
+    agent = TableAgent("kubevip_test", make, config)
+    with host.entered():
+        agent._replace(config)
+    return agent
+
+
+@pytest.mark.netns
+@pytest.mark.parametrize("at", [FOUR, SIX], ids=["ipv4", "ipv6"])
+def test_kernel_translates_and_filters_as_configured(at):
+    def body():
+        seen = {}
+        with open_network() as network:
+            node, server, pod = wire(network, at)
+            near = [at["server"] + ("/128" if at is SIX else "/32")]
+
+            def egress(client=pod, cluster=(), **rule):
+                rules = [{"address": at["vip"], "sources": [at["pod"], at["node"]], **rule}]
+                install(node, _rules.egress_table, EgressConfig, rules=rules, cluster=list(cluster))
+                return seen_as(client, server, at["server"], 443)
+
+            seen["vip"] = [
+                egress(),
+                egress(ports=["udp/53", "tcp/443"], allowed=near),
+                egress(cluster=near, internal=True),
+            ]
+            seen["pod"] = [
+                egress(denied=near),
+                egress(ports=["udp/443"]),
+                egress(allowed=["192.0.2.0/24"]),
+                egress(cluster=near),
+            ]
+            seen["node"] = [egress(node)]
+
+            many = {str(ip_address(at["vip"]) + 1000 + it): ["tcp/80", "udp/68"] for it in range(1000)}
+            agent = install(node, _rules.port_filter_table, PortFilterConfig, open={at["vip"]: ["tcp/80"], **many})
+            seen["server"] = [seen_as(server, node, at["vip"], 80), seen_as(server, node, at["node"], 22)]
+            with node.entered():
+                assert agent._renew()
+            assert seen_as(server, node, at["vip"], 22, 0.3) is None
+            run(node, "nft", "flush", "set", "inet", "kubevip_test", "alive")  # as when it times out
+            seen["server"].append(seen_as(server, node, at["vip"], 22))
+            with node.entered():
+                assert not agent._renew()
+                assert [remove_table("kubevip_test"), remove_table("kubevip_test")] == [True, False]
+        return seen
+
+    counts = {"vip": 3, "pod": 4, "node": 1, "server": 3}
+    assert sandbox.call(body) == {name: [at[name]] * count for name, count in counts.items()}
+
+
+@pytest.mark.parametrize(
+    ("kind", "data", "words"),
+    [
+        (PortFilterConfig, {"open": {"192.0.2.1": ["80"]}}, "such as tcp/443"),
+        (PortFilterConfig, {"open": {"web": ["tcp/80"]}}, "address"),
+        (EgressConfig, {"rules": [{"address": "192.0.2.1", "sources": ["fd00::1"]}]}, "another family"),
+    ],
+)
+def test_agents_refuse_a_bad_section(kind, data, words):
+    with pytest.raises(ConfigError, match=words):
+        structure(Section(provider="it", data=data), kind)
