@@ -145,6 +145,8 @@ class K8sSourceConfig(ApiOptions):
     lease: str | None = field(default=None, validator=_check_lease)
     """NAMESPACE/NAME of the source's own Lease. Default: kube-system/plndr-svcs-lock for services,
     NAMESPACE/plunder-lock for configmap."""
+    lease_per_service: bool = False
+    """Whether each Service has the Lease that kube-vip gives it; `election` then names one with `scope: named`."""
     former_lease: str | None = field(default=None, validator=_check_lease)
     """NAMESPACE/NAME of the Lease by which other Pods held the addresses before `election` or `group` did. Nothing is
     held here while one of them has it; when it is free, these nodes take it for good."""
@@ -160,6 +162,14 @@ class K8sSourceConfig(ApiOptions):
     """slices: EndpointSlices, of every cluster from 1.21 on. endpoints: Endpoints objects."""
     write_status: bool = True
     """Whether the holder writes the addresses into the status of the Services."""
+    may_patch: bool = True
+    """Whether the credentials may patch the status of a Service; else it is read and updated."""
+    egress: bool = False
+    """Whether the Pods of a Service with the annotation kube-vip.io/egress leave the cluster from its address."""
+    cluster_networks: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Networks that egress leaves alone, beside those of the Nodes' Pods."""
+    only_service_ports: bool = False
+    """Whether traffic to an address is dropped unless it is for a port of its Services."""
     events: bool = True
     """Whether an object's outcome is reported in Events."""
     own_namespace: str = field(factory=lambda: own_namespace() or "default", init=False)
@@ -176,6 +186,10 @@ class K8sSourceConfig(ApiOptions):
             )
         if self.former_lease is not None and self.group is None and self.election is None:
             raise ValueError("formerLease: also set election or group, which hold the addresses now; or set lease")
+        if self.lease_per_service and (self.election is None or self.former_lease is not None):
+            raise ValueError("leasePerService: also set election, to one with `scope: named`, and no formerLease")
+        if self.mode is Mode.CONFIG_MAP and (self.lease_per_service or self.egress or self.only_service_ports):
+            raise ValueError("leasePerService, egress and onlyServicePorts: use them with mode services")
         if self.former_local_leases and self.former_lease is None:
             raise ValueError("formerLocalLeases: also set formerLease")
         if self.drain_when and (self.group is not None or self.mode is Mode.CONFIG_MAP):

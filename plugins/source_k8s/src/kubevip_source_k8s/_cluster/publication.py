@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from kubevip import Desired, Feed, IPAddress, Latest, Problem
     from kubevip_k8s import EventWriter, JsonObject
-    from kubevip_source_k8s._objects.translation import Translator
+    from kubevip_source_k8s._objects.translation import Translation, Translator
 
 log = logging.getLogger("kubevip.k8s")
 
@@ -44,6 +44,7 @@ class Publication:
         about it.
     :param owner: returns that name for the key of a request.
     :param granted: called with the addresses that each object is granted.
+    :param complete: returns the snapshot of a translation.
     """
 
     def __init__(
@@ -55,11 +56,12 @@ class Publication:
         about: Callable[[str], tuple[JsonObject, str] | None],
         owner: Callable[[Hashable], str],
         granted: Callable[[PersistentMap[Hashable, tuple[IPAddress, ...]]], None] = lambda granted: None,
+        complete: Callable[[Translation], Desired] = lambda translation: translation.desired,
     ) -> None:
         self.snapshots = 0
         """How many were published."""
         self._translator, self._event_writer, self._node = translator, event_writer, node
-        self._about, self._owner, self._on_granted = about, owner, granted
+        self._about, self._owner, self._on_granted, self._complete = about, owner, granted, complete
         self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
         self._problems: Mapping[str, Problem] = {}
         self._other_problems: tuple[Problem, ...] = ()
@@ -103,10 +105,10 @@ class Publication:
             while self._translator.work(SLICE):
                 await checkpoint()
             translation, self.is_pending = self._translator.now, False
-            if translation.desired != self._published:
-                self._published = translation.desired
+            if (desired := self._complete(translation)) != self._published:
+                self._published = desired
                 self.snapshots += 1
-                feed.publish(translation.desired)
+                feed.publish(desired)
             if (now := (self._other_problems, translation.problems)) != self._found:
                 self._found = now
                 self._report_problems()

@@ -13,6 +13,7 @@ from kubevip import Latest
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
 from kubevip_k8s.fields import inner, text
 from kubevip_source_k8s._cluster.advice import Advice
+from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
@@ -129,6 +130,9 @@ class ServicesSource:
             knows_clients=config.balances and config.proxy in ("", "tcp", "nft"),
             hides_clients=config.balances and config.proxy != "nft",
             one_per_family=config.write_status and not config.only_allocated,
+            has_leases=config.lease_per_service,
+            has_egress=config.egress,
+            has_events=config.events,
         )
         self._scopes = [Scope(api, config, namespace, rng, memory) for namespace in config.namespaces or (None,)]
         self._endpoint_index = EndpointIndex()
@@ -145,13 +149,15 @@ class ServicesSource:
             )
         self._translator = Translator(terms, self._former.may_hold if self._former is not None else _always)
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
-        self._publication = Publication(
+        self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
+        self._publication: Publication = Publication(
             self._translator,
             self._event_writer,
             node=node,
             about=self._about,
             owner=lambda key: OWNER + "/".join(cast("Key", key)),
             granted=self._grant,
+            complete=self._firewall.complete,
         )
         self._advice = Advice(self._publication.send_event)
         self._writer = StatusWriter(
@@ -164,6 +170,7 @@ class ServicesSource:
             group=terms.group,
             is_pending=self._is_pending,
             rng=rng,
+            may_patch=config.may_patch,
         )
 
         self._own_node = OwnNode(api, node)
@@ -208,6 +215,7 @@ class ServicesSource:
             tg.start_soon(self._event_writer.run)
             tg.start_soon(self._advice.run)
             tg.start_soon(self._publication.follow, feed.status)
+            tg.start_soon(self._firewall.run, feed.status)
             tg.start_soon(self._own_node.follow, feed.status)
             if self._config.write_status:
                 tg.start_soon(self._writer.follow, feed.status)
@@ -282,6 +290,7 @@ class ServicesSource:
 
     def _apply_request(self, scope: Scope, key: Key, request: AddressRequest | None) -> bool:
         scope.waiting.pop(key, None)
+        self._firewall.set_request(key, request)
         has_changed = self._translator.set_request(key, request)
         if request is not None:
             self._translator.set_endpoints(request.service, self._endpoint_index.endpoints(request.service))

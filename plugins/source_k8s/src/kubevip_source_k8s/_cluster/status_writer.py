@@ -24,7 +24,14 @@ from kubevip_k8s import (
 )
 from kubevip_k8s.pools import allocated_addresses, ingress_addresses
 from kubevip_source_k8s._objects.service import names_address
-from kubevip_source_k8s._objects.status import clearing_patch, in_use_patch, knows_ip_mode, mode_patch, status_patch
+from kubevip_source_k8s._objects.status import (
+    apply_patch,
+    clearing_patch,
+    in_use_patch,
+    knows_ip_mode,
+    mode_patch,
+    status_patch,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -74,6 +81,7 @@ class StatusWriter:
     :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
     :param group: the group that holds the addresses, but for those of the policy Local.
     :param is_pending: says whether what a Service asks for now may be unknown yet to what is granted.
+    :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
     """
 
     def __init__(
@@ -88,9 +96,10 @@ class StatusWriter:
         group: str,
         is_pending: Callable[[Key], bool],
         rng: Random,
+        may_patch: bool = True,
     ) -> None:
         self._api, self._service, self._services, self._is_pending = api, service, services, is_pending
-        self._sharers = sharers
+        self._sharers, self._may_patch = sharers, may_patch
         self._ip_mode, self._source, self._group, self._rng = ip_mode, source, group, rng
         self._granted: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._seen = Snapshot()
@@ -255,6 +264,10 @@ class StatusWriter:
         self.requests += 1
         path = SERVICES.path(*key, "status")
         try:
+            if not self._may_patch:  # the version in the patch makes the server refuse it after any other change
+                whole = await self._api.request("GET", SERVICES.path(*key), timeout_seconds=REQUEST_SECONDS)
+                body = apply_patch(whole, patch)
+                return await self._api.request("PUT", path, body=body, timeout_seconds=REQUEST_SECONDS)
             return await self._api.request(
                 "PATCH", path, body=patch, content_type=kind, timeout_seconds=REQUEST_SECONDS
             )

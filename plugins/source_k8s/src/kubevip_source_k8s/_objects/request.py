@@ -15,6 +15,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Problem
     from kubevip_k8s.fields import Key
+    from kubevip_k8s.leases import LeaseName
     from kubevip_source_k8s._objects.endpoints import Endpoint, ServicePort
 
 #: The proxy for each transport where the source names none.
@@ -67,6 +68,16 @@ def _options(request: AddressRequest, proxy: str) -> Mapping[str, object]:
 
 
 @frozen(kw_only=True)
+class Egress:
+    """The connections of a Service's Pods that leave from its address; the fields are those of the agent `egress`."""
+
+    ports: tuple[str, ...] = ()
+    allowed: tuple[Network, ...] = ()
+    denied: tuple[Network, ...] = ()
+    is_internal: bool = False
+
+
+@frozen(kw_only=True)
 class AddressRequest:
     """Addresses, and ports on them that lead to the endpoints of `service`.
 
@@ -75,7 +86,8 @@ class AddressRequest:
     `only_local`: only a node that has an endpoint of its own may hold the addresses. `sources`: only clients of these
     networks are let in, everybody where there are none. `has_affinity`: all connections of one client address go to one
     endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank. `advice`: reason and note
-    of Events that tell its users of something that is no error.
+    of Events that tell its users of something that is no error. `lease`: the object's own Lease, which the holder of
+    its addresses needs. `is_unfiltered`: all ports of its addresses stay open.
     """
 
     owner: str
@@ -91,6 +103,9 @@ class AddressRequest:
     rank: tuple[str, ...] = ()
     shown: tuple[IPAddress, ...] = ()
     advice: tuple[tuple[str, str], ...] = ()
+    lease: LeaseName | None = None
+    egress: Egress | None = None
+    is_unfiltered: bool = False
     problems: tuple[Problem, ...] = field(default=(), eq=False)
 
     @property

@@ -15,9 +15,11 @@ from attrs import frozen
 
 from kubevip import Severity
 from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
+from kubevip_k8s.leases import lease_of_service
 from kubevip_k8s.pools import allocated_addresses, allocation_of, ingress_addresses
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
+from kubevip_source_k8s._objects.firewall import EGRESS, EGRESS_ANNOTATIONS, read_egress
 from kubevip_source_k8s._objects.request import AddressRequest, places_of, read_address
 from kubevip_source_k8s._objects.status import is_marked
 
@@ -26,12 +28,14 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, Places, Problem
     from kubevip_k8s import JsonObject
-    from kubevip_source_k8s._objects.request import Network
+    from kubevip_k8s.leases import LeaseName
+    from kubevip_source_k8s._objects.request import Egress, Network
 
 PREFIX = "kube-vip.io/"
 #: How problems name a Service: this, its namespace, a slash and its name.
 OWNER = "Service "
 ADDRESSES, INTERFACE, IGNORE = "loadbalancerIPs", "serviceInterface", "ignore"
+LEASE, UNFILTERED = "leaseName", "ignore-service-security"
 #: Kubernetes' older way to write `spec.loadBalancerSourceRanges`: one text, with commas (k8s.io/cloud-provider).
 SOURCES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
@@ -40,7 +44,8 @@ SOURCES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
 EXPECTED = (
     *(ADDRESSES, INTERFACE, IGNORE),
     *("vipHost", "active-endpoint", "active-endpoint-ipv6"),
-    *("allow-reconcile-without-endpoints", "ignore-service-security"),
+    *("allow-reconcile-without-endpoints", UNFILTERED, LEASE),
+    *EGRESS_ANNOTATIONS,
 )
 #: Of more of them than any Service has the first are named.
 MOST_WARNINGS = 16
@@ -75,7 +80,8 @@ class Rules:
     provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can be
     told which clients to let in, and to keep each at one endpoint; kube-proxy does both by itself.
     `hides_clients`: it opens TCP connections of its own. `one_per_family`: a Service gets a second address of a family
-    only if its status has that already.
+    only if its status has that already. `has_leases`: each Service has a Lease. `has_egress`: the annotations of
+    egress count. Without `has_events`, only the log can name a Service that another load balancer served.
     """
 
     load_balancer_class: str = KUBE_VIP_CLASS
@@ -86,6 +92,9 @@ class Rules:
     knows_clients: bool = False
     hides_clients: bool = False
     one_per_family: bool = True
+    has_leases: bool = False
+    has_egress: bool = False
+    has_events: bool = True
 
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
@@ -118,6 +127,8 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
     if sources is None:
         ports = ()  # nobody is let in rather than everybody
     interface = reader.interface()
+    lease = reader.lease() if rules.has_leases else None
+    egress = reader.egress(rules)
     reader.look_for_what_is_not_supported(rules)
     return AddressRequest(
         owner=owner,
@@ -131,6 +142,9 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
         shown=reader.shown,
         advice=tuple(reader.advice(rules)),
+        lease=lease,
+        egress=egress,
+        is_unfiltered=text(service, "metadata", "annotations", PREFIX + UNFILTERED).lower() == "true",
         problems=tuple(reader.problems),
     )
 
@@ -160,6 +174,9 @@ class _Reader:
         if not asked and not rules.only_allocated and not is_marked(self._service):
             inside = (it for it in self.shown if any(it in network for network in rules.permitted))
             path, asked = ("status", "loadBalancer"), ",".join(map(str, inside))
+            if self.shown and not asked and not rules.has_events:
+                message = f"{self.shown[0]} is only in the status, and is not served; name it in {PREFIX + ADDRESSES}"
+                self._problem(message, *path, severity=Severity.WARNING)
         parts = [part.strip() for part in asked.split(",") if part.strip()]
         if len(parts) > MOST_ADDRESSES:
             self._problem(f"expected at most {MOST_ADDRESSES} addresses, got {len(parts)}", *path)
@@ -247,6 +264,30 @@ class _Reader:
         message = f'expected the name of a network device or "auto", got "{name[:40]}"'
         self._problem(message, "metadata", "annotations", PREFIX + INTERFACE)
         return "auto"
+
+    def lease(self) -> LeaseName:
+        """Return the Lease that the annotation names, or else the Service's own."""
+        try:
+            return lease_of_service(*key_of(self._service), self._annotation(LEASE))
+        except ValueError as error:
+            self._problem(str(error), "metadata", "annotations", PREFIX + LEASE)
+            return lease_of_service(*key_of(self._service), "")
+
+    def egress(self, rules: Rules) -> Egress | None:
+        """Return the egress that the annotations ask for."""
+        path = ("metadata", "annotations", PREFIX + EGRESS)
+        try:
+            egress = read_egress(self._annotation)
+        except ValueError as error:
+            self._problem(f"there is no egress: {error}", *path)
+            return None
+        if egress is not None and not rules.has_egress:
+            self._problem("it has no effect: set `egress: true` in the source", *path, severity=Severity.WARNING)
+            return None
+        if egress is not None and text(self._service, "spec", "externalTrafficPolicy") != "Local":
+            message = "only Pods on the holder of the address leave from it; set externalTrafficPolicy to Local"
+            self._problem(message, *path, severity=Severity.WARNING)
+        return egress
 
     @property
     def wants_affinity(self) -> bool:

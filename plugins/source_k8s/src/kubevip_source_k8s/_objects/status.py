@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.fields import objects, text
+from kubevip_k8s.fields import as_mapping, inner, objects, text
 from kubevip_k8s.pools import IN_USE, condition_of
 
 if TYPE_CHECKING:
@@ -77,6 +77,21 @@ def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) 
     condition = {"type": IN_USE, "status": "True", "reason": "Answered", "message": message, "lastTransitionTime": now}
     version = text(service, "metadata", "resourceVersion")
     return {"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}}
+
+
+def apply_patch(value: JsonObject, patch: JsonObject) -> JsonObject:
+    """Return an object as the server would make it of one of these patches (RFC 7386; conditions merge by type)."""
+    merged = dict(value)
+    for key, change in patch.items():
+        if change is None:
+            merged.pop(key, None)
+        elif as_mapping(change) is change:
+            merged[key] = apply_patch(inner(value, key), inner(patch, key))
+        elif key == "conditions":
+            merged[key] = list({text(it, "type"): it for it in (*objects(value, key), *objects(patch, key))}.values())
+        else:
+            merged[key] = change
+    return merged
 
 
 def is_marked(service: JsonObject) -> bool:

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 from attrs import evolve, field, frozen
 
 from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
+from kubevip_k8s.leases import group_with_leases
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 
     from kubevip import Instance, IPAddress, Problem
     from kubevip_k8s.fields import Key
+    from kubevip_k8s.leases import LeaseName
     from kubevip_source_k8s._objects.endpoints import Endpoint
     from kubevip_source_k8s._objects.quorum.ban import Ban
     from kubevip_source_k8s._objects.request import AddressRequest
@@ -136,7 +138,7 @@ class Translator:
 
     def needs_endpoints(self, request: AddressRequest) -> bool:
         """Return whether the result of a request depends on endpoints."""
-        return self._terms.balances or request.only_local
+        return self._terms.balances or request.only_local or request.egress is not None
 
     def serves(self, service: Key) -> bool:
         """Return whether any request leads to `service`."""
@@ -148,6 +150,7 @@ class Translator:
         if before == request and (before is None or request is None or before.problems == request.problems):
             return False
         if before is not None:
+            self._dirty_addresses.update(self._linked(before))
             self._forget(key, before)
         if request is None:
             self._requests.pop(key, None)
@@ -157,8 +160,20 @@ class Translator:
             for address in request.addresses:
                 self._claims.setdefault(address, set()).add(key)
             self._of_service.setdefault(request.service, {})[key] = None
+            self._dirty_addresses.update(self._linked(request))
         self._dirty[key] = None
         return True
+
+    def _linked(self, request: AddressRequest) -> dict[IPAddress, None]:
+        """Return the addresses that need the Lease of `request`, if it has one: all that objects link with its own.
+
+        With fewer Leases for some of them, two nodes could each keep a part of the Leases that one address needs.
+        """
+        found = list(request.addresses if request.lease is not None else ())
+        for address in found:  # it grows meanwhile
+            others = {it for key in self._claims.get(address, ()) for it in self._requests[key].addresses}
+            found += sorted(others.difference(found), key=str)
+        return dict.fromkeys(found)
 
     def _forget(self, key: Hashable, request: AddressRequest) -> None:
         self._dirty_addresses.update(dict.fromkeys(request.addresses))
@@ -249,6 +264,14 @@ class Translator:
         """Return the endpoints that were set for a Service."""
         return self._endpoints.get(service, _NOBODY)
 
+    def request(self, key: Hashable) -> AddressRequest:
+        """Return the request of an object that has one."""
+        return self._requests[key]
+
+    def local_endpoints(self, service: Key) -> tuple[Endpoint, ...]:
+        """Return the endpoints of a Service on this node."""
+        return tuple(it for it in self.endpoints(service) if it.node == self._terms.node)
+
     def sharers(self, address: IPAddress) -> tuple[Hashable, ...]:
         """Return the objects that share an address, in order of rank."""
         return grant.sharers if (grant := self._grants.get(address)) is not None else ()
@@ -324,7 +347,7 @@ class Translator:
             # Users wait for the status before they start Pods. So the common group holds the address until the status
             # has it, which also finds out whether another machine answers for it.
             local = []
-        if not requests or (local and not any(active(self._local(request)) for request in local)):
+        if not requests or (local and not any(active(self.local_endpoints(request.service)) for request in local)):
             return grant
         if self._ban is not None or not self._may_hold(address if local else None):
             return grant
@@ -338,9 +361,10 @@ class Translator:
             places=first.places_with(GROUP),
         )
         is_far = vip.interface == "auto" and self._subnets.lack(address)
-        if local:
+        if local or first.lease is not None:
+            leases = list(self._leases(first))
             group = Group(
-                name=vip.name,
+                name=group_with_leases(vip.name, leases) if leases else vip.name,
                 election=terms.local_election,
                 is_drained=self._is_drained or self._is_ready_only_elsewhere(local),
                 is_second_choice=is_far,
@@ -352,14 +376,17 @@ class Translator:
         vip = evolve(vip, moves_group=vip.interface == terms.interface)  # no Service's device moves the others
         return evolve(grant, vip=vip, is_near=not is_far)
 
+    def _leases(self, first: AddressRequest) -> Iterator[LeaseName]:
+        """Yield the Leases that the addresses of `first` need; an object that may not share one adds none."""
+        for address in self._linked(first):
+            for request in map(self.request, self._claims[address]):
+                if request.lease is not None and not request.why_not_share(address, first, {}):
+                    yield request.lease
+
     def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
         """Return whether all endpoints on this node are terminating, and another node has a ready one."""
         ready = {it.node for request in requests for it in self.endpoints(request.service) if it.is_ready and it.node}
         return bool(ready) and self._terms.node not in ready
-
-    def _local(self, request: AddressRequest) -> tuple[Endpoint, ...]:
-        """Return the endpoints of `request` on this node."""
-        return tuple(it for it in self.endpoints(request.service) if it.node == self._terms.node)
 
     def _nodes_of(self, request: AddressRequest) -> set[str]:
         """Return the nodes that have an endpoint of `request` to send clients to."""
@@ -383,7 +410,7 @@ class Translator:
         holdable = [address for address in granted if self._grants[address].vip is not None]
         balancers: list[LoadBalancer] = []
         if self._terms.balances:
-            endpoints = self._local(request) if request.only_local else self.endpoints(request.service)
+            endpoints = self.local_endpoints(request.service) if request.only_local else self.endpoints(request.service)
             balancers, lacking = balancers_of(request, holdable, endpoints, self._terms.proxy)
             problems += lacking
         return _Result(balancers=tuple(balancers), problems=tuple(problems), granted=tuple(granted))

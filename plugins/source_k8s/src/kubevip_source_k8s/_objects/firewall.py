@@ -1,0 +1,124 @@
+"""Writes the sections of the agents `egress` and `port-filter` from the Services. Pure.
+
+The sections are made anew from each translation, so no rule outlives its Service, its Pod or its address.
+"""
+
+from __future__ import annotations
+
+import re
+from ipaddress import collapse_addresses, ip_network
+from typing import TYPE_CHECKING
+
+from attrs import evolve
+
+from kubevip import AgentItem, Instance, Kind, Section
+from kubevip_k8s.fields import text, texts
+from kubevip_source_k8s._objects.request import Egress
+from kubevip_source_k8s._objects.terms import PLACES
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+
+    from kubevip import Desired, IPAddress
+    from kubevip_k8s import JsonObject
+    from kubevip_source_k8s._objects.endpoints import Endpoint
+    from kubevip_source_k8s._objects.request import AddressRequest, Network
+
+EGRESS = "egress"
+_PORTS, _ALLOWED, _DENIED = "egress-destination-ports", "egress-allowed-networks", "egress-denied-networks"
+_INTERNAL = "egress-no-internal-traffic"
+#: Those that are read, those that ask for what happens anyway, and one that kube-vip wrote.
+EGRESS_ANNOTATIONS = (
+    *(EGRESS, _PORTS, _ALLOWED, _DENIED, _INTERNAL),
+    *("egress-ipv6", "egress-internal", "egress-detect-api-server", "egress-nftables-table"),
+)
+#: Each allowed network and port is one rule of the kernel.
+MOST_ITEMS = 32
+#: kube-vip's assumption where no Node has a network of Pods.
+_USUAL_POD_NETWORK = ip_network("10.0.0.0/16")
+#: The answers of a DHCP server to a renewal go to the address.
+_DHCP_CLIENT = "udp/68"
+
+
+def read_egress(annotation: Callable[[str], str]) -> Egress | None:
+    """Return the egress that a Service's annotations ask for; None if they ask for none.
+
+    :raises ValueError: naming the annotation.
+    """
+    if annotation(EGRESS).lower() != "true":
+        return None
+
+    def listed(name: str) -> list[str]:
+        items = [it.strip() for it in annotation(name).split(",") if it.strip()]
+        if len(items) > MOST_ITEMS:
+            raise ValueError(f"{name}: expected at most {MOST_ITEMS} items, got {len(items)}")
+        return items
+
+    def networks(name: str) -> tuple[Network, ...]:
+        items = listed(name)
+        try:
+            return tuple(ip_network(it, strict=False) for it in items)
+        except ValueError:
+            raise ValueError(f'{name}: expected networks such as 10.1.0.0/16, got "{annotation(name)[:80]}"') from None
+
+    ports: list[str] = []
+    for item in listed(_PORTS):
+        found = re.fullmatch(r"(?:(tcp|udp|sctp):)?([0-9]{1,5})", item.lower())
+        if found is None or not 1 <= int(found[2]) <= 65535:
+            raise ValueError(f'{_PORTS}: expected ports such as tcp:443,udp:53, got "{item[:40]}"')
+        ports.append(f"{found[1] or 'tcp'}/{int(found[2])}")
+    # Despite its name, kube-vip translates the traffic inside the cluster, too, if this one is set.
+    is_internal = annotation(_INTERNAL).lower() not in ("", "false")
+    return Egress(ports=tuple(ports), allowed=networks(_ALLOWED), denied=networks(_DENIED), is_internal=is_internal)
+
+
+def pod_networks_of(node: JsonObject) -> tuple[str, ...]:
+    """Return the networks of a Node's Pods."""
+    return tuple(texts(node, "spec", "podCIDRs") or filter(None, [text(node, "spec", "podCIDR")]))
+
+
+def cluster_networks(configured: Sequence[Network], of_nodes: Iterable[str]) -> list[str]:
+    """Return the fewest networks that cover the configured ones and those of the Nodes' Pods."""
+    found = [*configured, *(ip_network(it, strict=False) for it in of_nodes)] or [_USUAL_POD_NETWORK]
+    four = collapse_addresses(it for it in found if it.version == 4)
+    six = collapse_addresses(it for it in found if it.version == 6)
+    return [*map(str, four), *map(str, six)]
+
+
+def egress_rules(
+    egress: Egress, addresses: Collection[IPAddress], pods: Sequence[Endpoint]
+) -> Iterator[Mapping[str, object]]:
+    """Yield a rule for each of the held addresses of a Service that has Pods of its family on this node.
+
+    A Pod that is not ready counts as well: it may need its address to get ready.
+    """
+    for address in addresses:
+        if sources := [it.address for it in pods if (":" in it.address) == (address.version == 6)]:
+            yield {
+                "address": str(address),
+                "sources": sources,
+                "ports": list(egress.ports),
+                "allowed": list(map(str, egress.allowed)),
+                "denied": list(map(str, egress.denied)),
+                "internal": egress.is_internal,
+            }
+
+
+def open_ports(granted: Iterable[tuple[AddressRequest, Sequence[IPAddress]]]) -> dict[str, list[str]]:
+    """Return the ports of each address. An address is left out if one of its Services wants no filter."""
+    ports: dict[IPAddress, list[str]] = {}
+    unfiltered: set[IPAddress] = set()
+    for request, addresses in granted:
+        if request.is_unfiltered:
+            unfiltered.update(addresses)
+        for address in addresses:
+            listed = ports.setdefault(address, [_DHCP_CLIENT])
+            listed += (f"{it.protocol.lower()}/{it.number}" for it in request.ports)
+    return {str(address): sorted(listed) for address, listed in ports.items() if address not in unfiltered}
+
+
+def with_agent(desired: Desired, name: str, data: Mapping[str, object]) -> Desired:
+    """Return `desired` with an agent that runs on every node."""
+    instance = Instance(kind=Kind.AGENT, name=name, section=Section(provider=name, data=data, places=PLACES))
+    agent = AgentItem(name=name, places=PLACES)
+    return evolve(desired, instances=(*desired.instances, instance), agents=(*desired.agents, agent))
