@@ -58,6 +58,8 @@ def main() -> int:
         del os.environ[name]
     os.environ.update(_SETTINGS, exabgp_daemon_user=pwd.getpwuid(0).pw_name)  # its default may not exist here
     configure(())
+    # ExaBGP looks its own name up when it is imported, and never uses it. That takes seconds while DNS is away.
+    socket.getfqdn = lambda name="": "localhost"
 
     from exabgp.configuration.configuration import Configuration
     from exabgp.environment import getenv
