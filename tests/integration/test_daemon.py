@@ -253,7 +253,7 @@ def test_only_the_control_process_runs_in_real_time(tmp_path: Path) -> None:
             return eventually(others, "none of them ending meanwhile")
 
     keeper, *workers = sandbox.call(body)
-    assert [keeper, *workers] == [[["ordinary"], 0]] * (1 + len(workers))
+    assert [keeper, *workers] == [[["ordinary"], os.getpriority(os.PRIO_PROCESS, 0)]] * (1 + len(workers))
     assert workers
 
 
@@ -386,7 +386,7 @@ def test_minority_gives_the_address_up_when_it_is_cut_off(tmp_path: Path) -> Non
             others = [name for name in lab.nodes if name != first]
             lab.network.partition(first, others)
             second = eventually(lambda: [name for name in holders(lab) if name != first], "a successor")[0]
-            apart = holders(lab)
+            apart = eventually(lambda: first not in (now := holders(lab)) and now, "the fenced address to be taken off")
             lab.network.heal()
             time.sleep(1.5)  # noqa: TID251 -- several election timeouts
             return {"apart": apart == [second], "healed": holders(lab) == [second]}

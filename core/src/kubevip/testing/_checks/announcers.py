@@ -200,6 +200,7 @@ async def _outlive_tenure(rig: _Rig, enter_within_seconds: float) -> None:
         tg.start_soon(stay.run)
         await _enter(rig, stay, enter_within_seconds)
         tenure.end()
+        await sleep(rig.quiet_seconds / 5)  # another thread may be sending what it was allowed to a moment ago
         await rig.quiet("after its tenure ended")
         await stay.cancel("after its tenure ended")
 
