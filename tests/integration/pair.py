@@ -26,9 +26,9 @@ KUBEVIP = (sys.executable, "-P", "-m", "kubevip_keeper")
 
 
 def find_program(name: str) -> str:
-    """Return a program's path; skip the test without it, unless network tests are required."""
+    """Return a program's path; skip the test without it. Where network tests are required, keepalived is, too."""
     program = shutil.which(name) or shutil.which(name, path="/usr/sbin")
-    if program is None and os.environ.get("KUBEVIP_TEST_NETNS") != "require":
+    if program is None and (name != "keepalived" or os.environ.get("KUBEVIP_TEST_NETNS") != "require"):
         pytest.skip(f"{name} is not installed")
     assert program, f"{name} is not installed"
     return program
