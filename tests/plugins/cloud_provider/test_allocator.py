@@ -125,7 +125,7 @@ def test_all_who_wait_get_an_address_when_the_pool_grows():
         ("10.0.0.11", "10.0.0.11 is in use by Service shop/old, which has port 80/TCP, too"),
         ("10.0.0.9,10.0.0.8", "expected at most one IPv4 and one IPv6 address, got 2"),
         ("fd00::1", "fd00::1 is an IPv6 address, and the Service has IPv4 only"),
-        ("0.0.0.0", "DHCP, which is not supported"),
+        ("::", "DHCPv6, which is not supported"),
         ("nonsense", 'expected an IPv4 or IPv6 address, got "nonsense"'),
     ],
 )

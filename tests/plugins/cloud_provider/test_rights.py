@@ -7,13 +7,15 @@ from random import Random
 import pytest
 import yaml
 from anyio import create_task_group, sleep
-from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_service, service
+from tests.plugins.cloud_provider.metallb import NAMESPACE, put
+from tests.plugins.cloud_provider.running import addresses, cluster_with, providing, put_pools, put_service, service
 from tests.plugins.control_plane.test_pools_manifest import manifest
 from tests.plugins.control_plane.test_rights import KINDS, without_one
 from tests.plugins.source_k8s.following import following
 from tests.plugins.source_k8s.test_group_agent import until
 
 from kubevip_k8s import CONFIG_MAPS, LEASES, NODES, SECRETS, SERVICES, ApiError, Forbidden
+from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Fail
 from kubevip_source_k8s._cluster.group_agent import GroupAgent
 from kubevip_source_k8s._config import K8sGroupConfig
@@ -56,23 +58,30 @@ def install(objects):
     cluster = cluster_with()
     addressed = {"addresses": [{"type": "InternalIP", "address": "192.168.0.70"}]}
     cluster.put(NODES, {"metadata": {"name": "n1"}, "status": addressed})
+    put(cluster)
     for it in objects:
         if it["kind"] in RESOURCES:
             cluster.put(RESOURCES[it["kind"]], copy.deepcopy(it))
     return cluster, cluster.api(cluster.service_account_token("kube-system", "kubevip-services"))
 
 
-async def run_pod(objects, folder, *, entries):
+async def run_pod(objects, folder, *, entries, selects=True, **pools):
     """Found the group, take the Lease over, give and serve two addresses, and let one go; return the requests."""
     cluster, api = install(objects)
     api, reports = Recording(api), []
     group = GroupAgent(api, K8sGroupConfig(file=folder / "group.json"), node="n1", rng=Random(1))
     a, b = "shop/a", "shop/b"
     put_service(cluster, a)
+    if selects:
+        put_pools(
+            cluster, pool_x="{addresses: [10.0.0.1], serviceAllocation: {namespaceSelectors: [{matchLabels: {a: b}}]}}"
+        )
     async with (
         create_task_group() as tg,
-        providing(cluster, api=api, entries=entries) as agent,
-        following(api, only_allocated=True, group="services", former_lease=f"kube-system/{LEASE}") as source,
+        providing(cluster, api=api, entries=entries, **pools) as agent,
+        following(
+            api, pools=PoolPlaces(**pools), only_allocated=True, group="services", former_lease=f"kube-system/{LEASE}"
+        ) as source,
     ):
         tg.start_soon(group.run, reports.append)
         await until(lambda: reports)
@@ -124,7 +133,14 @@ async def test_pod_needs_each_verb_that_the_manifest_grants(options, tmp_path):
     assert unused == [f"get leases ['{LEASE}']"]
 
 
+async def test_pod_needs_exactly_the_rights_of_the_option_metallb(tmp_path):
+    objects = [*manifest(*POOL, "--metallb").values()]
+    api = await run_pod(objects, tmp_path, entries=False, metallb=NAMESPACE)
+    unused = [right for right, less in without_one(objects) if await is_enough(less, api.calls)]
+    assert (api.forbidden, unused) == ([], [f"get leases ['{LEASE}']"])
+
+
 async def test_pod_works_with_the_rights_of_a_released_manifest(tmp_path):
     """They lack the Secret, the reservations, and any right to the ConfigMap of today's `--pool`."""
-    api = await run_pod([*yaml.safe_load_all(RELEASED.read_text())], tmp_path, entries=True)
+    api = await run_pod([*yaml.safe_load_all(RELEASED.read_text())], tmp_path, entries=True, selects=False)
     assert {selector for _, _, selector in api.forbidden} == {"metadata.name=kubevip-pools"}

@@ -137,7 +137,7 @@ def test_overlapping_and_unused_pools_are_told():
     )
     assert warnings(pools) == [
         "ConfigMap kube-system/plndr: data.nonsense: is left out: expected one of cidr-, range-, allow-share- and "
-        "interface-NAMESPACE, search-order, skip-end-ips-in-cidr",
+        "interface-NAMESPACE, pool-NAME, search-order, skip-end-ips-in-cidr",
         "ConfigMap kube-system/plndr: data.range-c: is not used: cidr-c comes before it; remove one of them",
         "ConfigMap kube-system/plndr: data.cidr-b: has addresses in common with cidr-a (10.0.0.128 is one): each is "
         "given once only",

@@ -73,6 +73,8 @@ async def open_cloud_provider(config: CloudProviderConfig, host: Host) -> AsyncG
 def describe_cloud_provider(config: CloudProviderConfig, outlook: Outlook) -> Description:
     """Name the ConfigMaps of the pools."""
     where = f"the pools in ConfigMap {config.pool_names}"
+    if config.metallb is not None:
+        where += f", and from MetalLB's in namespace {config.metallb}"
     return Description(lines=(f"gives Services of type LoadBalancer addresses from {where}",))
 
 

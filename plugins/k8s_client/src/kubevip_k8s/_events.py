@@ -111,7 +111,8 @@ def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObj
     """
     namespace, name, uid = identity_of(notice.about)
     digest = zlib.crc32(f"{uid} {notice.reason} {notice.note} {notice.when}".rstrip().encode())
-    regarding = {"apiVersion": "v1", "kind": notice.kind, "namespace": namespace, "name": name, "uid": uid}
+    version = as_text(notice.about.get("apiVersion")) or "v1"
+    regarding = {"apiVersion": version, "kind": notice.kind, "namespace": namespace, "name": name, "uid": uid}
     return {
         "apiVersion": "events.k8s.io/v1",
         "kind": "Event",

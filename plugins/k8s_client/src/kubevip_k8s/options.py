@@ -54,8 +54,8 @@ def _check_server(_: object, __: object, url: str | None) -> None:
         raise ValueError(f"expected a URL such as https://127.0.0.1:6443, got {url[:80]!r}")
 
 
-def _check_namespace(_: object, __: object, name: str) -> None:
-    if not re.fullmatch(LABEL, name):
+def _check_namespace(_: object, __: object, name: str | None) -> None:
+    if name is not None and not re.fullmatch(LABEL, name):
         raise ValueError(f'expected the name of a namespace (1-63 of a-z, 0-9, "-"), got "{name[:80]}"')
 
 
@@ -105,19 +105,27 @@ class ApiOptions:
         return {key: value for key, value in given.items() if value is not None}
 
 
-@frozen(kw_only=True)
-class PoolOptions(ApiOptions):
+@frozen(kw_only=True, slots=False)
+class PoolPlaces:
     """Where the address pools are."""
 
     namespace: str = field(default="kube-system", validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
     """The names of the ConfigMaps. All that are there count; of a key that is in several, that of the first."""
+    metallb: str | None = field(default=None, validator=_check_namespace)
+    """The namespace of MetalLB's objects, whose pools, advertisements and peers then count, too."""
+
+
+@frozen(kw_only=True)
+class PoolOptions(PoolPlaces, ApiOptions):
+    """Where the address pools are, and the way to the API."""
 
     @property
     def pool_keys(self) -> dict[str, object]:
         """These settings and the way to the API, as in the section of another plugin that reads the pools."""
-        return {"namespace": self.namespace, "configMaps": list(self.config_maps), **self.access_keys}
+        metallb = {} if self.metallb is None else {"metallb": self.metallb}
+        return {"namespace": self.namespace, "configMaps": list(self.config_maps), **metallb, **self.access_keys}
 
     @property
     def pool_names(self) -> str:

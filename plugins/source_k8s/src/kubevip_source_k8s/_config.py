@@ -10,7 +10,7 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip_k8s.options import LABEL, SUBDOMAIN, ApiOptions
+from kubevip_k8s.options import LABEL, SUBDOMAIN, ApiOptions, PoolPlaces
 
 _SECRET = re.compile(rf"{LABEL}/{SUBDOMAIN}")
 
@@ -129,6 +129,8 @@ class K8sSourceConfig(ApiOptions):
     """Networks whose addresses may be asked for; default: all. A user who may write Services can take any of them."""
     only_allocated: bool = False
     """Whether only addresses count that the agent `cloud-provider` gave, and none that users wrote into a Service."""
+    pools: PoolPlaces | None = None
+    """Where the pools are, as for the agent `cloud-provider`. Named pools then say which nodes announce, and how."""
     interface: str = field(default="auto", validator=_check_interface)
     """Device of the addresses where a Service names none; auto: the one whose subnet holds the address."""
     announce: tuple[str, ...] = ("address", "arp")
@@ -202,6 +204,8 @@ class K8sSourceConfig(ApiOptions):
             self.bgp is None or not re.fullmatch(SUBDOMAIN, self.peer_annotations)
         ):
             raise ValueError("peerAnnotations: expected a prefix such as bgp.example.com, and a section bgp beside it")
+        if self.pools is not None and self.mode is Mode.CONFIG_MAP:
+            raise ValueError("pools: use it with mode services")
         if not self.announce:
             raise ValueError("announce lists nothing: without an announcer no machine would answer for an address")
 

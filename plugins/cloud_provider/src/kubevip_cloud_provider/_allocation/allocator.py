@@ -7,12 +7,14 @@ these, first on those that have or ask for an address, then on the others, the o
 - An address that another machine answers for is taken back before it stands in the status, and is skipped for a while.
 - A requested address is given or refused. While it is refused the Service keeps what it has; one that has nothing gets
   nothing else.
+- A Service that asks for another pool moves there when that pool has room.
 - Each family that a Service wants gets an address. `RequireDualStack` gets both or none.
 - An address is free again when nobody has it in the cluster: not when that was decided, but when it was seen.
 """
 
 from __future__ import annotations
 
+from functools import partial
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING
 
@@ -149,8 +151,8 @@ class Allocator:
             self._mark(key)
         self._update_holdings(key, had, self._has(key))
         self._note_elsewhere(key, before, claim)
-        if before is not None and (claim is None or before.ports != claim.ports):
-            self._wake_sharers(key[0])
+        if before is not None and (claim is None or _terms_of_sharing(before) != _terms_of_sharing(claim)):
+            self._wake_sharers(before, claim, had)
 
     def _has(self, key: Key) -> set[IPAddress]:
         """Return the addresses that are a Service's: given and seen, or given and on the way."""
@@ -200,10 +202,13 @@ class Allocator:
         for key in self.waiting.waiting_for(address):
             self._mark(key)
 
-    def _wake_sharers(self, namespace: str) -> None:
-        if self.pools.is_shared(namespace):
-            for key in self.waiting.waiting_in(namespace):
-                self._mark(key)
+    def _wake_sharers(self, before: Claim, claim: Claim | None, addresses: Iterable[IPAddress]) -> None:
+        """Decide again on the waiting Services that might share the addresses of one that changed."""
+        keys = [key for address in addresses for key in self.waiting.waiting_for(address) if key != before.key]
+        if self.pools.is_shared(before.key[0]) or before.sharing_key or (claim is not None and claim.sharing_key):
+            keys += self.waiting.waiting_in(before.key[0])
+        for key in keys:
+            self._mark(key)
 
     def _has_free(self, pool: str, version: int) -> bool:
         found = self.pools.pools.get(pool)
@@ -269,8 +274,35 @@ class Allocator:
             current = claim.before
         if problem and not current:
             return (), problem
-        addresses, lack = self._complete(claim, current)
+        addresses, lack = self._complete(claim, tuple(it for it in current if not self._is_misplaced(claim, it)))
+        if not {it.version for it in current} <= {it.version for it in addresses}:
+            return current, problem or lack or self._why_no_pool(claim)
         return addresses, problem or lack
+
+    def _is_misplaced(self, claim: Claim, address: IPAddress) -> bool:
+        """Return whether a Service has an address of one pool, and asks for another pool."""
+        if not claim.pool or address in claim.pinned:
+            return False
+        having = [key for key, pool in self.pools.pools.items() if pool.offers(address)]
+        return bool(having) and claim.pool not in having
+
+    def _pools_for(self, claim: Claim, *, is_asking: bool) -> list[Pool]:
+        """Return the pools that a Service gets addresses from, in order; `is_asking`: it names an address."""
+        pools = self.pools.open_to(claim.key[0], claim.labels)
+        if claim.pool:
+            return [it for it in pools if it.key == claim.pool]
+        return [it for it in pools if is_asking or it.audience is None or it.audience.is_automatic]
+
+    def _why_no_pool(self, claim: Claim) -> str:
+        """Return why no pool can give a Service an address."""
+        namespace, names = claim.key[0], ", ".join(it.key for it in self.pools.open_to(claim.key[0], claim.labels))
+        if claim.pool and self._pools_for(claim, is_asking=False):
+            return f"the pool {claim.pool} has no free address of each family that the Service has"
+        if claim.pool:
+            return f'there is no pool "{claim.pool[:80]}" for this Service (it may use: {names or "none"})'
+        if names:
+            return f"no pool has autoAssign: name one of {names} in the annotation kubevip.io/address-pool"
+        return f"namespace {namespace} has no pool: add cidr-{namespace} or cidr-global to the ConfigMap of pools"
 
     def why_lost(self, claim: Claim, address: IPAddress) -> str:
         """Return why a Service cannot keep an address; "" if it can.
@@ -296,61 +328,56 @@ class Allocator:
 
     def _why_not(self, claim: Claim, addresses: tuple[IPAddress, ...]) -> str:
         """Return why a Service cannot get these addresses, "" if it can."""
-        namespace, own = claim.key[0], self._has(claim.key)
-        pool = self.pools.pool_of(namespace)
+        own, pools = self._has(claim.key), self._pools_for(claim, is_asking=True)
         for address in addresses:
             if address.is_unspecified:
-                return f"{address} asks for an address by DHCP, which is not supported; name one, or none"
+                return f"{address} asks for an address by DHCPv6, which is not supported; name one, or none"
             if claim.versions and address.version not in claim.versions:
                 families = " and ".join(f"IPv{version}" for version in claim.versions)
                 return (
                     f"{address} is an IPv{address.version} address, and the Service has {families} only; set "
                     "spec.ipFamilyPolicy to PreferDualStack, or ask for another address"
                 )
-            if pool is None:
-                return _no_pool(namespace)
-            if address not in own and not any(address in found for found in pool.usable):
-                return f"{address} is outside the pool {pool.key} ({_ranges(pool)})"
+            if not pools:
+                return self._why_no_pool(claim)
+            if address not in own and not any(pool.offers(address) for pool in pools):
+                return f"{address} is outside " + " and ".join(f"the pool {it.key} ({_ranges(it)})" for it in pools[:3])
             if why := self.holdings.why_not(claim, address, self.pools):
                 return why
         return ""
 
     def _complete(self, claim: Claim, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
         """Add an address of each missing family; return the Service's addresses, and the reason if one is lacking."""
-        pool, found, lack = self.pools.pool_of(claim.key[0]), list(current), ""
-        for version in self._missing(claim, current, pool):
-            if pool is None:
-                lack = _no_pool(claim.key[0])
-            elif (address := self._free(claim, pool, version)) is not None:
+        pools, found, lack = self._pools_for(claim, is_asking=False), list(current), ""
+        for version in self._missing(claim, current, pools):
+            pools.sort(key=lambda pool: not any(map(pool.offers, found)))  # both families of one pool, if it has them
+            free = (self._free(claim, it, version) for it in pools)
+            if (address := next((it for it in free if it is not None), None)) is not None:
                 found.append(address)
-            else:
-                lack = _why_none(pool, version)
+                continue
+            lack = "; ".join(_why_none(it, version) for it in pools[:3]) or self._why_no_pool(claim)
+            for pool in pools:
                 self.waiting.wait_for_any(claim, pool.key, version)
         if lack and claim.needs_all:
             return current, lack
         order = {version: at for at, version in enumerate(claim.versions)}
         return tuple(sorted(found, key=lambda address: order.get(address.version, 0))), "" if found else lack
 
-    def _missing(self, claim: Claim, current: tuple[IPAddress, ...], pool: Pool | None) -> Iterator[int]:
+    def _missing(self, claim: Claim, current: tuple[IPAddress, ...], pools: list[Pool]) -> Iterator[int]:
         has = {address.version for address in current}
         if claim.versions:
             return (version for version in claim.versions if version not in has)
         # a cluster that is older than the field has one family, and the pool says which
-        known = sorted({found.version for found in pool.usable}) if pool is not None else []
+        known = sorted({found.version for pool in pools for found in pool.usable})
         return iter(() if has else known[:1] or (4,))
 
     def _free(self, claim: Claim, pool: Pool, version: int) -> IPAddress | None:
-        is_shared = self.pools.is_shared(claim.key[0])
-        if is_shared and (found := self.holdings.shareable(claim, self.pools, version, is_full=False)) is not None:
-            return found
-        found = self.holdings.first_free(pool, version)
-        if found is None and is_shared:
-            return self.holdings.shareable(claim, self.pools, version, is_full=True)
-        return found
+        shareable = partial(self.holdings.shareable, claim, pool, self.pools, version)
+        return shareable(is_full=False) or self.holdings.first_free(pool, version) or shareable(is_full=True)
 
 
-def _no_pool(namespace: str) -> str:
-    return f"namespace {namespace} has no pool: add cidr-{namespace} or cidr-global to the ConfigMap of pools"
+def _terms_of_sharing(claim: Claim) -> object:
+    return claim.ports, claim.sharing_key, claim.is_local, claim.selector
 
 
 def _why_none(pool: Pool, version: int) -> str:

@@ -14,7 +14,19 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from kubevip_k8s import as_mapping, as_sequence, as_text
-from kubevip_k8s.pools import ALLOCATED, IN_USE, allocated_addresses, condition_of, ingress_addresses
+from kubevip_k8s.pools import (
+    ALLOCATED,
+    ASKED_ADDRESSES,
+    ASKED_POOL,
+    IN_USE,
+    SHARING_KEY,
+    allocated_addresses,
+    asks_for_dhcp,
+    condition_of,
+    find_annotation,
+    ingress_addresses,
+    labels_of,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
@@ -53,7 +65,8 @@ class Claim:
 
     `is_ours`: it is for us to care for; unless `is_deleted`, it wants addresses. `versions` are the families that it
     wants, none if it does not say; `needs_all`: all of them or nothing. `pinned` are the addresses that a user wrote
-    into it, and `asked` the same while it lacks one of them.
+    into it, and `asked` the same while it lacks one of them. `pool` is the name of the pool that it asks for. It may
+    share an address with Services that have the same `sharing_key`.
 
     `given` are those that it has been given. Until then, `inherited` are those that another load balancer left in its
     status, which it keeps; and `before` those in the list of its namespace, which it gets again if it can.
@@ -74,7 +87,10 @@ class Claim:
     needs_all: bool = False
     is_local: bool = False
     selector: frozenset[tuple[str, str]] = frozenset()
+    labels: Mapping[str, str] = field(factory=dict[str, str])
     ports: tuple[Port, ...] = ()
+    pool: str = ""
+    sharing_key: str = ""
     asked: tuple[IPAddress, ...] = ()
     asked_badly: str = ""
     pinned: tuple[IPAddress, ...] = ()
@@ -121,13 +137,16 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     metadata, spec, status = (as_mapping(service.get(part)) for part in ("metadata", "spec", "status"))
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
-    is_ours = _is_ours(spec, annotations, rules)
+    is_ours = _is_ours(spec, annotations, rules) and not asks_for_dhcp(service)
     annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
     written = tuple(name for name in (ADDRESSES, INTERFACE) if _is_written(metadata, "metadata", "annotations", name))
     conditions = tuple(as_mapping(it) for it in as_sequence(status.get("conditions")))
     given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
     inherited = shown if is_ours and not given else ()
     where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
+    if not request:
+        name, request = find_annotation(service, ASKED_ADDRESSES)
+        where = f"annotation {name}"
     if not request and not _is_written(metadata, "spec", "loadBalancerIP"):  # earlier releases wrote it
         where, request = "spec.loadBalancerIP", specified
     asked, asked_badly = _asked(where, request, given or inherited) if is_ours else ((), "")
@@ -143,7 +162,10 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         needs_all=spec.get("ipFamilyPolicy") == "RequireDualStack",
         is_local=spec.get("externalTrafficPolicy") == "Local",
         selector=frozenset((name, as_text(value)) for name, value in as_mapping(spec.get("selector")).items()),
+        labels=labels_of(metadata, "labels") if is_ours else {},
         ports=tuple(_ports(spec)),
+        pool=find_annotation(service, ASKED_POOL)[1],
+        sharing_key=find_annotation(service, SHARING_KEY)[1],
         asked=asked,
         asked_badly=asked_badly,
         pinned=tuple(read_addresses(request.split(",")[:MOST_ADDRESSES])),

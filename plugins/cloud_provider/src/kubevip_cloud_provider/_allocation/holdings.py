@@ -35,6 +35,7 @@ class Holdings:
         self._others: dict[IPAddress, dict[str, None]] = {}
         self._external: Counter[IPAddress] = Counter()
         self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
+        self._of_sharing_key: dict[tuple[str, str], dict[tuple[IPAddress, Key], None]] = {}  # by namespace and key
 
     def set_space(self, space: Space) -> None:
         """Set other pools; taken addresses stay taken."""
@@ -64,13 +65,17 @@ class Holdings:
         """Note that a Service has an address, or has it with other ports than before."""
         if not self._is_taken(address):
             self.space.take_address(address)
+        if (before := self.services(address).get(claim.key)) is not None:
+            self._forget_sharing_key(address, before)
+        if claim.sharing_key:
+            self._of_sharing_key.setdefault((claim.key[0], claim.sharing_key), {})[address, claim.key] = None
         self._services.setdefault(address, {})[claim.key] = claim
         self._of_namespace.setdefault((claim.key[0], address.version), {})[address] = None
 
     def remove(self, address: IPAddress, key: Key) -> None:
         """Note that a Service does not have an address any more."""
         users = self._services[address]
-        del users[key]
+        self._forget_sharing_key(address, users.pop(key))
         if not any(namespace == key[0] for namespace, _ in users):
             addresses = self._of_namespace[key[0], address.version]
             del addresses[address]
@@ -79,6 +84,13 @@ class Holdings:
         if not users:
             del self._services[address]
             self._release(address)
+
+    def _forget_sharing_key(self, address: IPAddress, claim: Claim) -> None:
+        if claim.sharing_key:
+            sharers = self._of_sharing_key[claim.key[0], claim.sharing_key]
+            del sharers[address, claim.key]
+            if not sharers:
+                del self._of_sharing_key[claim.key[0], claim.sharing_key]
 
     def add_other(self, address: IPAddress, user: str) -> None:
         """Note another user of an address than our Services: "node n1"."""
@@ -112,7 +124,7 @@ class Holdings:
         if (found := self.space.first_free(pool.usable, version)) is not None:
             return found
         spare = (it for it in self._external if it not in self._services and it not in self._others)
-        return next((it for it in spare if it.version == version and any(it in each for each in pool.usable)), None)
+        return next((it for it in spare if it.version == version and pool.offers(it)), None)
 
     def other_user(self, address: IPAddress) -> str:
         """Return a user of an address besides our Services, such as "node n1"; "" if there is none."""
@@ -133,30 +145,30 @@ class Holdings:
             if key == claim.key:
                 continue
             user = f"Service {other.name}"
-            if key[0] != claim.key[0]:
-                return f"{address} is in use by {user}, of another namespace"
-            if not pools.is_shared(key[0]) and not (address in claim.asked and address in other.pinned):
-                return f"{address} is in use by {user}; allow-share-{key[0]}: true would let both have it"
+            if why := _why_unwilling(claim, other, address, pools):
+                return f"{address} is in use by {user}{why}"
             if why := _why_apart(claim, other, pools.interface_of(key[0])):
                 return f"{address} is in use by {user}, {why}"
         return ""
 
-    def shareable(self, claim: Claim, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
-        """Return an address that Services of the same namespace have, and that this one can have as well."""
-        pool = pools.pool_of(claim.key[0])
-        if pool is None:
-            return None
-        known = reversed(self._of_namespace.get((claim.key[0], version), {}))
+    def shareable(self, claim: Claim, pool: Pool, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
+        """Return an address of `pool` that Services of the same namespace have, and that this one can have as well."""
+        namespace = claim.key[0]
+        known: Iterable[IPAddress] = ()
+        if claim.sharing_key:
+            known = (address for address, _ in reversed(self._of_sharing_key.get((namespace, claim.sharing_key), {})))
+        elif pools.is_shared(namespace):
+            known = reversed(self._of_namespace.get((namespace, version), {}))
+        known = (it for it in known if it.version == version)
         for address in known if is_full else islice(known, MOST_LOOKED_AT):
-            is_inside = any(address in found for found in pool.usable)
-            if is_inside and not self.why_not(claim, address, pools):
+            if pool.offers(address) and not self.why_not(claim, address, pools):
                 return address
         return None
 
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
         """Yield the other Services that cannot have an address together with this one, which has it.
 
-        Services of several namespaces have one address only if another load balancer gave it to them.
+        Services of several namespaces have one address only by a sharing key, or if another load balancer gave it.
         """
         ports = set(claim.ports)
         for key, other in self.services(address).items():
@@ -164,15 +176,33 @@ class Holdings:
                 yield other
 
 
+def _why_unwilling(claim: Claim, other: Claim, address: IPAddress, pools: Pools) -> str:
+    """Return the end of a sentence that says why two Services have not agreed to share an address; "" if they have.
+
+    Across namespaces an equal key is not enough, because two tenants may install the same chart.
+    """
+    namespace, has_key = claim.key[0], bool(claim.sharing_key) and claim.sharing_key == other.sharing_key
+    if other.key[0] != namespace:
+        if has_key and address in claim.pinned:
+            return ""
+        return ", of another namespace" + ("; both need the same allow-shared-ip" if claim.sharing_key else "")
+    if has_key or (address in claim.asked and address in other.pinned):
+        return ""
+    if claim.sharing_key or other.sharing_key:
+        return "; both need the same allow-shared-ip"
+    return "" if pools.is_shared(namespace) else f"; allow-share-{namespace}: true would let both have it"
+
+
 def _why_apart(claim: Claim, other: Claim, interface: str) -> str:
-    """Return why two Services of a namespace cannot share an address, "" if they can.
+    """Return why two Services cannot share an address, "" if they can.
 
     :param interface: the device of those that name none.
     """
     if both := sorted(set(claim.ports) & set(other.ports)):
         protocol, number = both[0]
         return f"which has port {number}/{protocol}, too"
-    if (claim.is_local or other.is_local) and not (claim.selector and claim.selector == other.selector):
+    has_same_pods = claim.key[0] == other.key[0] and claim.selector and claim.selector == other.selector
+    if (claim.is_local or other.is_local) and not has_same_pods:
         return "and under externalTrafficPolicy Local only Services with the same selector share an address"
     if (claim.interface or interface) != (other.interface or interface):
         return f"on the interface {other.interface or interface or 'auto'}"

@@ -71,8 +71,7 @@ def overview(allocator: Allocator) -> Overview:
     claims = sorted(allocator.claims.values(), key=lambda claim: claim.key)
     for claim in claims:
         for address in claim.current:
-            own = allocator.pools.pool_of(claim.key[0])
-            candidates = (*([own] if own is not None else []), *pools.values())
+            candidates = (*allocator.pools.open_to(claim.key[0], claim.labels), *pools.values())
             found = next((pool for pool in candidates if _has(pool, address)), None)
             (uses[found.key] if found is not None else outside).append(Use(address=address, claim=claim))
     taken = {
@@ -102,7 +101,8 @@ def _changes(allocator: Allocator) -> Iterator[Renumbering]:
     for _, outcome in sorted(decided.items()):
         claim = outcome.claim
         if claim.is_served and (lost := [it for it in claim.current if it not in outcome.addresses]):
-            reason = allocator.why_lost(claim, lost[0]) or "the Service asks for another address"
+            asked = "pool" if claim.pool and not claim.asked else "address"
+            reason = allocator.why_lost(claim, lost[0]) or f"the Service asks for another {asked}"
             yield Renumbering(claim=claim, addresses=outcome.addresses, reason=reason)
 
 

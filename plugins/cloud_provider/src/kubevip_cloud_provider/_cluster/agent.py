@@ -8,18 +8,19 @@ from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, Event, create_task_group, current_time, sleep
 
-from kubevip import Backoff, Health, Level
+from kubevip import Backoff, Health, Level, Severity
 from kubevip_cloud_provider._allocation.allocator import Allocator
 from kubevip_cloud_provider._cluster.lists import Lists
 from kubevip_cloud_provider._cluster.reservations import Overtaken, Reservations
 from kubevip_cloud_provider._cluster.service_writer import ServiceWriter
 from kubevip_cloud_provider._cluster.view import View
-from kubevip_k8s import ApiError, EventWriter, Retries, may_concern_one_object
+from kubevip_k8s import ApiError, EventWriter, Notice, Retries, fields, may_concern_one_object
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from random import Random
 
+    from kubevip import Problem
     from kubevip_cloud_provider._allocation.allocator import Outcome
     from kubevip_cloud_provider._config import CloudProviderConfig
     from kubevip_k8s import Api, Key
@@ -200,7 +201,7 @@ class CloudProvider:
         self._failure = str(error) if error is not None else ""
 
     async def _report(self, report: Callable[[Health], None]) -> None:
-        """Report each change of the agent's health, and log new problems of the pools."""
+        """Report each change of the agent's health, and new problems of the pools."""
         reported, problems = Health(), frozenset[str]()
         while True:
             await sleep(HEALTH_SECONDS)
@@ -208,7 +209,15 @@ class CloudProvider:
             if health != reported:
                 report(health)
                 reported = health
-            now = frozenset(map(str, self._allocator.pools.problems))
-            for problem in sorted(now - problems):
-                log.warning("%s", problem)
-            problems = now
+            now = {str(problem): problem for problem in self._allocator.pools.problems}
+            for line in sorted(now.keys() - problems):
+                self._report_problem(now[line])
+            problems = frozenset(now)
+
+    def _report_problem(self, problem: Problem) -> None:
+        """Log a problem of the pools, and send it as an Event about its object."""
+        log.warning("%s", problem)
+        if (about := self._allocator.pools.objects.get(owner := problem.place.file)) is not None:
+            reason = "Ignored" if problem.severity is Severity.WARNING else "Refused"
+            note = str(problem).removeprefix(f"{owner}: ")
+            self._events.send(Notice(about=about, kind=fields.text(about, "kind"), reason=reason, note=note))

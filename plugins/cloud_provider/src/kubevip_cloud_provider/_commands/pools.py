@@ -54,6 +54,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="append",
         help="its name; may be repeated (default: kubevip-pools, plndr, kubevip)",
     )
+    parser.add_argument(
+        "--metallb",
+        metavar="NAMESPACE",
+        nargs="?",
+        const="metallb-system",
+        help="also read MetalLB's objects (in metallb-system, unless a namespace is named)",
+    )
 
 
 def run_pools(args: argparse.Namespace) -> int:
@@ -63,6 +70,7 @@ def run_pools(args: argparse.Namespace) -> int:
         config = CloudProviderConfig(
             namespace=args.namespace,
             config_maps=tuple(args.configmap or CONFIG_MAPS),
+            metallb=args.metallb,
             entries=False,
             kubeconfig=args.kubeconfig or _default_kubeconfig(),
             context=args.context,

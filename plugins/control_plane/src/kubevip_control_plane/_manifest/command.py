@@ -185,6 +185,14 @@ def _add_policy(parser: argparse.ArgumentParser, otherwise: str = "") -> None:
         help="give Services addresses of the pools that the cluster has already, and leave their ConfigMap alone",
     )
     parser.add_argument(
+        "--metallb",
+        metavar="NAMESPACE",
+        nargs="?",
+        const="metallb-system",
+        help="take pools, advertisements and peers from MetalLB's objects (in metallb-system, unless one is named)",
+    )
+    parser.add_argument("--dhcp", action="store_true", help="ask a DHCP server for Services with the address 0.0.0.0")
+    parser.add_argument(
         "--namespace-lists",
         action="store_true",
         help="also list each namespace's addresses in its ConfigMap plndr; grants the right to create any ConfigMap",
@@ -261,6 +269,8 @@ def _wanted(args: argparse.Namespace) -> ManifestOptions:
         addresses=tuple(_networks(getattr(args, "addresses", None) or "")),
         pools=tuple(map(read_pool, getattr(args, "pool", None) or ())),
         uses_existing_pools=getattr(args, "existing_pools", False),
+        metallb=getattr(args, "metallb", None),
+        uses_dhcp=getattr(args, "dhcp", False),
         has_namespace_lists=getattr(args, "namespace_lists", False),
         balance=getattr(args, "balance", None),
         is_local_policy=getattr(args, "local_policy", False),

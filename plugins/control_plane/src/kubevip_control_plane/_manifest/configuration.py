@@ -35,7 +35,7 @@ def configuration(wanted: ManifestOptions) -> Json:
         written["agents"] = {"k8s-group": {"secret": f"{wanted.namespace}/{GROUP_SECRET}", "file": file}}
     if wanted.is_services:
         written["sources"] = {"k8s": _services(wanted)}
-    if wanted.gives_addresses:
+    if wanted.gives_addresses or wanted.uses_dhcp:
         _add_agents(written, wanted)
     if wanted.metrics is not None:
         written["observers"] = {"metrics": {"listen": wanted.metrics}}
@@ -82,9 +82,9 @@ def _timing(wanted: ManifestOptions) -> Json:
 
 
 def _add_agents(written: Json, wanted: ManifestOptions) -> None:
-    """Add the agent that gives addresses, and the one that leads traffic past kube-proxy.
+    """Add the agents that give addresses, and the one that leads traffic past kube-proxy.
 
-    With Leases the first runs on the node that has that of the Services: so it is held before there is any Service, and
+    With Leases the former run on the node that has that of the Services: so it is held before there is any Service, and
     the first one need not wait for it.
     """
     name, access = "cloud-provider", _own_server(wanted)
@@ -94,10 +94,20 @@ def _add_agents(written: Json, wanted: ManifestOptions) -> None:
         election = {"type": "k8s", "lease": f"{wanted.namespace}/{lease}", **access}
         written.setdefault("elections", {})[name] = election
     written.setdefault("groups", {})[name] = {"election": by}
-    pools = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
+    if wanted.uses_dhcp:
+        written.setdefault("agents", {})["dhcp"] = {"group": name, "interface": wanted.interface, **access}
+    if not wanted.gives_addresses:
+        return
+    pools = _pool_places(wanted)
     written.setdefault("agents", {})[name] = {"group": name, "entries": wanted.has_namespace_lists, **pools, **access}
     if wanted.is_balanced_by_kubevip:
         written["agents"]["starboard"] = {**pools, **access}
+
+
+def _pool_places(wanted: ManifestOptions) -> Json:
+    """Return the keys that say where the pools are."""
+    own = {} if wanted.namespace == "kube-system" else {"namespace": wanted.namespace}
+    return own if wanted.metallb is None else {**own, "metallb": wanted.metallb}
 
 
 def _own_server(wanted: ManifestOptions) -> Json:
@@ -108,7 +118,7 @@ def _own_server(wanted: ManifestOptions) -> Json:
 def _services(wanted: ManifestOptions) -> Json:
     source: Json = {"mode": "services"}
     if wanted.gives_addresses:
-        source["onlyAllocated"] = True
+        source |= {"onlyAllocated": True, "pools": _pool_places(wanted)}
     if wanted.is_balanced_by_kubevip:
         # the kernel needs no socket, so a Service's port never meets a port of the node; and it can keep the client
         source |= {"balance": "kubevip", "proxy": "nft"}

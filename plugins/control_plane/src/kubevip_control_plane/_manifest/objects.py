@@ -35,6 +35,8 @@ from kubevip_control_plane._manifest.pools import CONFIG_MAP as POOLS
 from kubevip_control_plane._manifest.pools import RESERVATIONS, pool_data
 from kubevip_control_plane._manifest.rights import (
     LIST_RIGHTS,
+    METALLB_RIGHTS,
+    NAMESPACE_RIGHT,
     NODE_RIGHTS,
     POOL_RIGHTS,
     SERVICE_RIGHTS,
@@ -162,12 +164,17 @@ def _rights_to_services(wanted: ManifestOptions, *, follows_nodes: bool = False)
     return (
         *SERVICE_RIGHTS,
         *(NODE_RIGHTS if follows_nodes or wanted.gives_addresses else ()),
+        *((NAMESPACE_RIGHT,) if wanted.gives_addresses else ()),
         *(LIST_RIGHTS if wanted.has_namespace_lists else ()),
     )
 
 
 def _pools(wanted: ManifestOptions, part: Installation) -> Iterator[Json]:
-    """Yield the ConfigMaps of the cloud provider."""
+    """Yield the ConfigMaps of the cloud provider, and its rights in MetalLB's namespace."""
+    for it in _role(wanted, part, METALLB_RIGHTS) if wanted.metallb is not None else ():
+        name = f"{part.cluster_wide(wanted.namespace)}-metallb"
+        binding = {"roleRef": it["roleRef"] | {"name": name}} if "roleRef" in it else {}
+        yield it | {"metadata": it["metadata"] | {"name": name, "namespace": wanted.metallb}} | binding
     if wanted.gives_addresses:
         yield _named("ConfigMap", RESERVATIONS, wanted, part)
     if wanted.pools:

@@ -163,6 +163,19 @@ POOL_RIGHTS = (
     ),
 )
 
+#: The rights in MetalLB's namespace that reading its objects takes.
+METALLB_RIGHTS = (
+    *(
+        Right(group="metallb.io", resource=it, verbs=("list", "watch"), why="read pools, advertisements and peers")
+        for it in ("ipaddresspools", "l2advertisements", "bgpadvertisements", "bgppeers", "bfdprofiles", "communities")
+    ),
+    Right(group="", resource="configmaps", verbs=("list", "watch"), why="read the format of MetalLB before 0.13"),
+    Right(group="", resource="secrets", verbs=("list", "watch"), why="read the passwords of peers"),
+)
+
+#: The right across the cluster that the `namespaceSelectors` of pools take.
+NAMESPACE_RIGHT = Right(group="", resource="namespaces", verbs=("list", "watch"), why="know their labels")
+
 #: The rights across the cluster to list the addresses of each namespace in its ConfigMap.
 LIST_RIGHTS = (
     Right(

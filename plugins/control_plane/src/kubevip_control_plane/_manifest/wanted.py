@@ -71,6 +71,10 @@ class ManifestOptions:
     pools: tuple[Pool, ...] = ()
     uses_existing_pools: bool = False
     """Give Services addresses of the pools that the cluster has already."""
+    metallb: str | None = None
+    """The namespace of MetalLB's objects, whose pools Services get addresses of."""
+    uses_dhcp: bool = False
+    """Services that ask for 0.0.0.0 get their addresses from a DHCP server."""
     has_namespace_lists: bool = False
     """The cloud provider also writes the ConfigMap of each namespace, which the Pods of a Deployment follow."""
     balance: str | None = None
@@ -171,6 +175,14 @@ class ManifestOptions:
         """
         if self.has_namespace_lists and not self.gives_addresses:
             raise ValueError("--namespace-lists: use it together with --pool or --existing-pools")
+        if self.uses_dhcp and (not self.is_services or self.routing is not None):
+            raise ValueError("--dhcp: use it together with --services, and without --bgp-as")
+        if self.metallb is not None and not LABEL.fullmatch(self.metallb):
+            raise ValueError(f"--metallb: expected the name of a namespace, got {self.metallb!r}")
+        if self.metallb is not None and (not self.is_services or self.routing is not None):
+            raise ValueError(
+                "--metallb: use it together with --services, and without --bgp-as: BGPPeers name the routers"
+            )
         own = (*self.vips, *(address for _, address in self.members))
         for pool in self.pools:
             if taken := [str(address) for address in own if address in pool]:
@@ -251,7 +263,7 @@ class ManifestOptions:
     @property
     def gives_addresses(self) -> bool:
         """Whether kubevip gives Services their addresses."""
-        return bool(self.pools) or self.uses_existing_pools
+        return bool(self.pools) or self.uses_existing_pools or self.metallb is not None
 
     @property
     def is_balanced_by_kubevip(self) -> bool:

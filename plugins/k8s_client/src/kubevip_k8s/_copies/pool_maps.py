@@ -1,57 +1,129 @@
-"""Follows the ConfigMaps of address pools."""
+"""Follows the objects that describe address pools: kubevip's ConfigMaps, and MetalLB's objects."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
-from anyio import create_task_group
+from anyio import Event, create_task_group, sleep
 
+from kubevip import in_background
+from kubevip_k8s import fields
 from kubevip_k8s._copies.reflector import Reflector
-from kubevip_k8s._resources import CONFIG_MAPS
+from kubevip_k8s._resources import CONFIG_MAPS, NAMESPACES, SECRETS
 from kubevip_k8s.options import MANIFEST_POOLS
-from kubevip_k8s.pools import read_pools
+from kubevip_k8s.pools import METALLB, labels_of, read_pools
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping, Sequence
     from random import Random
 
     from kubevip_k8s._api import Api, JsonObject
-    from kubevip_k8s.options import PoolOptions
+    from kubevip_k8s._resources import Resource
+    from kubevip_k8s.options import PoolPlaces
     from kubevip_k8s.pools import Pools
+
+#: MetalLB's objects that are applied together count together: a new pool is not seen without its advertisement.
+GATHER_SECONDS = 0.3
+#: Longer texts of YAML are read in a thread, so that no heartbeat waits.
+_SHORT_TEXT = 2000
 
 
 class PoolMaps:
-    """The ConfigMaps that `options` names.
+    """The objects that `options` names.
 
     Released manifests grant no right to `kubevip-pools`. Beside others it counts as absent while it is forbidden.
+
+    :param recall: returns the saved copy of a collection by its path, for a start without the API.
     """
 
-    def __init__(self, api: Api, options: PoolOptions, rng: Random) -> None:
-        self._reflectors: list[Reflector[JsonObject]] = [
-            Reflector(
+    def __init__(
+        self,
+        api: Api,
+        options: PoolPlaces,
+        rng: Random,
+        recall: Callable[[str], tuple[str, Mapping[fields.Key, Any]] | None] = lambda path: None,  # Any: JSON
+    ) -> None:
+        def follow(resource: Resource, namespace: str | None, **more: Any) -> Reflector[JsonObject]:
+            made: Reflector[JsonObject] = Reflector(
                 api,
-                CONFIG_MAPS,
-                keep=lambda config_map: config_map,
+                resource,
+                keep=partial(_kept, resource),
                 rng=rng,
-                namespace=options.namespace,
+                namespace=namespace,
+                recall=lambda: recall(made.path),
+                **more,
+            )
+            return made
+
+        self._own = [
+            follow(
+                CONFIG_MAPS,
+                options.namespace,
                 field_selector=f"metadata.name={name}",
                 is_optional=name == MANIFEST_POOLS and len(options.config_maps) > 1,
             )
             for name in options.config_maps
         ]
+        self._metallb: list[Reflector[JsonObject]] = []
+        if options.metallb is not None:
+            self._metallb = [
+                *(follow(resource, options.metallb, is_custom=True) for resource in METALLB),
+                follow(CONFIG_MAPS, options.metallb),
+                follow(SECRETS, options.metallb, field_selector="type=kubernetes.io/basic-auth", is_optional=True),
+            ]
+        self._namespaces = follow(NAMESPACES, None)
+        self._changed = Event()
+
+    @property
+    def reflectors(self) -> Sequence[Reflector[JsonObject]]:
+        """All copies; namespaces are listed only when a pool selects by their labels."""
+        return *self._own, *self._metallb, self._namespaces
 
     @property
     def problem(self) -> str:
         """Why the pools may be old; "" if they are followed."""
-        return next((it.problem for it in self._reflectors if it.problem), "")
+        return next((it.problem for it in self.reflectors if it.problem), "")
 
     async def run(self, on_pools: Callable[[Pools], None]) -> None:
-        """Call `on_pools` when all ConfigMaps were looked for, and after each change; runs until cancelled."""
-
-        def read(_: object) -> None:
-            if all(it.synced.value for it in self._reflectors):
-                on_pools(read_pools(*(found for it in self._reflectors for found in it.objects.values())))
-
+        """Call `on_pools` when all objects were looked for, and after each change; runs until cancelled."""
+        needed = [*self._own, *self._metallb]
         async with create_task_group() as tg:
-            for reflector in self._reflectors:
-                tg.start_soon(reflector.run, read)
+            for reflector in needed:
+                tg.start_soon(reflector.run, self._note_change)
+            while True:
+                await self._changed.wait()
+                await sleep(GATHER_SECONDS if self._metallb else 0)
+                self._changed = Event()
+                if not all(it.synced.value for it in needed):
+                    continue
+                pools = await self._read()
+                if pools.needs_namespaces and self._namespaces not in needed:
+                    needed.append(self._namespaces)
+                    tg.start_soon(self._namespaces.run, self._note_change)
+                else:
+                    on_pools(pools)
+
+    def _note_change(self, changes: object) -> None:
+        self._changed.set()
+
+    async def _read(self) -> Pools:
+        own, metallb = ([found for it in some for found in it.objects.values()] for some in (self._own, self._metallb))
+        namespaces = {name: labels_of(it, "metadata", "labels") for (_, name), it in self._namespaces.objects.items()}
+        read = partial(read_pools, *own, metallb=metallb, namespaces=namespaces)
+        data = (item for it in (*own, *metallb) for item in labels_of(it, "data").items())
+        is_long = sum(len(text) for key, text in data if key.startswith(("pool-", "config"))) > _SHORT_TEXT
+        return await in_background(read) if is_long else read()
+
+
+def _kept(resource: Resource, found: JsonObject) -> JsonObject:
+    """Return an object with its kind, which the items of a list lack, and without its status and annotations."""
+    metadata = fields.inner(found, "metadata")
+    data = fields.inner(found, "data")
+    return {
+        "apiVersion": resource.api_version,
+        "kind": resource.kind,
+        "metadata": {key: metadata[key] for key in ("namespace", "name", "uid", "labels") if key in metadata},
+        "spec": found.get("spec"),
+        "data": {"password": data.get("password")} if resource is SECRETS else dict(data),
+    }

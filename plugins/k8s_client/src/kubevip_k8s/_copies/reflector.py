@@ -67,6 +67,7 @@ class Reflector(Generic[KeptT]):
     :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at the
         start; the changes since then are reported when it does.
     :param is_optional: a collection that is forbidden from the start counts as empty, and is no problem.
+    :param is_custom: so does a collection whose definition is not installed.
     """
 
     def __init__(
@@ -81,6 +82,7 @@ class Reflector(Generic[KeptT]):
         label_selector: str = "",
         recall: Callable[[], tuple[str, Mapping[Key, KeptT]] | None] = lambda: None,
         is_optional: bool = False,
+        is_custom: bool = False,
     ) -> None:
         self.synced = Latest(False)
         self.problem = ""
@@ -96,7 +98,7 @@ class Reflector(Generic[KeptT]):
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         self._woken_at = -math.inf
         self._has_been_away = False
-        self._is_optional = is_optional
+        self._is_optional, self._is_custom = is_optional, is_custom
         self._page_objects = PAGE_OBJECTS
 
     @property
@@ -142,7 +144,8 @@ class Reflector(Generic[KeptT]):
             await self._wait(pause, is_outage=is_outage)
 
     async def _note_failure(self, error: ApiError, on_changes: Callable[[Sequence[Change[KeptT]]], None]) -> None:
-        if self._is_optional and isinstance(error, Forbidden) and not self.objects:
+        is_absent = self._is_custom and isinstance(error, NotFound)
+        if (is_absent or (self._is_optional and isinstance(error, Forbidden))) and not self.objects:
             self.problem = ""
             if not self.synced.value:
                 await self._report_changes([], on_changes)

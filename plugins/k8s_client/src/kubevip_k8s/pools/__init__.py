@@ -1,4 +1,4 @@
-"""The ConfigMap of address pools, as values: which addresses the Services of a namespace may have.
+"""Address pools, as values: which addresses a Service may have, and which nodes announce them.
 
 Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are those of kube-vip's cloud provider:
 
@@ -11,36 +11,66 @@ Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are th
 | `allow-share-NAMESPACE`, `allow-share-global` | `true`: Services with other ports may share an address |
 | `interface-NAMESPACE`, `interface-global` | the network device of the addresses |
 
-A namespace has one pool, the first that is there of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and
-`range-global`. A network stands for all of its addresses, whichever of them is written: 192.168.0.210/29 is
-192.168.0.208 to 192.168.0.215.
+Named pools stand in keys `pool-NAME`, or in MetalLB's objects. Besides those a namespace has one pool, the first
+that is there of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network stands for all of its
+addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """
 
+from kubevip_k8s.pools._annotations import (
+    ASKED_ADDRESSES,
+    ASKED_POOL,
+    BY_DHCP,
+    REQUEST_ANNOTATIONS,
+    SHARING_KEY,
+    asks_for_dhcp,
+    find_annotation,
+)
 from kubevip_k8s.pools._condition import (
     ALLOCATED,
     IN_USE,
+    LEASED,
     allocated_addresses,
     allocation_of,
     condition_of,
     ingress_addresses,
+    leased_address,
 )
-from kubevip_k8s.pools._pools import GLOBAL, Pool, Pools
+from kubevip_k8s.pools._legacy import convert_legacy, load_yaml
+from kubevip_k8s.pools._metallb import METALLB
+from kubevip_k8s.pools._pools import GLOBAL, Advertisement, Peer, Pool, Pools, Route
 from kubevip_k8s.pools._ranges import AddressRange, Network
 from kubevip_k8s.pools._reading import CONFIG_MAPS, NAMESPACE, read_pools
+from kubevip_k8s.pools._selectors import labels_of
 
 __all__ = [
     "ALLOCATED",
+    "ASKED_ADDRESSES",
+    "ASKED_POOL",
+    "BY_DHCP",
     "CONFIG_MAPS",
     "GLOBAL",
     "IN_USE",
+    "LEASED",
+    "METALLB",
     "NAMESPACE",
+    "REQUEST_ANNOTATIONS",
+    "SHARING_KEY",
     "AddressRange",
+    "Advertisement",
     "Network",
+    "Peer",
     "Pool",
     "Pools",
+    "Route",
     "allocated_addresses",
     "allocation_of",
+    "asks_for_dhcp",
     "condition_of",
+    "convert_legacy",
+    "find_annotation",
     "ingress_addresses",
+    "labels_of",
+    "leased_address",
+    "load_yaml",
     "read_pools",
 ]

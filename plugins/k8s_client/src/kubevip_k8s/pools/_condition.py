@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from contextlib import suppress
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
@@ -19,6 +20,9 @@ ALLOCATED = "kubevip.io/Allocated"
 #: A node adds this condition when another machine answers for allocated addresses, which its message lists. The cloud
 #: provider then gives the Service others, and removes the condition.
 IN_USE = "kubevip.io/AddressInUse"
+#: The agent `dhcp` writes this condition. While it is "True" its message is the lease as JSON; else it says why there
+#: is none.
+LEASED = "kubevip.io/Leased"
 
 
 def condition_of(service: JsonObject, kind: str) -> JsonObject:
@@ -46,3 +50,12 @@ def allocated_addresses(service: JsonObject) -> str:
     """Return the addresses that a Service was given, separated by commas; "" while it has none."""
     condition = allocation_of(service)
     return as_text(condition.get("message")) if condition.get("status") == "True" else ""
+
+
+def leased_address(service: JsonObject) -> str:
+    """Return the address that a DHCP server gave to a Service; "" while it has none."""
+    condition = condition_of(service, LEASED)
+    with suppress(ValueError, RecursionError):
+        if condition.get("status") == "True":
+            return fields.text(json.loads(as_text(condition.get("message"))), "address")
+    return ""

@@ -1,4 +1,4 @@
-"""The pools of a cluster, and which of them the Services of a namespace have."""
+"""The pools of a cluster: which of them a Service may use, and how their addresses are announced."""
 
 from __future__ import annotations
 
@@ -6,10 +6,13 @@ from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
+from kubevip_k8s.pools._selectors import Selectors
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kubevip import Problem
+    from kubevip import IPAddress, Problem
+    from kubevip_k8s._api import JsonObject
     from kubevip_k8s.pools._ranges import AddressRange, Network
 
 #: In a key, this word stands for all namespaces without a key of their own.
@@ -17,47 +20,130 @@ GLOBAL = "global"
 
 
 @frozen(kw_only=True)
+class Route:
+    """The BGP attributes of an advertisement. `lengths` are those of the IPv4 and the IPv6 prefix; no `peers`: all."""
+
+    communities: tuple[str, ...] = ()
+    local_preference: int = 0
+    lengths: tuple[int, int] = (32, 128)
+    peers: tuple[str, ...] = ()
+
+
+@frozen(kw_only=True)
+class Advertisement:
+    """The `nodes` that announce the addresses of `services`: by a `route`, else by the source's own announcers.
+
+    `interfaces` are the devices to choose from; none: any.
+    """
+
+    nodes: Selectors = field(factory=Selectors)
+    services: Selectors = field(factory=Selectors)
+    interfaces: tuple[str, ...] = ()
+    route: Route | None = None
+
+
+@frozen(kw_only=True)
+class Peer:
+    """A router, as an item of `peers` of the announcer `bgp`, and the nodes that peer with it."""
+
+    name: str
+    nodes: Selectors
+    section: Mapping[str, object] = field(repr=False)  # it may have a password
+
+
+@frozen(kw_only=True)
+class Audience:
+    """The Services that may use a named pool: those of `namespaces` (None: of all) that match `services`.
+
+    Unless `is_automatic`, a Service has to ask for the pool or for one of its addresses. A lower `priority` is tried
+    first, and 0 last.
+    """
+
+    namespaces: frozenset[str] | None = None
+    services: Selectors = field(factory=Selectors)
+    is_automatic: bool = True
+    priority: int = 0
+
+    @property
+    def is_everybody(self) -> bool:
+        """Whether the pool is neither reserved for some Services nor preferred."""
+        return self.namespaces is None and not self.services and not self.priority
+
+    def includes(self, namespace: str, labels: Mapping[str, str]) -> bool:
+        """Return whether a Service may use the pool."""
+        return (self.namespaces is None or namespace in self.namespaces) and self.services.match(labels)
+
+
+@frozen(kw_only=True)
 class Pool:
-    """One key of the ConfigMap, "cidr-shop".
+    """A key of the ConfigMap such as "cidr-shop", or a named pool, which has an `audience` and its name as `key`.
 
     `ranges` are the addresses that belong to it, and `usable` those that Services may have, which are fewer where the
     ends of networks are skipped. Both are in ascending order, IPv4 first, and without overlaps. A pool of which nothing
-    could be read has none, so that a typing error gives nobody an address of another pool.
+    could be read has none, so that a typing error gives nobody an address of another pool. Without `advertisements` no
+    node announces its addresses.
     """
 
     key: str
     ranges: tuple[AddressRange, ...]
     usable: tuple[AddressRange, ...]
+    audience: Audience | None = None
+    advertisements: tuple[Advertisement, ...] = (Advertisement(),)
 
     @property
     def namespace(self) -> str:
-        """The pool's namespace; "global" for all namespaces without a pool of their own."""
-        return self.key.partition("-")[2]
+        """The pool's namespaces, separated by commas; "global" for all namespaces without a pool of their own."""
+        if self.audience is None:
+            return self.key.partition("-")[2]
+        return GLOBAL if self.audience.namespaces is None else ",".join(sorted(self.audience.namespaces))
 
     @property
     def networks(self) -> tuple[Network, ...]:
         """`ranges` as the fewest networks, as packet filters have them."""
         return tuple(network for found in self.ranges for network in found.networks)
 
+    def offers(self, address: IPAddress) -> bool:
+        """Return whether an address is one of the `usable` ones."""
+        return any(address in found for found in self.usable)
+
 
 @frozen(kw_only=True)
 class Pools:
-    """The pools and settings in the ConfigMap.
+    """The pools and settings in the ConfigMaps, and in MetalLB's objects.
 
-    `pools` are in the order of their keys. `sharing` and `interfaces` are by namespace, "global" for the rest.
-    `is_descending`: the highest free address is given first. `problems` are the invalid entries, which are left out,
-    and warnings.
+    `pools` are by key. `sharing` and `interfaces` are by namespace, "global" for the rest. `is_descending`: the highest
+    free address is given first. `problems` are the invalid entries, which are left out, and warnings; `objects` has the
+    object that each names as its file. `needs_namespaces`: a pool selects namespaces by their labels.
     """
 
     pools: Mapping[str, Pool] = field(factory=dict[str, "Pool"])
     is_descending: bool = False
     sharing: Mapping[str, bool] = field(factory=dict[str, bool])
     interfaces: Mapping[str, str] = field(factory=dict[str, str])
+    peers: tuple[Peer, ...] = ()
+    needs_namespaces: bool = field(default=False, eq=False)
     problems: tuple[Problem, ...] = field(default=(), eq=False)
+    objects: Mapping[str, JsonObject] = field(factory=dict[str, "JsonObject"], eq=False, repr=False)
+    _named: tuple[tuple[Pool, Audience], ...] = field(init=False, eq=False, repr=False)
+
+    @_named.default  # pyright: ignore[reportAttributeAccessIssue, reportUnknownMemberType, reportUntypedFunctionDecorator]
+    def _sort_named(self) -> tuple[tuple[Pool, Audience], ...]:
+        named = [(pool, pool.audience) for pool in self.pools.values() if pool.audience is not None]
+        return tuple(sorted(named, key=lambda it: (not it[1].priority, it[1].priority, it[0].key)))
 
     def pool_of(self, namespace: str) -> Pool | None:
-        """Return the pool of the Services of a namespace; None: there is none, and they get no address."""
+        """Return the pool that the keys `cidr-...` and `range-...` give to a namespace; None: there is none."""
         return next((self.pools[key] for key in keys_of(namespace) if key in self.pools), None)
+
+    def open_to(self, namespace: str, labels: Mapping[str, str]) -> list[Pool]:
+        """Return the pools that a Service may use: those reserved for it, its namespace's, and those for everybody."""
+        named = [(pool, it.is_everybody) for pool, it in self._named if it.includes(namespace, labels)]
+        reserved, common = ([pool for pool, is_common in named if is_common is wanted] for wanted in (False, True))
+        return [*reserved, *filter(None, [self.pool_of(namespace)]), *common]
+
+    def named_pool_with(self, address: IPAddress) -> Pool | None:
+        """Return the first named pool that has an address."""
+        return next((pool for pool, _ in self._named if pool.offers(address)), None)
 
     def is_shared(self, namespace: str) -> bool:
         """Return whether Services of a namespace may share addresses with others whose ports differ."""

@@ -18,6 +18,8 @@ from attrs import frozen
 from kubevip import why_unusable
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+
     from kubevip import IPAddress
 
 Network = IPv4Network | IPv6Network
@@ -107,8 +109,22 @@ def read_range(text: str) -> AddressRange:
 
 def _usable(found: AddressRange, text: str) -> AddressRange:
     if found.first.is_unspecified and found.size == 1:
-        raise ValueError(f"{text[:80]} asks for addresses by DHCP, which is not supported: name the addresses")
+        raise ValueError(f"{text[:80]} asks for DHCP, which is not supported in a pool: let Services ask for 0.0.0.0")
     for end in (found.first, found.last):
         if why := why_unusable(end) or ("is link-local, which no router passes on" if end.is_link_local else ""):
             raise ValueError(f"{text[:80]}: {end} {why}")
     return found
+
+
+def merged(ranges: Iterable[AddressRange]) -> Iterator[AddressRange]:
+    """Yield the same addresses in ascending order, each once."""
+    last: AddressRange | None = None
+    for found in sorted(ranges, key=lambda it: (it.version, int(it.first))):
+        if last is not None and found.version == last.version and int(found.first) <= int(last.last) + 1:
+            last = AddressRange(last.first, max(last.last, found.last, key=int))
+            continue
+        if last is not None:
+            yield last
+        last = found
+    if last is not None:
+        yield last

@@ -1,17 +1,23 @@
-"""Reads the ConfigMap of pools. An invalid entry is left out and reported; the rest counts."""
+"""Reads the ConfigMaps of pools, and adds MetalLB's. An invalid entry is left out and reported; the rest counts."""
 
 from __future__ import annotations
 
 import re
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip import Place, Places, Problem, Severity
 from kubevip_k8s.fields import as_mapping, as_text
+from kubevip_k8s.pools._legacy import load_yaml
+from kubevip_k8s.pools._metallb import MetalLB, owner_of
+from kubevip_k8s.pools._named import read_interface, read_named_pool, read_nodes_and_interfaces
 from kubevip_k8s.pools._pools import Pool, Pools, keys_of
-from kubevip_k8s.pools._ranges import AddressRange, read_network, read_range
+from kubevip_k8s.pools._ranges import AddressRange, merged, read_network, read_range
+from kubevip_k8s.pools._spec import InvalidField, Spec
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Mapping
+    from collections.abc import Iterator, Mapping, Sequence
 
     from kubevip_k8s._api import JsonObject
 
@@ -25,31 +31,37 @@ _SERVICES_KEY = "plndr-services"
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False", "")
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-#: The kernel takes 15 bytes without "/" and white space.
-_INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
-_FORMS = "cidr-, range-, allow-share- and interface-NAMESPACE, search-order, skip-end-ips-in-cidr"
+_FORMS = "cidr-, range-, allow-share- and interface-NAMESPACE, pool-NAME, search-order, skip-end-ips-in-cidr"
 
 
-def read_pools(*config_maps: JsonObject) -> Pools:
-    """Return the pools of all ConfigMaps together; of a key that is in several, the first counts."""
-    reader = _Reader()
+def read_pools(
+    *config_maps: JsonObject,
+    metallb: Sequence[JsonObject] = (),
+    namespaces: Mapping[str, Mapping[str, str]] | None = None,
+) -> Pools:
+    """Return the pools of all ConfigMaps together; of a key that is in several, the first counts.
+
+    :param metallb: the custom resources, ConfigMaps and Secrets of MetalLB's namespace, each with its `kind`.
+    :param namespaces: the labels of each namespace.
+    """
+    reader = _Reader(namespaces or {})
     for config_map in config_maps:
         reader.collect(config_map)
-    return reader.pools()
+    return evolve(reader.pools(metallb), objects={owner_of(it): it for it in (*config_maps, *metallb)})
 
 
 class _Reader:
     """Collects the keys of all ConfigMaps, then reads them: some say how others are meant."""
 
-    def __init__(self) -> None:
+    def __init__(self, namespaces: Mapping[str, Mapping[str, str]]) -> None:
+        self._namespaces, self._needs_namespaces = namespaces, False
+        self._pool_places: dict[str, Places] = {}
         self._texts: dict[str, str] = {}
         self._places: dict[str, Places] = {}
         self._problems: list[Problem] = []
 
     def collect(self, config_map: JsonObject) -> None:
-        metadata = as_mapping(config_map.get("metadata"))
-        owner = f"ConfigMap {as_text(metadata.get('namespace'))}/{as_text(metadata.get('name'))}"
-        places = Places(root=Place(file=owner))
+        places = Places(root=Place(file=owner_of(config_map)))
         for key, value in as_mapping(config_map.get("data")).items():
             if key == _SERVICES_KEY:
                 continue
@@ -61,31 +73,64 @@ class _Reader:
                 continue
             self._texts[key], self._places[key] = as_text(value).strip(), places
 
-    def pools(self) -> Pools:
+    def pools(self, objects: Sequence[JsonObject]) -> Pools:
         is_descending = self._is_descending()
         skips_ends = self._flag("skip-end-ips-in-cidr")
         pools: dict[str, Pool] = {}
         sharing: dict[str, bool] = {}
         interfaces: dict[str, str] = {}
         for key in sorted(self._texts):
-            if key in ("search-order", "skip-end-ips-in-cidr"):
+            if key in ("search-order", "skip-end-ips-in-cidr") or key.startswith("pool-"):
                 continue
             if (namespace := self._namespace(key)) is None:
                 continue
             if key.startswith(("cidr-", "range-")):
                 pools[key] = self._pool(key, skips_ends=skips_ends)
+                self._pool_places[key] = self._places[key].below("data", key)
             elif key.startswith("allow-share-"):
                 sharing[namespace] = self._flag(key)
             elif name := self._interface(key):
                 interfaces[namespace] = name
-        self._warn_of_overlaps(self._used(pools))
+        used, metallb = self._used(pools), MetalLB(objects, self._labels_of_namespaces, self._problems)
+        named = self._by_name([*self._named_pools(), *metallb.pools])
+        self._warn_of_overlaps({**used, **named})
         return Pools(
-            pools=pools,
+            pools=pools | named,
+            peers=metallb.peers,
+            needs_namespaces=self._needs_namespaces,
             is_descending=is_descending,
             sharing=sharing,
             interfaces=interfaces,
             problems=tuple(self._problems),
         )
+
+    def _labels_of_namespaces(self) -> Mapping[str, Mapping[str, str]]:
+        self._needs_namespaces = True
+        return self._namespaces
+
+    def _named_pools(self) -> Iterator[tuple[Pool, Places]]:
+        for key in sorted(it for it in self._texts if it.startswith("pool-")):
+            try:
+                spec = Spec(load_yaml(self._texts[key]), self._places[key], ("data", key), self._problems)
+                pool = read_named_pool(key.removeprefix("pool-"), spec, self._labels_of_namespaces)
+                pool = evolve(pool, advertisements=(read_nodes_and_interfaces(spec),))
+                spec.refuse_unread()  # a mistyped restriction would open the pool to everybody
+            except InvalidField as error:
+                self._problems.append(evolve(error.problem, message=f"{error}; the pool is left out"))
+            except ValueError as error:
+                self._problem(key, f"{error}; the pool is left out")
+            else:
+                yield pool, self._places[key].below("data", key)
+
+    def _by_name(self, pools: Sequence[tuple[Pool, Places]]) -> dict[str, Pool]:
+        named: dict[str, Pool] = {}
+        for pool, places in pools:
+            if pool.key in self._pool_places:
+                first = self._pool_places[pool.key].root.file
+                self._problems.append(places.problem(f"is left out: {first} has a pool of this name, too"))
+            else:
+                named[pool.key], self._pool_places[pool.key] = pool, places
+        return named
 
     def _problem(self, key: str, message: str, severity: Severity = Severity.ERROR) -> None:
         self._problems.append(self._places[key].problem(message, "data", key, severity=severity))
@@ -116,13 +161,11 @@ class _Reader:
         return text in _TRUE
 
     def _interface(self, key: str) -> str:
-        text = self._texts[key]
-        if _INTERFACE.fullmatch(text):
-            return text
-        self._problem(
-            key, f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"'
-        )
-        return ""
+        try:
+            return read_interface(self._texts[key])
+        except ValueError as error:
+            self._problem(key, str(error))
+            return ""
 
     def _pool(self, key: str, *, skips_ends: bool) -> Pool:
         is_network = key.startswith("cidr-")
@@ -135,7 +178,7 @@ class _Reader:
         if not self._texts[key].strip(", "):
             self._problem(key, "names no addresses, so its Services get none: fill it, or remove the key")
         usable = (found.without_ends() for found in ranges) if is_network and skips_ends else ranges
-        return Pool(key=key, ranges=tuple(_merged(ranges)), usable=tuple(_merged(usable)))
+        return Pool(key=key, ranges=tuple(merged(ranges)), usable=tuple(merged(usable)))
 
     def _used(self, pools: Mapping[str, Pool]) -> Mapping[str, Pool]:
         """Return the pools that a namespace has, and warn of the rest."""
@@ -157,7 +200,7 @@ class _Reader:
             if reach is not None and found.first in reach[0] and key != reach[1] and key not in warned:
                 warned.add(key)
                 message = f"has addresses in common with {reach[1]} ({found.first} is one): each is given once only"
-                self._problem(key, message, Severity.WARNING)
+                self._problems.append(self._pool_places[key].problem(message, severity=Severity.WARNING))
             if reach is None or found.version != reach[0].version or int(found.last) > int(reach[0].last):
                 reach = found, key
 
@@ -165,17 +208,3 @@ class _Reader:
 def _place_of(entry: tuple[AddressRange, str]) -> tuple[int, int, int, str]:
     found, key = entry
     return found.version, int(found.first), int(found.last), key
-
-
-def _merged(ranges: Iterable[AddressRange]) -> Iterator[AddressRange]:
-    """Yield the same addresses in ascending order, each once."""
-    last: AddressRange | None = None
-    for found in sorted(ranges, key=lambda it: (it.version, int(it.first))):
-        if last is not None and found.version == last.version and int(found.first) <= int(last.last) + 1:
-            last = AddressRange(last.first, max(last.last, found.last, key=int))
-            continue
-        if last is not None:
-            yield last
-        last = found
-    if last is not None:
-        yield last

@@ -17,6 +17,7 @@ from kubevip_k8s import (
     SERVICES,
     Resource,
 )
+from kubevip_k8s.pools import METALLB
 
 _RBAC = "rbac.authorization.k8s.io"
 
@@ -71,6 +72,7 @@ KINDS = {
         Kind(resource=ROLE_BINDINGS, is_made_by_put=True),
         Kind(resource=CLUSTER_ROLES, is_made_by_put=True),
         Kind(resource=CLUSTER_ROLE_BINDINGS, is_made_by_put=True),
+        *(Kind(resource=it, has_status=True, needs_version=True, counts_generations=True) for it in METALLB),
     )
 }
 

@@ -10,8 +10,8 @@ from anyio import create_task_group, sleep
 from anyio.lowlevel import checkpoint
 
 from kubevip import Latest
-from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, Reflector
-from kubevip_k8s.fields import inner, text
+from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, PoolMaps, Reflector
+from kubevip_k8s.pools import labels_of
 from kubevip_source_k8s._cluster.advice import Advice
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
@@ -20,7 +20,8 @@ from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
 from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
-from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service
+from kubevip_source_k8s._objects.advertising import Advertising
+from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service, kept_service_with_labels
 from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.service import OWNER, Rules, request_of
 from kubevip_source_k8s._objects.terms import PLACES, source_name, terms_of
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from kubevip import Feed, IPAddress, Machine, PersistentMap, Problem, Snapshot
     from kubevip_k8s import Api, Change, JsonObject
     from kubevip_k8s.fields import Key
+    from kubevip_k8s.pools import Pools
     from kubevip_source_k8s._cluster.memory import Memory
     from kubevip_source_k8s._config import K8sSourceConfig
     from kubevip_source_k8s._objects.kept import EndpointList
@@ -54,8 +56,9 @@ class Scope:
         self, api: Api, config: K8sSourceConfig, namespace: str | None, rng: Random, memory: Memory | None
     ) -> None:
         endpoints, kept = ENDPOINTS_BY[config.endpoints]
+        needs_labels = config.pools is not None and config.pools.metallb is not None
         self.services: Reflector[JsonObject] = remembering_reflector(
-            api, SERVICES, kept_service, rng, memory, namespace
+            api, SERVICES, kept_service_with_labels if needs_labels else kept_service, rng, memory, namespace
         )
         self.endpoints: Reflector[EndpointList] = remembering_reflector(api, endpoints, kept, rng, memory, namespace)
         self.needs_endpoints = Latest(False)
@@ -185,6 +188,10 @@ class ServicesSource:
             annotation_prefix=config.peer_annotations,
         )
         self._peer_problems: Sequence[str] = ()
+        self._pools: Pools | None = None
+        self._pool_maps: PoolMaps | None = None
+        if config.pools is not None:
+            self._pool_maps = PoolMaps(api, config.pools, rng, memory.recall if memory is not None else lambda _: None)
         self._update_announcer()
 
     async def run(self, feed: Feed) -> None:
@@ -200,7 +207,10 @@ class ServicesSource:
                 tg.start_soon(
                     self._former.run, partial(self._election_is_open, feed.status), self._drain.wait_until_allowed
                 )
-            if self._config.drain_when or self._config.bgp is not None:
+            if self._pool_maps is not None:
+                reflectors += self._pool_maps.reflectors
+                tg.start_soon(self._pool_maps.run, self._on_pools)
+            if self._config.drain_when or self._needs_labels:
                 reflectors += self._drain.reflectors
                 tg.start_soon(self._drain.run)
             if self._memory is not None:
@@ -224,6 +234,7 @@ class ServicesSource:
     def status(self) -> Mapping[str, object]:
         """Return the source's fields for `kubevip status`."""
         reflectors = [reflector for scope in self._scopes for reflector in scope.reflectors]
+        reflectors += self._pool_maps.reflectors if self._pool_maps is not None else ()
         api = next((it.problem for it in reflectors if it.problem), "") or self._writer.problem
         old = next((it.problem for it in reflectors if it.problem and not it.refusal.value), "") or self._writer.problem
         former = self._former.problem if self._former is not None else ""
@@ -260,9 +271,13 @@ class ServicesSource:
         service = self._service((namespace, name)) if owner.startswith(OWNER) else None
         return (service, SERVICES.kind) if service is not None else None
 
+    @property
+    def _needs_labels(self) -> bool:
+        return self._config.bgp is not None or self._pool_maps is not None
+
     def _is_ready(self) -> bool:
         """Return whether each readable collection has been listed once, and there is such a collection."""
-        if self._config.bgp is not None and not self._drain.is_read:
+        if (self._needs_labels and not self._drain.is_read) or (self._pool_maps is not None and self._pools is None):
             return False
         if not self._drain.is_known or (self._former is not None and not self._former.is_known):
             return False
@@ -345,14 +360,19 @@ class ServicesSource:
         self._update_announcer()
         self._publication.touch()
 
+    def _on_pools(self, pools: Pools) -> None:
+        self._pools = pools
+        self._remember()
+        self._update_announcer()
+        self._publication.touch()
+
     def _update_announcer(self) -> None:
-        if self._config.bgp is not None:
-            own = self._drain.own
-            labels, annotations = (
-                {it: text(own, key, it) for it in inner(own, key)} for key in ("labels", "annotations")
-            )
-            announcer, self._peer_problems = make_announcer(self._config, labels, annotations)
-            self._translator.announcers = (announcer,)
+        """Apply the Node's labels and annotations, and the pools: they choose the peers and the advertisements."""
+        labels, annotations = labels_of(self._drain.own, "labels"), labels_of(self._drain.own, "annotations")
+        advertising = Advertising() if self._pools is None else Advertising(pools=self._pools, labels=labels)
+        self._translator.set_advertising(advertising)
+        announcer, self._peer_problems = make_announcer(self._config, labels, annotations, advertising.peers)
+        self._translator.announcers = (announcer,) if self._config.bgp is not None or advertising.peers else ()
 
     def _remember(self) -> None:
         if self._memory is not None:

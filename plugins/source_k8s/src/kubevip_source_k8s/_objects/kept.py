@@ -15,7 +15,7 @@ from attrs import frozen
 
 from kubevip_k8s import ENDPOINT_SLICES, ENDPOINTS, ChangeKind
 from kubevip_k8s.fields import inner, key_of, objects, text, texts
-from kubevip_k8s.pools import ALLOCATED, IN_USE, condition_of
+from kubevip_k8s.pools import ALLOCATED, IN_USE, LEASED, REQUEST_ANNOTATIONS, condition_of
 from kubevip_source_k8s._config import EndpointsFrom
 from kubevip_source_k8s._objects.endpoints import SERVICE_NAME, all_of, endpoints_of_endpoints, endpoints_of_slice
 from kubevip_source_k8s._objects.entries import SERVICES_KEY
@@ -49,7 +49,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     if ours := {
         intern(name): annotations[name]
         for name in annotations
-        if name.startswith((PREFIX, WRITTEN, SOURCES_ANNOTATION))
+        if name.startswith((PREFIX, WRITTEN, SOURCES_ANNOTATION, *REQUEST_ANNOTATIONS))
     }:
         kept["annotations"] = ours
     asked = _picked(spec, ("type", "loadBalancerClass", "loadBalancerIP", "externalTrafficPolicy", "sessionAffinity"))
@@ -60,9 +60,17 @@ def kept_service(value: JsonObject) -> JsonObject:
     if families := texts(spec, "ipFamilies"):
         asked["ipFamilies"] = _shared(tuple(families))
     status = _picked(inner(value, "status"), ("loadBalancer",))
-    if conditions := [it for kind in (ALLOCATED, IN_USE) if (it := condition_of(value, kind))]:
+    if conditions := [it for kind in (ALLOCATED, IN_USE, LEASED) if (it := condition_of(value, kind))]:
         status["conditions"] = [_picked(it, ("type", "status", "message")) for it in conditions]
     return {"metadata": kept, "spec": asked, **({"status": status} if status else {})}
+
+
+def kept_service_with_labels(value: JsonObject) -> JsonObject:
+    """Return the kept fields of a Service, and the labels by which MetalLB's advertisements select it."""
+    kept, labels = kept_service(value), inner(value, "metadata", "labels")
+    if not labels or text(value, "spec", "type") != "LoadBalancer":
+        return kept
+    return {**kept, "metadata": {**inner(kept, "metadata"), "labels": labels}}
 
 
 def kept_config_map(value: JsonObject) -> JsonObject:

@@ -14,29 +14,29 @@ from typing import TYPE_CHECKING, Any
 
 from kubevip import Instance, Kind, Section
 from kubevip_source_k8s._config import NodeState
+from kubevip_source_k8s._objects.advertising import BGP
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED
 from kubevip_source_k8s._objects.terms import PLACES
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
     from kubevip import IPAddress
+    from kubevip_k8s.pools import Peer
     from kubevip_source_k8s._config import K8sSourceConfig
-
-#: The name of the announcer that the source brings along.
-BGP = "bgp"
 
 _KEY = re.compile(r"(?:bgp-peers-([0-9]{1,3})-)?(node-asn|src-ip|peer-asn|peer-ip|bgp-pass|peer-multi-hop)")
 _MULTIHOP = 50  # as kube-vip has it
-_MOST_PEERS, _LONGEST_PASSWORD = 16, 80
+_MOST_PEERS, _MOST_FURTHER, _LONGEST_PASSWORD = 16, 48, 80  # the announcer takes 64 peers
 
 
 def make_announcer(
-    config: K8sSourceConfig, labels: Mapping[str, str], annotations: Mapping[str, str]
+    config: K8sSourceConfig, labels: Mapping[str, str], annotations: Mapping[str, str], further: Sequence[Peer] = ()
 ) -> tuple[Instance, list[str]]:
     """Return the announcer of this node, and one line for each annotated peer that is left out.
 
     :param annotations: those with the prefix `peerAnnotations`, without it.
+    :param further: this node's peers among MetalLB's objects.
     """
     section: dict[str, Any] = {**(config.bgp or {}), "labels": dict(labels)}  # Any: the announcer judges it
     problems: list[str] = []
@@ -46,8 +46,11 @@ def make_announcer(
             annotated |= {str(it["address"]): it for it in _read_peers(values, has_asn="asn" in section)}
         except ValueError as error:
             problems.append(f"BGP peer {number} of the annotations {config.peer_annotations}/... is left out: {error}")
-    if annotated and isinstance(peers := section.get("peers", ()), list | tuple):
-        section["peers"] = [*peers, *list(annotated.values())[:_MOST_PEERS]]
+    added = [*list(annotated.values())[:_MOST_PEERS], *(it.section for it in further[:_MOST_FURTHER])]
+    if len(further) > _MOST_FURTHER:
+        problems.append(f"{len(further)} BGPPeers select this node; it peers with the first {_MOST_FURTHER}")
+    if added and isinstance(peers := section.get("peers", ()), list | tuple):
+        section["peers"] = [*peers, *added]
     is_excluded = labels.get(EXCLUDED, "false") not in NOT_EXCLUDED
     if is_excluded and NodeState.EXCLUDED in config.drain_when and not config.last_resort:
         section["peers"] = []  # a router takes one peering of each address, and the control plane's Pod may want it

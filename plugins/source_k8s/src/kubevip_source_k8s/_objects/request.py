@@ -103,6 +103,9 @@ class AddressRequest:
     rank: tuple[str, ...] = ()
     shown: tuple[IPAddress, ...] = ()
     advice: tuple[tuple[str, str], ...] = ()
+    sharing_key: str = ""
+    """Objects of different namespaces may share an address if they have the same."""
+    labels: Mapping[str, str] = field(factory=dict[str, str], hash=False)
     lease: LeaseName | None = None
     egress: Egress | None = None
     is_unfiltered: bool = False
@@ -128,7 +131,8 @@ class AddressRequest:
 
         :param taken: the label of the request that has each port (number, protocol) of the address.
         """
-        if self.service[0] != first.service[0] and address not in self.shown:  # other load balancers permit that
+        is_agreed = address in self.shown or (self.sharing_key and self.sharing_key == first.sharing_key)
+        if self.service[0] != first.service[0] and not is_agreed:
             return f"{first.label}, of another namespace, already uses it"
         if self.interface != first.interface:
             return f"{first.label} already uses it on interface {first.interface}; use the same one"

@@ -16,7 +16,20 @@ from attrs import frozen
 from kubevip import Severity
 from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
 from kubevip_k8s.leases import lease_of_service
-from kubevip_k8s.pools import allocated_addresses, allocation_of, ingress_addresses
+from kubevip_k8s.pools import (
+    ASKED_ADDRESSES,
+    BY_DHCP,
+    LEASED,
+    SHARING_KEY,
+    allocated_addresses,
+    allocation_of,
+    asks_for_dhcp,
+    condition_of,
+    find_annotation,
+    ingress_addresses,
+    labels_of,
+    leased_address,
+)
 from kubevip_source_k8s._config import KUBE_VIP_CLASS
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.firewall import EGRESS, EGRESS_ANNOTATIONS, read_egress
@@ -66,6 +79,10 @@ _NOT_ALLOCATED = (
     "the agent cloud-provider gives addresses, and has not looked at this Service yet; `kubevip status` on the nodes "
     "says why"
 )
+_NOT_LEASED = (
+    "it asks for an address by DHCP, and the agent dhcp has not looked at it yet; to run that agent, apply kubevip's "
+    "manifest with --dhcp"
+)
 _CLIENT_HIDDEN = (
     "the Pods see the node in the place of the client, because kubevip's proxy opens connections of its own; with "
     "`balance: kube-proxy` or `proxy: nft` they see the client"
@@ -111,6 +128,7 @@ def is_ours(service: JsonObject, rules: Rules) -> bool:
 def names_address(service: JsonObject) -> bool:
     """Return whether a user or a cloud provider has chosen addresses for the Service."""
     annotation = text(service, "metadata", "annotations", PREFIX + ADDRESSES).strip()
+    annotation = annotation or find_annotation(service, ASKED_ADDRESSES)[1]
     return bool(annotation or text(service, "spec", "loadBalancerIP") or allocated_addresses(service))
 
 
@@ -142,6 +160,8 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
         rank=(text(service, "metadata", "creationTimestamp"), namespace, name),
         shown=reader.shown,
         advice=tuple(reader.advice(rules)),
+        sharing_key=find_annotation(service, SHARING_KEY)[1],
+        labels=labels_of(service, "metadata", "labels"),
         lease=lease,
         egress=egress,
         is_unfiltered=text(service, "metadata", "annotations", PREFIX + UNFILTERED).lower() == "true",
@@ -163,14 +183,22 @@ class _Reader:
     def _problem(self, message: str, *path: str, severity: Severity = Severity.ERROR) -> None:
         self.problems.append(self._places.problem(message, *path, severity=severity))
 
+    def _requested(self, rules: Rules) -> tuple[tuple[str, ...], str]:
+        """Return the field that names the Service's addresses, and its text; an empty text if none does."""
+        service, path = self._service, ("status", "conditions")
+        if rules.only_allocated:
+            return path, BY_DHCP if asks_for_dhcp(service) else allocated_addresses(service)
+        name, other = find_annotation(service, ASKED_ADDRESSES)
+        candidates: tuple[tuple[tuple[str, ...], str], ...] = (
+            (("metadata", "annotations", PREFIX + ADDRESSES), self._annotation(ADDRESSES)),
+            (("metadata", "annotations", name), other),
+            (("spec", "loadBalancerIP"), text(service, "spec", "loadBalancerIP")),
+        )
+        return next((it for it in candidates if it[1]), (path, allocated_addresses(service)))
+
     def addresses(self, rules: Rules) -> Iterator[IPAddress]:
-        """Yield the addresses that are asked for, each once."""
-        path: tuple[str, ...] = ("metadata", "annotations", PREFIX + ADDRESSES)
-        asked = self._annotation(ADDRESSES)
-        if not asked:
-            path, asked = ("spec", "loadBalancerIP"), text(self._service, "spec", "loadBalancerIP")
-        if rules.only_allocated or not asked:
-            path, asked = ("status", "conditions"), allocated_addresses(self._service)
+        """Yield the addresses that are asked for, each once; for 0.0.0.0 the leased one, if there is one."""
+        path, asked = self._requested(rules)
         if not asked and not rules.only_allocated and not is_marked(self._service):
             inside = (it for it in self.shown if any(it in network for network in rules.permitted))
             path, asked = ("status", "loadBalancer"), ",".join(map(str, inside))
@@ -182,7 +210,7 @@ class _Reader:
             self._problem(f"expected at most {MOST_ADDRESSES} addresses, got {len(parts)}", *path)
             return
         seen: set[IPAddress] = set()
-        for part in parts:
+        for part in filter(None, (leased_address(self._service) if it == BY_DHCP else it for it in parts)):
             try:
                 address = read_address(part, rules.permitted)
                 if not rules.balances:
@@ -227,7 +255,10 @@ class _Reader:
     def advice(self, rules: Rules) -> Iterator[tuple[str, str]]:
         """Yield reason and note of the Events that its users should see."""
         service = self._service
-        if not objects(service, "status", "loadBalancer", "ingress") and not allocation_of(service):
+        if asks_for_dhcp(service):
+            if not leased_address(service):
+                yield "AddressPending", text(condition_of(service, LEASED), "message") or _NOT_LEASED
+        elif not objects(service, "status", "loadBalancer", "ingress") and not allocation_of(service):
             if rules.only_allocated:
                 yield "AddressPending", _NOT_ALLOCATED
             elif not names_address(service):

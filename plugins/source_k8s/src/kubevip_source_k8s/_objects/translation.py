@@ -15,6 +15,7 @@ from attrs import evolve, field, frozen
 
 from kubevip import Desired, Group, LoadBalancer, PersistentMap, Place, VirtualIP
 from kubevip_k8s.leases import group_with_leases
+from kubevip_source_k8s._objects.advertising import ANYCAST, Advertising
 from kubevip_source_k8s._objects.endpoints import active
 from kubevip_source_k8s._objects.parts import Parts
 from kubevip_source_k8s._objects.quorum.subnets import Subnets
@@ -119,6 +120,7 @@ class Translator:
         self._is_drained = False
         self._ban: Ban | None = None
         self._subnets = Subnets()
+        self._advertising = Advertising()
         self._devices: Counter[str] = Counter()
         self._near: Counter[bool | None] = Counter()
         self._requests: dict[Hashable, AddressRequest] = {}
@@ -213,6 +215,12 @@ class Translator:
         self._subnets = subnets
         self.reconsider(None)
 
+    def set_advertising(self, advertising: Advertising) -> None:
+        """Set the named pools, and the labels of this node."""
+        if advertising != self._advertising:
+            self._advertising = advertising
+            self.reconsider(None)
+
     def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
         """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
         if ban != self._ban:
@@ -243,6 +251,7 @@ class Translator:
                 instances=(
                     *self.announcers,
                     *terms.instances,
+                    *self._advertising.instances,
                     *(terms.local_instances if self._together.with_groups else ()),
                 ),
                 groups=tuple(self._shared_groups()),
@@ -253,6 +262,7 @@ class Translator:
         )
 
     def _shared_groups(self) -> Iterator[Group]:
+        yield from (evolve(it, is_drained=self._is_drained) for it in self._advertising.groups)
         # One address of a subnet that this node has is enough: else one object could send all others elsewhere.
         is_far = bool(self._near[False]) and not self._near[True]
         for group in self._terms.groups:
@@ -349,9 +359,10 @@ class Translator:
             local = []
         if not requests or (local and not any(active(self.local_endpoints(request.service)) for request in local)):
             return grant
-        if self._ban is not None or not self._may_hold(address if local else None):
+        first, way = requests[0], self._advertising.choose(address, requests)
+        is_alone = bool(local) or way.needs_own_group
+        if self._ban is not None or not way.is_here or not self._may_hold(address if is_alone else None):
             return grant
-        first = requests[0]
         vip = VirtualIP(
             name=str(address),
             address=address,
@@ -360,12 +371,15 @@ class Translator:
             announcers=terms.announcers,
             places=first.places_with(GROUP),
         )
+        vip = way.apply(vip, self._subnets, is_alone=is_alone)
+        if way.is_anycast and not is_alone:
+            return evolve(grant, vip=evolve(vip, group=ANYCAST, moves_group=False))
         is_far = vip.interface == "auto" and self._subnets.lack(address)
-        if local or first.lease is not None:
+        if is_alone or first.lease is not None:
             leases = list(self._leases(first))
             group = Group(
                 name=group_with_leases(vip.name, leases) if leases else vip.name,
-                election=terms.local_election,
+                election=ANYCAST if way.is_anycast else terms.local_election,
                 is_drained=self._is_drained or self._is_ready_only_elsewhere(local),
                 is_second_choice=is_far,
                 places=first.places,

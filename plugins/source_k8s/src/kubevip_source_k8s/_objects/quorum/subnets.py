@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from ipaddress import IPv4Interface, IPv6Interface
 
     from kubevip import IPAddress, Machine
@@ -17,12 +18,21 @@ class Subnets:
     """The node's own addresses, each with its subnet; none where they are not known."""
 
     own: frozenset[IPv4Interface | IPv6Interface] = frozenset()
+    devices: frozenset[tuple[str, IPv4Interface | IPv6Interface]] = frozenset()
+    """The same, each with the name of its device."""
 
     @classmethod
     def of(cls, machine: Machine) -> Subnets:
         """Return the subnets of a machine. Virtual IPs have no subnet, and link-local ones come and go with Pods."""
-        found = (it for device in machine.interfaces for it in device.addresses)
-        return cls(frozenset(it for it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local))
+        found = ((device.name, it) for device in machine.interfaces for it in device.addresses)
+        devices = [(name, it) for name, it in found if it.network.prefixlen < it.max_prefixlen and not it.is_link_local]
+        return cls(frozenset(it for _, it in devices), frozenset(devices))
+
+    def choose_device(self, address: IPAddress, names: Sequence[str]) -> str:
+        """Return the first of these devices whose subnet has `address`; else the first with a subnet, or the first."""
+        near = {name for name, it in self.devices if address in it.network}
+        present = {name for name, _ in self.devices}
+        return min(names, key=lambda name: (name not in near, name not in present))
 
     def is_own(self, address: IPAddress) -> bool:
         """Return whether `address` is an address of the node itself."""

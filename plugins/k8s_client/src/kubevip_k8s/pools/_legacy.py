@@ -1,0 +1,136 @@
+"""Converts the configuration of MetalLB before 0.13, which was one YAML text, into today's objects."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+import yaml
+
+from kubevip_k8s import fields
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from kubevip_k8s._api import JsonObject
+
+#: The parser takes about a second for so many characters.
+LONGEST_TEXT = 256 * 1024
+
+#: For each part: today's name of each key.
+_POOL = {"addresses": "addresses", "auto-assign": "autoAssign", "avoid-buggy-ips": "avoidBuggyIPs"}
+_ADVERTISEMENT = {
+    "aggregation-length": "aggregationLength",
+    "aggregation-length-v6": "aggregationLengthV6",
+    "localpref": "localPref",
+    "communities": "communities",
+}
+_PEER = {
+    "my-asn": "myASN",
+    "peer-asn": "peerASN",
+    "peer-address": "peerAddress",
+    "peer-port": "peerPort",
+    "source-address": "sourceAddress",
+    "router-id": "routerID",
+    "password": "password",
+    "hold-time": "holdTime",
+    "keepalive-time": "keepaliveTime",
+    "bfd-profile": "bfdProfile",
+    "ebgp-multihop": "ebgpMultiHop",
+    "node-selectors": "nodeSelectors",
+}
+_SELECTOR = {"match-labels": "matchLabels", "match-expressions": "matchExpressions"}
+_PROFILE = {
+    "receive-interval": "receiveInterval",
+    "transmit-interval": "transmitInterval",
+    "echo-mode": "echoMode",
+    "detect-multiplier": "detectMultiplier",
+    "echo-interval": "echoInterval",
+    "passive-mode": "passiveMode",
+    "minimum-ttl": "minimumTtl",
+}
+
+
+def load_yaml(text: str) -> object:
+    """Return the value of one YAML document.
+
+    :raises ValueError: when the text is none, or too long; the message quotes nothing of it, as it may have passwords.
+    """
+    if len(text) > LONGEST_TEXT:
+        raise ValueError(f"is longer than {LONGEST_TEXT // 1024} KiB")
+    try:
+        return yaml.load(text, Loader=yaml.SafeLoader)
+    except (yaml.YAMLError, ValueError, RecursionError) as error:
+        mark = error.problem_mark if isinstance(error, yaml.MarkedYAMLError) else None
+        raise ValueError("is not YAML" + (f": see its line {mark.line + 1}" if mark is not None else "")) from None
+
+
+def is_legacy(text: str) -> bool:
+    """Return whether a text has the old format's list of pools."""
+    return "address-pools" in text
+
+
+def convert_legacy(config: object, namespace: str) -> tuple[list[JsonObject], list[str]]:
+    """Return the objects that stand for an old configuration, and the paths of its keys that are not known.
+
+    :raises ValueError: when a part has the wrong shape, or a pool lacks its name or protocol.
+    """
+    converter = _Converter(namespace)
+    converter.rename(config, {}, "", "address-pools", "peers", "bgp-communities", "bfd-profiles")
+    for index, pool in enumerate(_list(config, "address-pools")):
+        converter.add_pool(pool, f"address-pools[{index}].")
+    for index, peer in enumerate(_list(config, "peers")):
+        spec = converter.rename(peer, _PEER, path := f"peers[{index}].")
+        if selectors := _list(peer, "node-selectors"):
+            spec["nodeSelectors"] = [converter.rename(it, _SELECTOR, f"{path}node-selectors.") for it in selectors]
+        converter.add("BGPPeer", f"peer{index + 1}", spec)
+    for index, profile in enumerate(_list(config, "bfd-profiles")):
+        spec = converter.rename(profile, _PROFILE, f"bfd-profiles[{index}].", "name")
+        converter.add("BFDProfile", fields.text(profile, "name"), spec)
+    if aliases := fields.inner(config, "bgp-communities"):
+        communities = [{"name": name, "value": value} for name, value in aliases.items()]
+        converter.add("Community", "communities", {"communities": communities})
+    return converter.objects, converter.unknown
+
+
+def _list(value: object, key: str) -> list[object]:
+    found = fields.as_mapping(value).get(key)
+    if found is not None and fields.as_sequence(found) is not found:
+        raise ValueError(f"{key}: expected a list")
+    return list(fields.as_sequence(found))
+
+
+class _Converter:
+    """Collects the objects, and the unknown keys."""
+
+    def __init__(self, namespace: str) -> None:
+        self.objects: list[JsonObject] = []
+        self.unknown: list[str] = []
+        self._namespace = namespace
+
+    def rename(self, value: object, names: Mapping[str, str], path: str, *others: str) -> dict[str, object]:
+        """Return a mapping with today's keys; `others` are known keys that the caller reads."""
+        if (found := fields.as_mapping(value)) is not value:
+            raise ValueError(f"{path.rstrip('.') or 'the configuration'}: expected a mapping")
+        self.unknown += [f"{path}{str(key)[:80]}" for key in found if key not in names and key not in others]
+        return {names[key]: it for key, it in found.items() if key in names}
+
+    def add(self, kind: str, name: str, spec: Mapping[str, object]) -> None:
+        """Add an object."""
+        version = "metallb.io/v1beta2" if kind == "BGPPeer" else "metallb.io/v1beta1"
+        metadata = {"name": name, "namespace": self._namespace}
+        self.objects.append({"apiVersion": version, "kind": kind, "metadata": metadata, "spec": spec})
+
+    def add_pool(self, pool: object, path: str) -> None:
+        """Add a pool, and its advertisements."""
+        spec = self.rename(pool, _POOL, path, "name", "protocol", "bgp-advertisements")
+        name, protocol = fields.text(pool, "name"), fields.text(pool, "protocol")
+        if not re.fullmatch(r"\S{1,240}", name) or protocol not in ("layer2", "bgp"):
+            raise ValueError(f"{path.rstrip('.')}: expected a name, and the protocol layer2 or bgp")
+        self.add("IPAddressPool", name, spec)
+        if protocol == "layer2":
+            self.add("L2Advertisement", name, {"ipAddressPools": [name]})
+            return
+        for index, it in enumerate(_list(pool, "bgp-advertisements") or [dict[str, object]()]):
+            spec = self.rename(it, _ADVERTISEMENT, f"{path}bgp-advertisements[{index}].")
+            self.add("BGPAdvertisement", f"{name}-{index + 1}", {"ipAddressPools": [name], **spec})

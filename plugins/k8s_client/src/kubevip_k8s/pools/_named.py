@@ -1,0 +1,66 @@
+"""Reads a named pool, which a key of the ConfigMap and MetalLB's IPAddressPool write with the same fields."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING
+
+from kubevip import Severity
+from kubevip_k8s.pools._pools import Advertisement, Audience, Pool
+from kubevip_k8s.pools._ranges import merged, read_network, read_range
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from kubevip_k8s.pools._ranges import AddressRange
+    from kubevip_k8s.pools._spec import Spec
+
+#: The kernel takes 15 bytes without "/" and white space.
+_INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
+
+
+def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str, Mapping[str, str]]]) -> Pool:
+    """Return a pool; an invalid range is left out.
+
+    :param namespaces: returns the labels of each namespace; called only if the pool selects by them.
+    :raises InvalidField: when another field is invalid.
+    """
+    ranges: list[AddressRange] = []
+    for text in spec.texts("addresses"):
+        try:
+            ranges.append(read_range(text) if "-" in text else read_network(text.strip()))
+        except ValueError as error:
+            spec.report("addresses", str(error), Severity.ERROR)
+    if not spec.texts("addresses"):
+        spec.report("addresses", "names no addresses, so the pool gives none", Severity.ERROR)
+    spec.flag("avoidBuggyIPs")  # .0 and .255 go only to Services that ask for them anyway
+    allocation = spec.inner("serviceAllocation")
+    listed, selectors = allocation.texts("namespaces"), allocation.selectors("namespaceSelectors")
+    selected = [it for it, labels in namespaces().items() if selectors.match(labels)] if selectors else []
+    audience = Audience(
+        namespaces=frozenset((*listed, *selected)) if listed or selectors else None,
+        services=allocation.selectors("serviceSelectors"),
+        is_automatic=spec.flag("autoAssign", default=True),
+        priority=allocation.number("priority", 0, 2**63),
+    )
+    found = tuple(merged(ranges))
+    return Pool(key=name, ranges=found, usable=found, audience=audience)
+
+
+def read_nodes_and_interfaces(spec: Spec) -> Advertisement:
+    """Return the nodes and the devices that announce on their network segment.
+
+    :raises InvalidField: when a field is invalid.
+    """
+    interfaces = tuple(spec.convert("interfaces", it, read_interface) for it in spec.texts("interfaces"))
+    return Advertisement(nodes=spec.selectors("nodeSelectors"), interfaces=interfaces)
+
+
+def read_interface(text: str) -> str:
+    """Return the name of a network device.
+
+    :raises ValueError: when no device can have it.
+    """
+    if not _INTERFACE.fullmatch(text):
+        raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"')
+    return text

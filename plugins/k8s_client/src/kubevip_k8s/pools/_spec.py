@@ -1,0 +1,110 @@
+"""Reads the fields of a specification by their types, and knows which of them nobody has read."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, TypeVar
+
+from kubevip import Severity
+from kubevip_k8s import fields
+from kubevip_k8s.pools._selectors import Selectors, read_selector
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kubevip import Places, Problem
+
+T = TypeVar("T")
+
+
+class InvalidField(ValueError):
+    """A field has a value that makes its whole object unusable."""
+
+    def __init__(self, problem: Problem) -> None:
+        super().__init__(problem.message)
+        self.problem = problem
+
+
+class Spec:
+    """The mapping `value`, which stands at `path` of an object. Lesser problems are appended to `problems`.
+
+    Each reader raises `InvalidField` for a value of another type.
+    """
+
+    def __init__(self, value: object, places: Places, path: tuple[str, ...], problems: list[Problem]) -> None:
+        self._values = {str(key): it for key, it in fields.as_mapping(value).items() if it is not None}
+        self._places, self._path, self._problems = places, path, problems
+        self._read: set[str] = set()
+        self._inner: list[Spec] = []
+        if value is not None and fields.as_mapping(value) is not value:
+            raise InvalidField(places.problem("expected a mapping", *path))
+
+    def refuse(self, name: str, message: str) -> InvalidField:
+        """Return the error for a field."""
+        return InvalidField(self._places.problem(message, *self._path, name))
+
+    def report(self, name: str, message: str, severity: Severity = Severity.WARNING) -> None:
+        """Note a problem of a field that leaves the object usable."""
+        self._problems.append(self._places.problem(message, *self._path, name, severity=severity))
+
+    def report_unread(self) -> None:
+        """Warn of each field that is set and was not read."""
+        for spec in (self, *self._inner):
+            for name, value in spec._values.items():
+                if value and name not in spec._read:
+                    spec.report(name[:80], "has no effect in kubevip")
+
+    def refuse_unread(self) -> None:
+        """Raise `InvalidField` for a field that was not read."""
+        for spec in (self, *self._inner):
+            if unknown := sorted(spec._values.keys() - spec._read):
+                raise spec.refuse(unknown[0][:80], f"unknown key (known: {', '.join(sorted(spec._read))})")
+
+    def _get(self, name: str, default: T, expected: str) -> T:
+        self._read.add(name)
+        value = self._values.get(name, default)
+        if type(value) is not type(default):
+            raise self.refuse(name, f"expected {expected}")
+        return value
+
+    def inner(self, name: str) -> Spec:
+        """Return the mapping in a field."""
+        self._read.add(name)
+        self._inner.append(Spec(self._values.get(name), self._places, (*self._path, name), self._problems))
+        return self._inner[-1]
+
+    def text(self, name: str) -> str:
+        """Return a text; "" if the field is absent."""
+        return self._get(name, "", "a text")
+
+    def flag(self, name: str, *, default: bool = False) -> bool:
+        """Return true or false."""
+        return self._get(name, default, "true or false")
+
+    def number(self, name: str, least: int, most: int, *, default: int = 0) -> int:
+        """Return a whole number within limits; `default` for 0, and if the field is absent."""
+        value = self._get(name, 0, "a whole number")
+        if value and not least <= value <= most:
+            raise self.refuse(name, f"expected {least} to {most}, got {value}")
+        return value or default
+
+    def items(self, name: str) -> Sequence[object]:
+        """Return a list."""
+        return self._get(name, list[object](), "a list")
+
+    def texts(self, name: str) -> tuple[str, ...]:
+        """Return a list of texts."""
+        found = tuple(it for it in self.items(name) if isinstance(it, str))
+        if len(found) < len(self.items(name)):
+            raise self.refuse(name, "expected a list of texts")
+        return found
+
+    def convert(self, name: str, value: object, read: Callable[..., T]) -> T:
+        """Return `read(value)`, whose ValueError becomes the error of a field."""
+        try:
+            return read(value)
+        except ValueError as error:
+            raise self.refuse(name, str(error)) from None
+
+    def selectors(self, name: str) -> Selectors:
+        """Return a list of label selectors."""
+        return Selectors(tuple(self.convert(name, it, read_selector) for it in self.items(name)))

@@ -1,0 +1,129 @@
+"""Decides by the advertisements of named pools whether this node announces an address, and how. Pure.
+
+All nodes must put an address into the same group, so the choice of the group never depends on the node.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from attrs import evolve, field, frozen
+
+from kubevip import Group, Instance, Kind, Section
+from kubevip_k8s.pools import Pools
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from kubevip import IPAddress, VirtualIP
+    from kubevip_k8s.pools import Advertisement, Peer, Route
+    from kubevip_source_k8s._objects.quorum.subnets import Subnets
+    from kubevip_source_k8s._objects.request import AddressRequest
+
+#: The name of the announcer that the source brings along.
+BGP = "bgp"
+#: The election and the group of the addresses that only BGP announces: every node holds them.
+ANYCAST = "services-anycast"
+
+
+@frozen(kw_only=True)
+class Announcement:
+    """How this node announces one address; the default is the source's own way.
+
+    `is_here`: this node may hold it. `is_on_segment`: the source's announcers are used, on one of `interfaces` if there
+    are any. `routes` go to the peers. `needs_own_group`: nodes differ in whether, or where, they can hold it.
+    """
+
+    is_here: bool = True
+    is_on_segment: bool = True
+    interfaces: tuple[str, ...] = ()
+    routes: tuple[Route, ...] = ()
+    needs_own_group: bool = False
+
+    @property
+    def is_anycast(self) -> bool:
+        """Whether every node holds the address."""
+        return bool(self.routes) and not self.is_on_segment
+
+    @property
+    def is_silent(self) -> bool:
+        """Whether no advertisement covers the address. It has a holder all the same, which writes the status."""
+        return self.is_here and not self.is_on_segment and not self.routes
+
+    def apply(self, vip: VirtualIP, subnets: Subnets, *, is_alone: bool) -> VirtualIP:
+        """Return the virtual IP with its announcers and its device.
+
+        :param is_alone: it has a group of its own, so it cannot be a part of an aggregate.
+        """
+        if self.is_silent:
+            return evolve(vip, announcers=())
+        if self.is_anycast:
+            vip = evolve(vip, announcers=("address",), interface="lo")
+        elif self.interfaces:
+            vip = evolve(vip, interface=subnets.choose_device(vip.address, self.interfaces))
+        if not self.routes:
+            return vip
+        first, *others = (_options_of(it, vip.address, is_alone=is_alone) for it in self.routes)
+        options = {BGP: Section(provider=BGP, data={**first, "also": others})}
+        return evolve(vip, announcers=tuple(dict.fromkeys((*vip.announcers, BGP))), options=options)
+
+
+def _options_of(route: Route, address: IPAddress, *, is_alone: bool) -> dict[str, object]:
+    options: dict[str, object] = {"communities": list(route.communities), "peers": list(route.peers)}
+    if route.local_preference:
+        options["localPreference"] = route.local_preference
+    if not is_alone:
+        options["aggregationLength"] = route.lengths[address.version == 6]
+    return options
+
+
+_USUAL = Announcement()
+
+
+@frozen(kw_only=True)
+class Advertising:
+    """The `pools` of the cluster, as a node with these `labels` sees them."""
+
+    pools: Pools = field(factory=Pools)
+    labels: Mapping[str, str] = field(factory=dict[str, str])
+
+    @property
+    def peers(self) -> list[Peer]:
+        """The routers that this node peers with."""
+        return [it for it in self.pools.peers if it.nodes.match(self.labels)]
+
+    @property
+    def instances(self) -> tuple[Instance, ...]:
+        """The election of `groups`."""
+        election = Instance(kind=Kind.ELECTION, name=ANYCAST, section=Section(provider="anycast"), is_private=True)
+        return (election,) if self.peers else ()
+
+    @property
+    def groups(self) -> tuple[Group, ...]:
+        """The group of the addresses that every node holds; none without peers."""
+        return (Group(name=ANYCAST, election=ANYCAST),) if self.peers else ()
+
+    def choose(self, address: IPAddress, requests: Sequence[AddressRequest]) -> Announcement:
+        """Return how this node announces an address that these requests share."""
+        if (pool := self.pools.named_pool_with(address)) is None:
+            return _USUAL
+        covering = [it for it in pool.advertisements if any(it.services.match(each.labels) for each in requests)]
+        on_segment = [it for it in covering if it.route is None]
+        routes = self._routes(covering)
+        if not on_segment:
+            return Announcement(is_here=bool(routes) or not covering, is_on_segment=False, routes=routes)
+        own = [it for it in on_segment if it.nodes.match(self.labels)]
+        has_any_device = not all(it.interfaces for it in own)
+        return Announcement(
+            is_here=bool(own),
+            interfaces=() if has_any_device else tuple(name for it in own for name in it.interfaces),
+            routes=routes,
+            needs_own_group=all(it.nodes or it.interfaces for it in on_segment),
+        )
+
+    def _routes(self, advertisements: Sequence[Advertisement]) -> tuple[Route, ...]:
+        """Return the routes of this node, each for those of its peers that are to get it."""
+        names = [it.name for it in self.peers]
+        routes = (it.route for it in advertisements if it.route is not None and it.nodes.match(self.labels))
+        chosen = (evolve(it, peers=tuple(name for name in names if name in (it.peers or names))) for it in routes)
+        return tuple(it for it in chosen if it.peers)
