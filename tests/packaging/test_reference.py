@@ -16,6 +16,7 @@ from kubevip import BackendCheck, Kind
 from kubevip._config.structuring.conversion import key_of, new_converter
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip_address_dhcp._config import LeasedIPConfig
 from kubevip_announce_bgp._config import BfdConfig, PeerConfig
 from kubevip_commands._grammar import Syntax, read_grammar
 from kubevip_source_file._native import shape as native
@@ -25,7 +26,8 @@ from kubevip_source_file.plugin import FileConfig
 
 DOCS = Path(__file__).parents[2] / "docs"
 CONFIGURATION = "\n".join(
-    page.read_text() for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md")
+    page.read_text()
+    for page in (*sorted(DOCS.glob("configuration*.md")), DOCS / "checks-and-hooks.md", DOCS / "dhcp.md")
 )
 COMMAND_PAGES = [(DOCS / f"{name}.md").read_text() for name in ("commands", "manifests", "address-pools")]
 COMMAND_PAGES.append((DOCS.parent / "plugins/lab/README.md").read_text())
@@ -61,6 +63,7 @@ def classes() -> dict[str, type[Any]]:
         "Native format: key of a virtual IP": native.NativeVirtualIP,
         "Native format: key of a load balancer": native.NativeLoadBalancer,
         "`healthCheck` of a load balancer: key": BackendCheck,
+        "key of `sources.dhcp.addresses[]`": LeasedIPConfig,
     }
     for name, provider in registry.providers(Kind.CHECK).items():
         found[f"key of `groups.NAME.healthCheck` with `type: {name}`"] = provider.config

@@ -287,6 +287,11 @@ class _Resolver:
 
     # Load balancers
 
+    def _foresee_vips(self) -> set[str]:
+        """Return the names of the virtual IPs that sources will publish."""
+        sources = [(it.provider.foresee, it.config) for it in self.frame.instances.found]
+        return {vip.name for foresee, config in sources if foresee is not None for vip in foresee(config).vips}
+
     def _load_balancers(self, vips: Mapping[str, VirtualIP]) -> Iterator[LoadBalancer]:
         if not self.desired.load_balancers:
             return
@@ -304,7 +309,7 @@ class _Resolver:
             for index, name in enumerate(balancer.bind_to):
                 if name in vips:
                     continue
-                if name in configured:
+                if name in configured or name in self._foresee_vips():
                     self.problems.append(places.problem(f"virtual IP {name!r} is left out", "bindTo", index))
                 else:
                     meant = names.get(name) or self.guesses.did_you_mean(name, configured)

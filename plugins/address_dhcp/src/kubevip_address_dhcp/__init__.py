@@ -1,0 +1,1 @@
+"""Virtual IPs from a DHCP server."""

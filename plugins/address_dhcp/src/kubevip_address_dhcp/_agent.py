@@ -1,0 +1,193 @@
+"""The agent "dhcp": keeps a lease for each Service that asks for 0.0.0.0, and writes it into the Service's status.
+
+The source `k8s` serves the address that it finds there, and the next node that runs the agent goes on with that lease.
+"""
+
+from __future__ import annotations
+
+import logging
+from datetime import UTC, datetime
+from functools import partial
+from typing import TYPE_CHECKING
+
+from anyio import CancelScope, Event, create_task_group, move_on_after
+from attrs import define, field
+
+from kubevip_address_dhcp._client import Client
+from kubevip_address_dhcp._network import open_network
+from kubevip_address_dhcp._services import make_condition, read_service
+from kubevip_k8s import SERVICES, STRATEGIC_MERGE_PATCH, ApiError, ChangeKind, Forbidden, NotFound, Reflector
+from kubevip_k8s.fields import inner, objects, text
+from kubevip_k8s.pools import LEASED
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from anyio.abc import TaskGroup
+
+    from kubevip import Health, Host
+    from kubevip_address_dhcp._config import DhcpAgentConfig
+    from kubevip_address_dhcp._network import Network
+    from kubevip_address_dhcp._services import Applicant, KeptService
+    from kubevip_k8s import Api, Change, JsonObject, Key
+
+log = logging.getLogger("kubevip.dhcp")
+
+REQUEST_SECONDS, RETRY_SECONDS = 10.0, 2.0
+_MOST_PROBLEMS = 20
+
+
+@define(eq=False)
+class _Running:
+    """The client of one Service, and the scope of its task."""
+
+    uid: str
+    client: Client
+    scope: CancelScope = field(factory=CancelScope)
+
+
+class DhcpAgent:
+    """Runs a client for each Service. It gives a lease back only when it sees that the Service no longer asks."""
+
+    def __init__(self, api: Api, config: DhcpAgentConfig, host: Host) -> None:
+        self._api, self._config, self._host = api, config, host
+        self._reflectors: list[Reflector[KeptService]] = []
+        self._services: dict[Key, KeptService] = {}
+        self._running: dict[Key, _Running] = {}
+        self._waiting: dict[Key, None] = {}  # for room below `most_leases`
+        self._dirty: dict[Key, None] = {}
+        self._wakeup = Event()
+        self._failure = ""
+        self._may_patch = True
+
+    def status(self) -> Mapping[str, object]:
+        """Return the number of leases, and the problems, for `kubevip status`."""
+        clients = [it.client for it in self._running.values()]
+        failing = [it for it in clients if it.problem][:_MOST_PROBLEMS]
+        return {
+            "leases": sum(it.lease is not None for it in clients),
+            "waiting": len(self._waiting),
+            "problems": [*filter(None, (self._failure, *(it.problem for it in self._reflectors)))],
+            "problem_details": [it.describe_problem()._asdict() for it in failing],
+        }
+
+    async def run(self, report: Callable[[Health], None]) -> None:
+        """Follow the Services, until cancelled."""
+        keep = partial(read_service, config=self._config)
+        self._reflectors = [
+            Reflector(self._api, SERVICES, keep=keep, rng=self._host.rng, namespace=namespace)
+            for namespace in self._config.namespaces or (None,)
+        ]
+        try:
+            async with open_network(self._host) as network, create_task_group() as tg:
+                for reflector in self._reflectors:
+                    tg.start_soon(reflector.run, partial(self._on_services, network, tg))
+                await self._write_conditions()
+        finally:
+            self._reflectors, self._services, self._running, self._waiting, self._dirty = [], {}, {}, {}, {}
+
+    def _on_services(self, network: Network, tg: TaskGroup, changes: Sequence[Change[KeptService]]) -> None:
+        for change in changes:
+            key = change.key
+            applicant = None if change.kind is ChangeKind.DELETED else change.object.applicant
+            if change.kind is not ChangeKind.DELETED and (applicant is not None or key in self._services):
+                self._services[key] = change.object
+                self._touch(key)
+            else:
+                self._services.pop(key, None)
+            self._waiting.pop(key, None)
+            self._apply(network, tg, key, applicant)
+        while self._waiting and len(self._running) < self._config.most_leases:
+            del self._waiting[key := next(iter(self._waiting))]
+            self._apply(network, tg, key, self._services[key].applicant)
+
+    def _apply(self, network: Network, tg: TaskGroup, key: Key, applicant: Applicant | None) -> None:
+        """Start, replace or end the client of a Service. An invalid annotation leaves a running client as it is."""
+        known = applicant.lease if applicant is not None else None
+        if (running := self._running.get(key)) is not None:
+            before = running.client
+            now = applicant if applicant is not None and applicant.uid == running.uid else None
+            if now is not None and (now.refusal or now.identity == before.identity):
+                return
+            self._running.pop(key).scope.cancel()
+            if now is not None and now.identity.hardware_address == before.identity.hardware_address:
+                known = before.lease
+            else:
+                tg.start_soon(self._release, network, before)
+        if applicant is None or (applicant.refusal and known is None):
+            return
+        if len(self._running) >= self._config.most_leases and known is None:
+            self._waiting[key] = None
+            return
+        client = Client(f"Service {'/'.join(key)}", applicant.identity, known=known, wish=applicant.wish)
+        running = self._running[key] = _Running(applicant.uid, client)
+        tg.start_soon(self._keep, network, key, running)
+
+    async def _keep(self, network: Network, key: Key, running: _Running) -> None:
+        with running.scope:
+            await running.client.run(network, self._host.rng, partial(self._touch, key))
+
+    async def _release(self, network: Network, client: Client) -> None:
+        if client.lease is None:
+            return
+        try:
+            await network.release(client.lease, client.identity.interface)
+        except OSError as error:
+            log.warning("%s: cannot give %s back, so its lease runs out: %s", client.name, client.lease.address, error)
+        else:
+            log.info("%s: gave %s back", client.name, client.lease.address)
+
+    # The status of Services
+
+    def _touch(self, key: Key) -> None:
+        self._dirty[key] = None
+        self._wakeup.set()
+
+    async def _write_conditions(self) -> None:
+        while True:
+            with move_on_after(RETRY_SECONDS if self._dirty else None):
+                await self._wakeup.wait()
+            self._wakeup, failure = Event(), ""
+            for key in list(self._dirty):
+                del self._dirty[key]
+                try:
+                    await self._write_condition(key)
+                except NotFound:
+                    continue
+                except ApiError as error:
+                    self._dirty[key] = None
+                    failure = f"cannot write the lease into Service {'/'.join(key)}: {error}"
+            if failure and not self._failure:
+                log.warning("%s", failure)
+            self._failure = failure
+
+    def _make_condition(self, key: Key, kept: KeptService) -> JsonObject | None:
+        now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
+        if (running := self._running.get(key)) is not None:
+            return make_condition(running.client.lease, running.client.problem, now)
+        if key in self._waiting:
+            return make_condition(None, f"{self._config.most_leases} Services have leases; raise mostLeases", now)
+        return make_condition(None, kept.applicant.refusal if kept.applicant is not None else "", now)
+
+    async def _write_condition(self, key: Key) -> None:
+        if (kept := self._services.get(key)) is None:
+            return
+        condition = self._make_condition(key, kept)
+        if text(condition, "message") == kept.message:
+            return
+        send = partial(self._api.request, path=SERVICES.path(*key, "status"), timeout_seconds=REQUEST_SECONDS)
+        if self._may_patch:
+            conditions = [condition or {"type": LEASED, "$patch": "delete"}]
+            patch = {"metadata": {"uid": kept.uid}, "status": {"conditions": conditions}}
+            try:
+                await send("PATCH", body=patch, content_type=STRATEGIC_MERGE_PATCH)
+                return
+            except Forbidden:  # kube-vip's role grants only update
+                pass
+        self._may_patch = True  # until an update has worked: the rights may still be on their way
+        service = await self._api.request("GET", SERVICES.path(*key), timeout_seconds=REQUEST_SECONDS)
+        if text(service, "metadata", "uid") == kept.uid:
+            others = [it for it in objects(service, "status", "conditions") if it.get("type") != LEASED]
+            status = {**inner(service, "status"), "conditions": [*others, *filter(None, [condition])]}
+            await send("PUT", body={**service, "status": status})
+            self._may_patch = False

@@ -1,0 +1,126 @@
+"""Gets the lease of one virtual IP, and keeps it.
+
+Every renewal is the broadcast REQUEST of a client that has restarted (RFC 2131 3.2). Unlike the usual one it is
+answered on a node that does not hold the address. A lease lasts until its end or a refusal, also while the server is
+silent.
+"""
+
+from __future__ import annotations
+
+import logging
+import time
+from typing import TYPE_CHECKING
+
+from anyio import current_time, move_on_at, sleep_until
+from attrs import evolve
+
+from kubevip import Backoff
+from kubevip.status import ProblemDetail
+from kubevip_address_dhcp._lease import Lease
+from kubevip_address_dhcp._messages import Kind, Question
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from ipaddress import IPv4Address
+    from random import Random
+
+    from kubevip_address_dhcp._lease import Identity
+    from kubevip_address_dhcp._messages import Answer
+    from kubevip_address_dhcp._network import Network
+
+log = logging.getLogger("kubevip.dhcp")
+
+#: A server pings an address for up to 3 s before it offers it.
+ANSWER_SECONDS = 4.0
+#: The pauses between attempts; with the wait for an answer they reach the 64 s of RFC 2131 4.1.
+FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
+
+
+def wall_clock() -> float:
+    """Return the seconds since 1970."""
+    return time.time()  # noqa: TID251 -- the end of a lease is stored, and read after a restart or on another node
+
+
+class Client:
+    """The client of one virtual IP. `lease` is the current one; `problem` says why the last attempt failed.
+
+    :param name: names the virtual IP in the log and in problems.
+    :param known: a stored lease, which counts at once if it is this identity's and has not ended.
+    :param wish: the address to ask for when there is no lease.
+    """
+
+    def __init__(
+        self, name: str, identity: Identity, *, known: Lease | None = None, wish: IPv4Address | None = None
+    ) -> None:
+        self.name, self.identity, self.problem = name, identity, ""
+        if known is not None and known.hardware_address != identity.hardware_address:
+            known = None
+        self.lease = known if known is not None and known.ends_at > wall_clock() else None
+        self._wish = known.address if known is not None else wish
+        self._ends_at = current_time() + (known.ends_at - wall_clock() if known is not None else 0.0)
+
+    def describe_problem(self) -> ProblemDetail:
+        """Return `problem` with its consequence, for the status."""
+        lease = self.lease
+        return ProblemDetail(
+            kind="no-lease" if lease is None else "lease-not-renewed",
+            objects=(self.name,),
+            message=f"{self.name}: {self.problem}",
+            consequence="It has no address." if lease is None else f"{lease.address} goes when its lease ends.",
+            remedy=f"See that a DHCP server on that network has an address for {self.identity.hardware_address}.",
+            is_urgent=lease is None,
+        )
+
+    async def run(self, network: Network, rng: Random, on_change: Callable[[], None]) -> None:
+        """Keep a lease until cancelled, and never release it; call `on_change` when `lease` or `problem` may differ."""
+        backoff, due_at = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), current_time()
+        while True:
+            with move_on_at(self._ends_at if self.lease is not None else None) as lease_time:
+                await sleep_until(due_at)
+                renewal_at = await self._attempt(network, rng.getrandbits(32))
+                if renewal_at is not None:
+                    backoff.reset()
+                due_at = renewal_at or current_time() + backoff.next(rng.random())
+            if lease_time.cancelled_caught:
+                self._note_problem(f"the lease of {self._wish} has ended without a renewal")
+                self.lease, due_at = None, current_time()
+            on_change()
+
+    async def _attempt(self, network: Network, xid: int) -> float | None:
+        """Ask once for a lease or a renewal; return when the next renewal is due, None after a failure."""
+        asked_at = current_time()  # the lease counts from before the request (RFC 2131 4.4.1)
+        question = Question(kind=Kind.REQUEST, identity=self.identity, address=self._wish)
+        try:
+            if self.lease is None:
+                offer = await network.ask(evolve(question, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
+                question = evolve(question, address=offer.address, server=offer.server)
+            answer = await network.ask(question, xid, ANSWER_SECONDS)
+        except TimeoutError:
+            self._note_problem("no DHCP server answers")
+            return None
+        except OSError as error:
+            self._note_problem(f"cannot ask on device {self.identity.interface}: {error.strerror or error}")
+            return None
+        if answer.kind is Kind.NAK:
+            self._note_problem(f"the DHCP server {answer.server} refuses {question.address}")
+            self.lease = self._wish = None
+            return None
+        self._accept(answer, asked_at)
+        return asked_at + answer.renewal_seconds
+
+    def _accept(self, answer: Answer, asked_at: float) -> None:
+        if self.lease is None or self.problem:
+            log.info("%s: leased %s from %s for %d s", self.name, answer.address, answer.server, answer.lease_seconds)
+        self._wish, self._ends_at, self.problem = answer.address, asked_at + answer.lease_seconds, ""
+        self.lease = Lease(
+            address=answer.address,
+            ends_at=wall_clock() + self._ends_at - current_time(),
+            hardware_address=answer.hardware_address,
+            server=answer.server,
+            via=answer.via,
+        )
+
+    def _note_problem(self, problem: str) -> None:
+        if problem != self.problem:
+            log.warning("%s: %s", self.name, problem)
+        self.problem = problem

@@ -1,0 +1,149 @@
+"""Builds the frames of a DHCP client, and reads the answers of servers (RFC 2131). Pure."""
+
+from __future__ import annotations
+
+import enum
+import logging
+import struct
+from ipaddress import IPv4Address
+from typing import TYPE_CHECKING, Any
+
+from attrs import frozen
+from pyroute2.dhcp.dhcp4msg import dhcp4msg
+
+from kubevip import why_unusable
+
+if TYPE_CHECKING:
+    from kubevip_address_dhcp._lease import Identity, Lease
+
+SERVER_PORT, CLIENT_PORT = 67, 68
+ETHERTYPE_IP = 0x0800
+
+_NOBODY, _EVERYBODY = IPv4Address("0.0.0.0"), IPv4Address("255.255.255.255")
+_BOOT_REPLY, _BROADCAST_FLAG, _UDP = 2, 0x8000, 17
+_ETHERNET_BYTES, _UDP_BYTES = 14, 8
+#: Relays may drop a shorter message (RFC 1542 2.1).
+_SHORTEST_BYTES = 300
+#: The subnet mask, and the times of lease and renewal (RFC 2132).
+_PARAMETERS = [1, 51, 58]
+#: A shorter lease would keep the client busy.
+_SHORTEST_LEASE_SECONDS = 4
+
+# The library logs each malformed option, which any machine of the network could send without end.
+logging.getLogger("pyroute2.dhcp").addFilter(lambda record: False)
+
+
+class Kind(enum.IntEnum):
+    """The type of a message (RFC 2132 9.6)."""
+
+    DISCOVER = 1
+    OFFER = 2
+    REQUEST = 3
+    ACK = 5
+    NAK = 6
+    RELEASE = 7
+
+
+@frozen(kw_only=True)
+class Question:
+    """A DISCOVER or a REQUEST. `address` is the wanted one; `server` names the server whose offer is taken."""
+
+    kind: Kind
+    identity: Identity
+    address: IPv4Address | None = None
+    server: IPv4Address | None = None
+
+
+@frozen(kw_only=True)
+class Answer:
+    """An OFFER, an ACK or a NAK for the client `hardware_address`; `via` is the MAC address that sent it."""
+
+    kind: Kind
+    xid: int
+    hardware_address: str
+    address: IPv4Address
+    server: IPv4Address
+    via: str
+    lease_seconds: int = 0
+    renewal_seconds: float = 0.0
+
+    def answers(self, question: Question) -> bool:
+        """Return whether this answers a question of the same transaction."""
+        if self.hardware_address != question.identity.hardware_address or question.server not in (None, self.server):
+            return False
+        if question.kind is Kind.DISCOVER:
+            return self.kind is Kind.OFFER
+        return self.kind is Kind.NAK or (self.kind is Kind.ACK and self.address == question.address)
+
+
+def build_question(question: Question, xid: int, sender: bytes) -> bytes:
+    """Return the broadcast frame of a question. It asks for a broadcast answer, which every node can receive.
+
+    :param sender: the MAC address of the device.
+    """
+    identity = question.identity
+    given = {"requested_ip": question.address, "server_id": question.server, "host_name": identity.host_name}
+    options = {"parameter_list": _PARAMETERS, **{name: str(value) for name, value in given.items() if value}}
+    message = _encode(question.kind, identity.hardware_address, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
+    return b"\xff" * 6 + sender + _wrap(message, _NOBODY, _EVERYBODY)
+
+
+def build_release(lease: Lease, xid: int, sender: bytes) -> bytes:
+    """Return the frame that gives a lease back to its server (RFC 2131 4.4.6)."""
+    head = {"xid": xid, "ciaddr": str(lease.address)}
+    message = _encode(Kind.RELEASE, lease.hardware_address, head, {"server_id": str(lease.server)})
+    return bytes.fromhex(lease.via.replace(":", "")) + sender + _wrap(message, lease.address, lease.server)
+
+
+def _encode(kind: Kind, hardware_address: str, head: dict[str, Any], options: dict[str, Any]) -> bytes:
+    options = {"message_type": int(kind), "client_id": {"type": 1, "key": hardware_address}, **options}
+    message: Any = dhcp4msg({"op": 1, "chaddr": hardware_address, **head, "options": options})  # Any: it has no types
+    return bytes(message.encode().buf).ljust(_SHORTEST_BYTES, b"\0")
+
+
+def _wrap(message: bytes, source: IPv4Address, target: IPv4Address) -> bytes:
+    """Return the ether type, an IPv4 header, a UDP header without a checksum, and the message."""
+    datagram = struct.pack("!4H", CLIENT_PORT, SERVER_PORT, _UDP_BYTES + len(message), 0) + message
+    start, end = struct.pack("!BBHIBB", 0x45, 0, 20 + len(datagram), 0, 64, _UDP), source.packed + target.packed
+    checksum = -sum(struct.unpack("!9H", start + end)) % 0xFFFF  # RFC 1071
+    return struct.pack("!H", ETHERTYPE_IP) + start + struct.pack("!H", checksum) + end + datagram
+
+
+def peek_xid(frame: bytes) -> int:
+    """Return the transaction of a frame to the client's port, without decoding it."""
+    return int.from_bytes(_payload(frame)[4:8], "big")
+
+
+def _payload(frame: bytes) -> bytes:
+    header_bytes = 4 * (int.from_bytes(frame[_ETHERNET_BYTES : _ETHERNET_BYTES + 1], "big") & 0x0F)
+    return frame[_ETHERNET_BYTES + header_bytes + _UDP_BYTES :]
+
+
+def read_answer(frame: bytes) -> Answer:
+    """Return the answer in a frame to the client's port.
+
+    :raises ValueError: when it is malformed, or gives an address or a time that nobody can use.
+    """
+    try:
+        message: Any = dhcp4msg(buf=_payload(frame)).decode()
+        options = message["options"]
+        kind, address, server = Kind(options["message_type"]), IPv4Address(message["yiaddr"]), options["server_id"]
+        seconds, renewal = (int(options.get(name, 0)) % 2**32 for name in ("lease_time", "renewal_time"))
+    except (struct.error, LookupError, TypeError, OSError) as error:
+        raise ValueError(f"malformed DHCP message: {error!r}") from None
+    if message["op"] != _BOOT_REPLY:
+        raise ValueError("it is no reply")
+    if kind is not Kind.NAK and (why := why_unusable(address)):
+        raise ValueError(f"{address} {why}")
+    if kind is Kind.ACK and seconds < _SHORTEST_LEASE_SECONDS:
+        raise ValueError(f"a lease of {seconds} s is too short")
+    return Answer(
+        kind=kind,
+        xid=message["xid"],
+        hardware_address=message["chaddr"],
+        address=address,
+        server=IPv4Address(server),
+        via=frame[6:12].hex(":"),
+        lease_seconds=seconds,
+        renewal_seconds=renewal if 0 < renewal < seconds else seconds / 2,  # RFC 2131 4.4.5
+    )

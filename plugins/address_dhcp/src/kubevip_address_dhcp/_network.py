@@ -1,0 +1,136 @@
+"""Sends the questions of all clients, through one packet socket for each device, and hands out the answers."""
+
+from __future__ import annotations
+
+import logging
+import socket
+from contextlib import ExitStack, asynccontextmanager
+from typing import TYPE_CHECKING, Any
+
+from anyio import Lock, create_task_group, fail_after, sleep, wait_readable
+from pyroute2.dhcp.dhcp4socket import listen_udp_port
+from pyroute2.ext import bpf
+
+from kubevip import Latest, in_background
+from kubevip_address_dhcp._messages import (
+    CLIENT_PORT,
+    ETHERTYPE_IP,
+    Answer,
+    build_question,
+    build_release,
+    peek_xid,
+    read_answer,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+
+    from anyio.abc import TaskGroup
+
+    from kubevip import Host
+    from kubevip_address_dhcp._lease import Lease
+    from kubevip_address_dhcp._messages import Question
+
+log = logging.getLogger("kubevip.dhcp")
+
+_SO_ATTACH_FILTER = 26
+_LARGEST_FRAME_BYTES = 2048
+#: Frames leave, and are read, with such a pause: neither a server nor the heartbeat gets a burst.
+_SEND_SECONDS, _READ_SECONDS = 0.005, 0.001
+
+
+@asynccontextmanager
+async def open_network(host: Host) -> AsyncGenerator[Network]:
+    """Yield the network; its sockets are opened when they are first needed, and closed at the end."""
+    async with create_task_group() as tg:
+        yield Network(host, tg)
+        tg.cancel_scope.cancel()
+
+
+class Network:
+    """The way to DHCP servers. A packet socket needs neither port 68, which the node's client has, nor an address."""
+
+    def __init__(self, host: Host, tasks: TaskGroup) -> None:
+        self._host, self._tasks = host, tasks
+        self._sockets: dict[str, socket.socket] = {}
+        self._waiting: dict[int, tuple[Question, Latest[Answer | None]]] = {}
+        self._turn = Lock()
+
+    async def ask(self, question: Question, xid: int, seconds: float) -> Answer:
+        """Send a question once, and return its answer.
+
+        :raises TimeoutError: when none comes within `seconds`.
+        :raises OSError: when the device is missing or down, or the capability NET_RAW is.
+        """
+        answer: Latest[Answer | None] = Latest(None)
+        self._waiting[xid] = question, answer
+        try:
+            await self._send(question.identity.interface, lambda sender: build_question(question, xid, sender))
+            with fail_after(seconds):
+                found = await answer.wait_until(lambda it: it is not None)
+        finally:
+            self._waiting.pop(xid, None)
+        assert found is not None
+        return found
+
+    async def release(self, lease: Lease, interface: str) -> None:
+        """Give a lease back; the server sends no answer.
+
+        :raises OSError: when the frame cannot be sent.
+        """
+        await self._send(interface, lambda sender: build_release(lease, self._host.rng.getrandbits(32), sender))
+
+    async def _send(self, interface: str, build: Callable[[bytes], bytes]) -> None:
+        async with self._turn:
+            await sleep(_SEND_SECONDS)
+            if interface not in self._sockets:
+                self._sockets[interface] = _open_socket(await self._find_device(interface))
+                self._tasks.start_soon(self._read, interface)
+            opened = self._sockets[interface]
+            opened.send(build(opened.getsockname()[4]))
+
+    async def _find_device(self, interface: str) -> str:
+        device = (await in_background(self._host.machine)).default_device4 if interface == "auto" else interface
+        if not device:
+            raise OSError("this node has no default route; set interface")
+        return device
+
+    async def _read(self, interface: str) -> None:
+        """Read answers until the device goes down or away; the next question then opens another socket."""
+        with ExitStack() as stack:
+            opened = stack.enter_context(self._sockets[interface])
+            stack.callback(self._sockets.pop, interface)
+            stack.callback(self._host.keep_open(opened.fileno()))
+            while True:
+                await wait_readable(opened)
+                try:
+                    self._hand_out(opened.recv(_LARGEST_FRAME_BYTES))
+                except BlockingIOError:
+                    continue
+                except OSError as error:
+                    log.debug("device %s: %s", interface, error)
+                    return
+                await sleep(_READ_SECONDS)
+
+    def _hand_out(self, frame: bytes) -> None:
+        if (waiting := self._waiting.get(peek_xid(frame))) is None:
+            return
+        question, cell = waiting
+        try:
+            answer = read_answer(frame)
+        except ValueError as error:
+            log.debug("ignored an answer: %s", error)
+            return
+        if cell.value is None and answer.answers(question):
+            cell.set(answer)
+
+
+def _open_socket(device: str) -> socket.socket:
+    """Return a packet socket that gets the frames to the client's port, and no others."""
+    with ExitStack() as stack:
+        opened = stack.enter_context(socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, 0))
+        compiled: Any = bpf.compile(listen_udp_port(CLIENT_PORT))  # Any: it has no types
+        opened.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, compiled[0])
+        opened.bind((device, ETHERTYPE_IP))
+        stack.pop_all()
+    return opened

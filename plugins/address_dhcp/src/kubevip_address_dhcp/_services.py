@@ -1,0 +1,97 @@
+"""Reads what a Service asks of the DHCP server, and makes the condition that holds its lease. Pure."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from ipaddress import IPv4Address
+from typing import TYPE_CHECKING
+
+from attrs import frozen
+
+from kubevip_address_dhcp._lease import (
+    Identity,
+    make_hardware_address,
+    read_hardware_address,
+    read_host_name,
+    read_lease,
+    write_lease,
+)
+from kubevip_k8s.fields import inner, text
+from kubevip_k8s.pools import LEASED, asks_for_dhcp, condition_of
+
+if TYPE_CHECKING:
+    from kubevip_address_dhcp._config import DhcpAgentConfig
+    from kubevip_address_dhcp._lease import Lease
+    from kubevip_k8s import JsonObject
+
+_PREFIX = "kube-vip.io/"
+
+
+@frozen(kw_only=True)
+class Applicant:
+    """A Service that asks for a lease. `refusal` names an invalid annotation, for which it gets none.
+
+    `lease` is the one in its status, and `wish` the address to ask for without one.
+    """
+
+    uid: str
+    identity: Identity
+    lease: Lease | None = None
+    wish: IPv4Address | None = None
+    refusal: str = ""
+
+
+@frozen(kw_only=True)
+class KeptService:
+    """The needed part of any Service: whether it asks for a lease, and the message of its condition."""
+
+    uid: str
+    applicant: Applicant | None
+    message: str
+
+
+def read_service(service: JsonObject, config: DhcpAgentConfig) -> KeptService:
+    """Return the needed part of a Service of any type."""
+    uid, message = text(service, "metadata", "uid"), text(condition_of(service, LEASED), "message")
+    applicant = _read_applicant(service, config, uid, message) if _is_meant(service, config) else None
+    return KeptService(uid=uid, applicant=applicant, message=message)
+
+
+def _is_meant(service: JsonObject, config: DhcpAgentConfig) -> bool:
+    if text(service, "spec", "type") != "LoadBalancer" or inner(service, "metadata").get("deletionTimestamp"):
+        return False
+    wanted = text(service, "spec", "loadBalancerClass")
+    is_of_class = wanted == config.load_balancer_class if wanted else not config.only_class
+    return is_of_class and _annotation(service, "ignore").lower() != "true" and asks_for_dhcp(service)
+
+
+def _read_applicant(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> Applicant:
+    trusted = service if config.trust_annotations else {}
+    hardware_address, host_name, refusal, wish = make_hardware_address(uid), "", "", None
+    name = "hwaddr"
+    try:  # kube-vip lists a value for each address
+        hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
+        if given := _annotation(service, name := "loadbalancerHostname"):
+            host_name = read_host_name(given)
+    except ValueError as error:
+        refusal = f"annotation {_PREFIX}{name}: {error}"
+    with suppress(ValueError):
+        wish = IPv4Address(_annotation(trusted, "requestedIP").partition(",")[0])
+    interface = _annotation(trusted, "serviceInterface")[:40] or config.interface
+    identity = Identity(hardware_address=hardware_address, host_name=host_name, interface=interface)
+    return Applicant(uid=uid, identity=identity, lease=read_lease(message), wish=wish, refusal=refusal)
+
+
+def _annotation(service: JsonObject, name: str) -> str:
+    return text(service, "metadata", "annotations", _PREFIX + name).strip()
+
+
+def make_condition(lease: Lease | None, problem: str, now: str) -> JsonObject | None:
+    """Return the condition that holds a lease, or says why there is none; None if there is nothing to say.
+
+    :param now: wall-clock time as "2026-11-22T10:15:02Z".
+    """
+    if lease is None and not problem:
+        return None
+    status, reason, message = ("False", "Pending", problem) if lease is None else ("True", "Leased", write_lease(lease))
+    return {"type": LEASED, "status": status, "reason": reason, "message": message, "lastTransitionTime": now}

@@ -1,0 +1,90 @@
+"""The source "dhcp". Every node keeps the same leases, so a takeover needs neither the server nor the old holder."""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from typing import TYPE_CHECKING
+
+from anyio import Event, create_task_group, sleep
+
+from kubevip import in_background
+from kubevip_address_dhcp._client import Client
+from kubevip_address_dhcp._lease import read_lease, write_lease
+from kubevip_address_dhcp._network import open_network
+from kubevip_address_dhcp._virtual_ips import identity_of, make_desired
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Mapping
+    from pathlib import Path
+
+    from kubevip import Desired, Feed, Host
+    from kubevip_address_dhcp._config import DhcpSourceConfig
+    from kubevip_address_dhcp._lease import Lease
+
+log = logging.getLogger("kubevip.dhcp")
+
+#: Changes that come together are published and stored together.
+GATHER_SECONDS = 0.2
+
+
+class DhcpSource:
+    """Publishes a virtual IP for each entry that has a lease, and stores the leases for the next start."""
+
+    def __init__(self, config: DhcpSourceConfig, host: Host) -> None:
+        self._config, self._host = config, host
+        self._folder = host.state_dir / "dhcp"
+        self._changed = Event()
+        self._clients: list[Client] = []
+
+    def status(self) -> Mapping[str, object]:
+        """Return the leases and their problems, for `kubevip status`."""
+        return {
+            "leases": {it.name: str(it.lease.address) for it in self._clients if it.lease is not None},
+            "problem_details": [it.describe_problem()._asdict() for it in self._clients if it.problem],
+        }
+
+    async def run(self, feed: Feed) -> None:
+        """Publish the stored leases at once, and then each change, until cancelled."""
+        identities = {entry.name: identity_of(entry) for entry in self._config.addresses}
+        stored = await in_background(partial(_load, self._folder, [it.hardware_address for it in identities.values()]))
+        self._clients = [Client(name, it, known=stored[it.hardware_address]) for name, it in identities.items()]
+        published: Desired | None = None
+        async with open_network(self._host) as network, create_task_group() as tg:
+            for client in self._clients:
+                tg.start_soon(client.run, network, self._host.rng, self._note_change)
+            while True:
+                self._changed = Event()
+                addresses = {it.name: it.lease.address for it in self._clients if it.lease is not None}
+                if (desired := make_desired(self._config, addresses)) != published:
+                    feed.publish(published := desired)
+                leases = {it.identity.hardware_address: it.lease for it in self._clients}
+                await in_background(partial(_store, self._folder, {k: v for k, v in leases.items() if v != stored[k]}))
+                stored = leases
+                await self._changed.wait()
+                await sleep(GATHER_SECONDS)
+
+    def _note_change(self) -> None:
+        self._changed.set()
+
+
+def _load(folder: Path, hardware_addresses: Iterable[str]) -> dict[str, Lease | None]:
+    """Return the stored lease of each client; a file that is missing or damaged stands for none."""
+    leases: dict[str, Lease | None] = {}
+    for name in hardware_addresses:
+        try:
+            leases[name] = read_lease((folder / name).read_text(errors="replace"))
+        except OSError:
+            leases[name] = None
+    return leases
+
+
+def _store(folder: Path, leases: Mapping[str, Lease | None]) -> None:
+    try:
+        for name, lease in leases.items():
+            folder.mkdir(exist_ok=True)
+            fresh = folder / f"{name}.new"
+            fresh.write_text(write_lease(lease) if lease is not None else "")
+            fresh.replace(folder / name)
+    except OSError as error:
+        log.warning("cannot store leases in %s, so a restart needs the DHCP server: %s", folder, error.strerror)

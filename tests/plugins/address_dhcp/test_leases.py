@@ -1,0 +1,197 @@
+"""The client, the source and the agent against a scripted server, on virtual time."""
+
+from contextlib import asynccontextmanager
+from ipaddress import IPv4Address
+from random import Random
+
+import pytest
+from anyio import create_task_group, current_time, sleep
+from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
+
+import kubevip_address_dhcp.plugin
+from kubevip.testing import check_plugin, make_host
+from kubevip_address_dhcp import _agent, _client
+from kubevip_address_dhcp._client import Client
+from kubevip_address_dhcp._config import DhcpAgentConfig, DhcpSourceConfig, LeasedIPConfig
+from kubevip_address_dhcp._lease import Identity, read_lease
+from kubevip_address_dhcp._messages import Answer, Kind, Question, build_question, peek_xid, read_answer
+from kubevip_k8s import SERVICES
+from kubevip_k8s.pools import LEASED, condition_of, leased_address
+from kubevip_k8s.testing import Fail
+
+IDENTITY = Identity(hardware_address="02:00:00:00:00:01", host_name="web")
+FIRST, SECOND = "192.168.0.50", "192.168.0.51"
+LEASE_SECONDS = 600
+
+
+@pytest.fixture
+def anyio_backend(virtual_time):
+    return virtual_time
+
+
+class Server:
+    """Stands for the network, with one server that never gives an address twice."""
+
+    def __init__(self):
+        self.is_up, self.leases, self.questions, self._next = True, {}, [], IPv4Address(FIRST)
+
+    async def ask(self, question, xid, seconds):
+        self.questions.append(question)
+        if not self.is_up:
+            await sleep(seconds)
+            raise TimeoutError
+        client = question.identity.hardware_address
+        if question.kind is Kind.DISCOVER and client not in self.leases:
+            self.leases[client], self._next = self._next, self._next + 1
+        kind = Kind.ACK if self.leases.get(client) == question.address else Kind.NAK
+        return Answer(
+            kind=Kind.OFFER if question.kind is Kind.DISCOVER else kind,
+            xid=xid,
+            hardware_address=client,
+            address=self.leases.get(client, IPv4Address(0)),
+            server=IPv4Address("192.168.0.1"),
+            via="02:00:00:00:00:99",
+            lease_seconds=LEASE_SECONDS,
+            renewal_seconds=LEASE_SECONDS / 2,
+        )
+
+    async def release(self, lease, interface):
+        del self.leases[lease.hardware_address]
+
+
+@pytest.fixture
+def server(monkeypatch):
+    made = Server()
+
+    @asynccontextmanager
+    async def open_network(host):
+        yield made
+
+    monkeypatch.setattr(_agent, "open_network", open_network)
+    monkeypatch.setattr(_client, "wall_clock", current_time)
+    return made
+
+
+@asynccontextmanager
+async def running(run, *arguments):
+    async with create_task_group() as tg:
+        tg.start_soon(run, *arguments)
+        await sleep(3)
+        yield
+        tg.cancel_scope.cancel()
+
+
+def leasing(cluster, tmp_path, **config):
+    return running(_agent.DhcpAgent(cluster.api(), DhcpAgentConfig(**config), make_host(tmp_path)).run, print)
+
+
+def test_plugin():
+    check_plugin(kubevip_address_dhcp.plugin)
+
+
+@pytest.mark.anyio
+async def test_client_keeps_the_address_until_the_lease_ends(server):
+    client = Client("web", IDENTITY)
+    async with running(client.run, server, Random(1), lambda: None):
+        await sleep(2 * LEASE_SECONDS)
+        assert [it.kind for it in server.questions] == [Kind.DISCOVER, *[Kind.REQUEST] * 5]
+        server.is_up = False
+        await sleep(LEASE_SECONDS - 5)
+        assert (str(client.lease.address), client.describe_problem().kind) == (FIRST, "lease-not-renewed")
+        await sleep(4)
+        assert (client.lease, client.describe_problem().is_urgent) == (None, True)
+        server.is_up = True
+        await sleep(70)
+        assert (str(client.lease.address), client.problem) == (FIRST, "")
+
+
+@pytest.mark.anyio
+async def test_client_drops_the_address_after_a_refusal(server):
+    client, seen = Client("web", IDENTITY), []
+    async with running(client.run, server, Random(1), lambda: seen.append(client.lease and str(client.lease.address))):
+        server.leases.clear()
+        await sleep(LEASE_SECONDS / 2)
+    assert seen == [FIRST, None, SECOND]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("may_patch", [True, False])
+async def test_next_agent_goes_on_while_the_server_is_down(server, tmp_path, may_patch):
+    cluster = cluster_with()
+    if not may_patch:
+        cluster.fail(Fail(status=403), when=lambda it: it.method == "PATCH" and it.path.endswith("/status"))
+    for name in ("shop/a", "shop/b"):
+        put_service(cluster, name, loadBalancerIP="0.0.0.0")
+    put_service(cluster, "shop/plain")
+    async with leasing(cluster, tmp_path):
+        server.is_up = False
+        leased = [leased_address(service(cluster, f"shop/{it}")) for it in ("a", "b", "plain")]
+        assert sorted(leased) == ["", FIRST, SECOND]
+    async with leasing(cluster, tmp_path):
+        await sleep(60)
+        assert [leased_address(service(cluster, f"shop/{it}")) for it in ("a", "b", "plain")] == leased
+        cluster.delete(SERVICES, "shop", "a")
+        await change(cluster, "shop/b", {"spec": {"loadBalancerIP": None}})
+        assert (server.leases, dict(condition_of(service(cluster, "shop/b"), LEASED))) == ({}, {})
+
+
+@pytest.mark.anyio
+async def test_service_waits_beyond_the_most_leases(server, tmp_path):
+    cluster = cluster_with()
+    for name in ("shop/a", "shop/b"):
+        put_service(cluster, name, loadBalancerIP="0.0.0.0")
+    async with leasing(cluster, tmp_path, most_leases=1):
+        assert "mostLeases" in condition_of(service(cluster, "shop/b"), LEASED)["message"]
+        cluster.delete(SERVICES, "shop", "a")
+        await sleep(3)
+        assert leased_address(service(cluster, "shop/b")) == SECOND
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("is_trusted", [False, True])
+async def test_service_chooses_its_identity_only_if_trusted(server, tmp_path, is_trusted):
+    cluster = cluster_with()
+    wishes = {"hwaddr": "00:00:6C:01:02:03", "requestedIP": SECOND, "serviceInterface": "eth9"}
+    wishes |= {"loadbalancerIPs": "0.0.0.0", "loadbalancerHostname": "Shop.example.com"}
+    put_service(cluster, "shop/a", annotations={f"kube-vip.io/{key}": it for key, it in wishes.items()})
+    async with leasing(cluster, tmp_path, trust_annotations=is_trusted):
+        first = server.questions[0]
+        await change(cluster, "shop/a", {"metadata": {"annotations": {"kube-vip.io/loadbalancerHostname": "a b"}}})
+        assert leased_address(service(cluster, "shop/a")) == FIRST
+    chosen = [first.identity.hardware_address == "00:00:6c:01:02:03", first.identity.interface == "eth9"]
+    assert [*chosen, str(first.address) == SECOND] == [is_trusted] * 3
+    assert first.identity.host_name == "shop"
+
+
+def test_client_survives_every_damaged_answer():
+    frame = bytearray(build_question(Question(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
+    frame[42], frame[58:62] = 2, IPv4Address(FIRST).packed
+    frame[282:] = bytes([53, 1, 5, 54, 4, 192, 168, 0, 1, 51, 4, 255, 255, 255, 255, 255])
+    answer = read_answer(bytes(frame))
+    assert (peek_xid(bytes(frame)), str(answer.address), answer.lease_seconds) == (7, FIRST, 2**32 - 1)
+    changed = [frame[:at] + bytes([byte]) + frame[at + 1 :] for at in range(282, len(frame)) for byte in (0, 1, 3, 61)]
+    refused = 0
+    for damaged in (*changed, *(frame[:at] for at in range(0, len(frame), 7))):
+        try:
+            read_answer(bytes(damaged))
+        except ValueError:
+            refused += 1
+    assert refused > len(frame) // 7
+
+
+@pytest.mark.parametrize("text", ["", "[]", "{}", '{"address": 1}', "no DHCP server answers", "[" * 100_000], ids=len)
+def test_damaged_lease_counts_as_none(text):
+    assert read_lease(text) is None
+
+
+@pytest.mark.parametrize(
+    ("entries", "problem"),
+    [
+        ([{"name": "a", "host_name": "a b"}], "expected a host name"),
+        ([{"name": "a", "host_name": "a", "hardware_address": "01:00:5e:00:00:01"}], "unicast MAC"),
+        ([{"name": "a", "host_name": "x"}, {"name": "b", "host_name": "X.example"}], "two have the hostName x"),
+    ],
+)
+def test_source_refuses_bad_entries(entries, problem):
+    with pytest.raises(ValueError, match=problem):
+        DhcpSourceConfig(addresses=tuple(LeasedIPConfig(**it) for it in entries))
