@@ -15,6 +15,7 @@ from kubevip_import._draft import Draft, Fate
 from kubevip_import._files import read_file
 from kubevip_import._haproxy.format import HAPROXY
 from kubevip_import._keepalived.format import KEEPALIVED
+from kubevip_import._metallb import convert_metallb, is_metallb
 from kubevip_import._writing import summarize, write_draft
 
 if TYPE_CHECKING:
@@ -32,7 +33,13 @@ def run_import(arguments: Sequence[str]) -> int:
 
     :raises ConfigError: when a file cannot be read, or is of no known format.
     """
-    draft = convert([_read_argument(argument) for argument in arguments])
+    files = [_read_argument(argument) for argument in arguments]
+    if len(files) == 1 and is_metallb(files[0].text):
+        text, remarks = convert_metallb(files[0])
+        sys.stdout.write(text)
+        sys.stderr.writelines(f"{line}\n" for line in remarks)
+        return int(bool(remarks))
+    draft = convert(files)
     text = write_draft(draft)
     sys.stdout.write(text)
     errors = _check(text)
@@ -66,7 +73,8 @@ def _recognize(file: File) -> Format:
     if found := next((it for it in FORMATS if it.recognizes(file.text)), None):
         return found
     known = " or ".join(it.name for it in FORMATS)
-    raise ConfigError([Problem(place=Place(file=file.name), message=f"is no configuration of {known}")])
+    message = "is of MetalLB; convert it alone" if is_metallb(file.text) else f"is no configuration of {known}"
+    raise ConfigError([Problem(place=Place(file=file.name), message=message)])
 
 
 def _check(text: str) -> list[str]:

@@ -18,7 +18,8 @@ def _configure(parser: argparse.ArgumentParser) -> None:
         "files",
         nargs="+",
         metavar="FILE",
-        help="keepalived.conf and haproxy.cfg, in any order; HOST=FILE names the machine of a keepalived.conf",
+        help="keepalived.conf and haproxy.cfg, in any order; HOST=FILE names the machine of a keepalived.conf. Or the "
+        "old ConfigMap of MetalLB",
     )
 
 
@@ -31,5 +32,7 @@ def _run(parsed: argparse.Namespace, client: Client) -> int:
 @hookimpl
 def kubevip_commands() -> Iterable[Command]:
     """Provide the command."""
-    summary = "print a configuration that replaces files of keepalived and HAProxy; changes nothing"
+    summary = (
+        "print a configuration that replaces files of keepalived and HAProxy, or of an old MetalLB; changes nothing"
+    )
     yield Command(name="import", summary=summary, configure=_configure, run=_run)
