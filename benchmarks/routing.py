@@ -54,12 +54,12 @@ CONNECTIONS = 3000
 RTMGRP_IPV4_ROUTE, RTM_NEWROUTE, SO_RCVBUFFORCE = 0x40, 24, 33
 
 
-def wait_for(test: Callable[[], object], what: str) -> None:
-    end = time.monotonic() + 90
-    while not test():
+def wait_for(find_missing: Callable[[], str]) -> None:
+    end = time.monotonic() + 60
+    while missing := find_missing():
         if time.monotonic() > end:
-            raise KubevipError(f"waited in vain for {what}")
-        time.sleep(0.1)  # noqa: TID251
+            raise KubevipError(f"not ready within a minute: {missing}")
+        time.sleep(0.5)  # noqa: TID251
 
 
 def write_file(what: Plan, election: str, count: int) -> str:
@@ -135,15 +135,21 @@ def find_control(lab: Lab, node: str) -> int:
 def wait_until_calm(lab: Lab, holders: int, count: int = 1) -> str:
     """Wait until all nodes take part; return the node that has the client's pings."""
 
-    def is_ready() -> bool:
-        with suppress(KubevipError):
-            if lab.subject.name == "BIRD" or not any(ask_node(lab, it)["problem_details"] for it in lab.nodes):
-                return [len(it) for it in find_routes(lab)] == [holders] * count
-        return False
+    def find_missing() -> str:
+        for node in () if lab.subject.name == "BIRD" else lab.nodes:
+            try:
+                if problems := [
+                    it for it in ask_node(lab, node)["problem_details"] if it["kind"] != "election-warning"
+                ]:
+                    return f"{node}: {problems[0]['message']}"
+            except KubevipError as error:
+                return f"{node}: {error}"
+        found = sum(len(it) == holders for it in find_routes(lab))
+        return "" if found == count else f"the router has {found} of {count} routes"
 
-    wait_for(is_ready, "all routes")
+    wait_for(find_missing)
     time.sleep(CALM_SECONDS)  # noqa: TID251
-    wait_for(is_ready, "all routes")
+    wait_for(find_missing)
     (route,) = ask_router(lab, "get", str(VIP), "from", "10.78.0.2", "iif", "e1", "ipproto", "icmp")
     return next(it for it in lab.nodes if str(lab.network.hosts[it].address) == route["gateway"])
 
@@ -224,7 +230,7 @@ def measure_anycast(rounds: int) -> list[Row]:
         wait_until_calm(lab, 3)
         rows = measure_cost(lab, lambda daemon: [it for it in daemon.tree() if b"announce_bgp" in command_line(it)])
         accepted = sum(connect(lab) for _ in range(CONNECTIONS))
-        wait_for(lambda: sum(count_accepted()) >= accepted, "the counts of connections")
+        wait_for(lambda: "" if sum(count_accepted()) >= accepted else "the nodes have not counted all connections")
         shares = [100 * it / CONNECTIONS for it in count_accepted()]
         rows += [row(f"anycast: {word} share", [pick(shares)], "%") for word, pick in (("least", min), ("most", max))]
         tried, failed = 0, list[float]()

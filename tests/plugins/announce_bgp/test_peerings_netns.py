@@ -251,7 +251,7 @@ def frozen(*pids):
     ("word", "number"),
     [
         ("launch", signal.SIGSTOP),
-        ("speaker", signal.SIGSTOP),
+        pytest.param("speaker", signal.SIGSTOP, marks=thorough),
         pytest.param("launch", signal.SIGKILL, marks=thorough),
         pytest.param("speaker", signal.SIGKILL, marks=thorough),
     ],

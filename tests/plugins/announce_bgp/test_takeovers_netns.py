@@ -1,5 +1,6 @@
 """Three nodes behind a real router: one holder by raft, and anycast."""
 
+import signal
 import socket
 from collections import Counter
 from contextlib import ExitStack
@@ -9,6 +10,7 @@ from tests.plugins.announce_bgp.network import Node, cut_off, open_network
 from tests.plugins.announce_bgp.routers import NODE_AS, ROUTER_AS, Bird, Frr, Neighbor, open_router, thorough
 
 from kubevip_announce_bgp._rules.peering import GRACEFUL_SHUTDOWN, WORST_MED
+from kubevip_lab._network.daemon import send
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
@@ -89,6 +91,8 @@ def site(request, tmp_path_factory):
         site = Site(hosts, router, tmp_path_factory.mktemp("site"), stack)
         site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
         yield site
+        for node in site.nodes.values():  # side by side
+            send(node.daemon.tree()[:1], signal.SIGTERM)
 
 
 def test_new_holder_outbids_the_route_of_one_that_is_cut_off(site):
@@ -145,7 +149,7 @@ def test_routes_stay_with_the_worst_preference_when_all_are_unfit(site):
 def test_stopped_node_withdraws_before_its_address_goes(site):
     node = site.nodes["n3"]
     site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES))
-    node.daemon._process.terminate()
+    send([node.daemon.pid], signal.SIGTERM)
     while node.daemon.pid is not None:
         site.connect(SHARED, 10)
     assert not {SINGLE, SHARED} & node.addresses()
