@@ -91,8 +91,10 @@ def test_route_keeps_the_duties_of_an_announcer(hosts, tmp_path, backend):
 @pytest.mark.parametrize(
     ("config", "left"),
     [
-        (RouteConfig(table=70000, type=RouteType.BLACKHOLE), {"198.51.100.1", "198.51.100.2"}),
-        pytest.param(RouteConfig(table=70000, type=RouteType.LOCAL, clean=True), {"198.51.100.2"}, marks=thorough),
+        (RouteConfig(table=70000, route_type=RouteType.BLACKHOLE), {"198.51.100.1", "198.51.100.2"}),
+        pytest.param(
+            RouteConfig(table=70000, route_type=RouteType.LOCAL, clean=True), {"198.51.100.2"}, marks=thorough
+        ),
     ],
 )
 def test_route_leaves_the_routes_of_others_alone(hosts, tmp_path, config, left):

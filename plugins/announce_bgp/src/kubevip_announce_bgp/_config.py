@@ -276,7 +276,7 @@ class RouteConfig:
     """The number of the table."""
     protocol: int = 248
     """The number that marks the origin of the routes."""
-    type: RouteType = RouteType.UNICAST
+    route_type: RouteType = RouteType.UNICAST
     """The type of the routes; unicast ones lead to the address's device."""
     metric: int | None = None
     """Tells these routes from those of other programs and instances; default: made from the instance's name."""

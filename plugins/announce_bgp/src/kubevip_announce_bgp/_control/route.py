@@ -49,7 +49,7 @@ class KernelAnnouncer(RouteAnnouncer):
     def __init__(self, config: RouteConfig, host: Host) -> None:
         super().__init__(WorkerProcess("the worker of announcer route", "kubevip_announce_bgp._worker.kernel", host))
         self.has_started, self.watchdog_seconds = Event(), config.watchdog
-        self._type, self._owner = config.type, find_owner(config, host.instance)
+        self._type, self._owner = config.route_type, find_owner(config, host.instance)
         self._refused: Mapping[str, str] | None = None
 
     def status(self) -> Mapping[str, object]:
