@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 
-from attrs import field, frozen
+from attrs import field, frozen, validators
 
 from kubevip import Duration
 from kubevip_election_k8s._lease.timing import Timing
@@ -36,6 +36,8 @@ class LeaseConfig(ApiOptions):
     """lease: one holder for all groups of this election, so a thousand groups cost one renewal. service: each group
     elects on a Lease of its own, named after this one and the group; groups spread, and each costs a renewal.
     named: the source `k8s` names the Leases of each group, with `leasePerService`."""
+    leases: tuple[str, ...] = field(default=(), validator=validators.deep_iterable(_check_lease))
+    """With scope named: the Leases of each group that names none. Its holder needs all of them."""
     namespace: str | None = None
     """With scope named: the only namespace whose Leases are watched; default: all."""
     may_patch: bool = True
@@ -61,8 +63,8 @@ class LeaseConfig(ApiOptions):
                 "context: also set kubeconfig. With controlPlane the file is found automatically, and may not have "
                 "this context"
             )
-        if self.namespace is not None and self.scope is not Scope.NAMED:
-            raise ValueError("namespace: use it with scope named; else `lease` has the namespace")
+        if (self.leases or self.namespace is not None) and self.scope is not Scope.NAMED:
+            raise ValueError("leases and namespace: use them with scope named; else `lease` names both")
         self.timing  # noqa: B018  its checks are those of this class
 
     @property

@@ -11,7 +11,8 @@ def describe(config: LeaseConfig, outlook: Outlook) -> Description:
     timing = config.timing
     spans = f"{timing.lease_seconds:g}/{timing.renew_seconds:g}/{timing.retry_seconds:g} s"
     one = "Lease" if config.scope is Scope.LEASE else "a Lease for each group, like"
-    leases = "the Leases of each Service" if config.scope is Scope.NAMED else f"{one} {config.lease}"
+    named = f"Leases {', '.join(config.leases) or 'of each Service'}"
+    leases = named if config.scope is Scope.NAMED else f"{one} {config.lease}"
     lines = (f"{leases} as {outlook.node_name}, {spans}; node lost {timing.longest_takeover_seconds:g} s",)
     problems: list[Problem] = []
     if config.kubeconfig is not None and not config.kubeconfig.exists():

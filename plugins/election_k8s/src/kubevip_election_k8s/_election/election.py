@@ -63,6 +63,7 @@ class LeaseElection:
         will: LastWill,
         last_terms: MutableMapping[str, int],
         drained: DrainedBackends,
+        leases: Sequence[LeaseName] = (),
         namespace: str | None = None,
         may_patch: bool = True,
     ) -> None:
@@ -70,6 +71,7 @@ class LeaseElection:
 
         :param identity: this process's name in a Lease; no other process ever has it.
         :param last_terms: by group, the last term that this process has reported.
+        :param leases: with scope named, the Leases of groups that name none, in the order in which they are taken.
         :param namespace: with scope named, the namespace that is watched; None: all.
         """
         self._lease, self._scope, self._api, self._identity, self._node = lease, scope, api, identity, node
@@ -77,7 +79,7 @@ class LeaseElection:
         self._electors: dict[str, Elector] = {}
         self._scopes: dict[str, CancelScope] = {}
         self._leftovers, self._drained = Leftovers(), DrainedAnnotation(api, lease.namespace, drained)
-        self._tasks, self._may_patch = tasks, may_patch
+        self._tasks, self._may_patch, self._leases = tasks, may_patch, leases
         self._pace = Pace(clock, timing.retry_seconds)
         self._overload = ""
         self._is_wanted = Event()
@@ -238,7 +240,7 @@ class LeaseElection:
         if self._scope is Scope.LEASE:
             return (self._lease,)
         named = leases_of_group(group) if self._scope is Scope.NAMED else ()
-        return named or (lease_of_group(self._lease, group),)
+        return named or self._leases or (lease_of_group(self._lease, group),)
 
     def _key(self, lease: LeaseName) -> str:
         """Return the name by which the watch reports a Lease."""

@@ -15,6 +15,7 @@ from kubevip_election_k8s._election.election import LeaseElection
 from kubevip_election_k8s._election.groups import BootClock, Clock
 from kubevip_election_k8s._election.last_will import LastWill, access_of
 from kubevip_k8s import Api, SupportsCredentials, open_api, open_control_plane_api, own_server
+from kubevip_k8s.options import parse_lease_name
 
 #: Random bits that make an identity unique: after the loss of the state directory the incarnations begin at one again.
 UNIQUE_BITS = 40
@@ -79,6 +80,7 @@ async def open_election(
                 will=will,
                 last_terms=_last_terms.setdefault((host.state_dir, host.node_name, config.lease), {}),
                 drained=host.drained_backends,
+                leases=tuple(map(parse_lease_name, sorted(set(config.leases)))),
                 namespace=config.namespace,
                 may_patch=config.may_patch,
             )

@@ -7,6 +7,7 @@ nodes never wait for each other.
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 
 from anyio import create_task_group
 from attrs import evolve
@@ -37,7 +38,7 @@ async def stand_for_all(leases: Sequence[LeaseName], candidacy: Candidacy, stand
         candidacy.report(_combine(reported))
 
     async def stand_for(position: int) -> None:
-        await stand(leases[position], evolve(candidacy, report=lambda now: report(position, now)))
+        await stand(leases[position], evolve(candidacy, report=partial(report, position)))
 
     async def stand_behind(position: int) -> None:
         while True:
