@@ -30,7 +30,7 @@ COPY constraints.txt ./
 # An old pip finds no extras of a wheel that a constraint names.
 RUN /opt/kubevip/bin/python -m pip install --quiet --constraint constraints.txt pip
 COPY --from=wheels /opt/dist /opt/dist
-RUN /opt/kubevip/bin/python -m pip install --quiet --no-compile --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,bgp,tcp,http,nft,k8s,apiserver,cloud-provider,dhcp,etcd,vrrp,import,starboard,firewall,checks,exec,webhook,metrics,web]'
+RUN /opt/kubevip/bin/python -m pip install --quiet --no-compile --constraint /opt/dist/constraints.txt 'kubevip[raft,keys,arp,bgp,tcp,http,nft,k8s,apiserver,cloud-provider,dhcp,etcd,vrrp,import,starboard,manager,firewall,checks,exec,webhook,metrics,web]'
 RUN /opt/kubevip/bin/python -m pip uninstall --quiet --yes pip
 # Of the package kubernetes only the reader of kubeconfigs is used; its asynchronous client is 68 MB.
 RUN rm -r /opt/kubevip/lib/python3*/site-packages/kubernetes/aio
@@ -38,6 +38,8 @@ RUN /opt/kubevip/bin/python -m compileall -q /opt/kubevip/lib
 
 FROM ${BASE}
 COPY --from=build /opt/kubevip /opt/kubevip
+# Installers call kube-vip by this path.
+RUN ln -s /opt/kubevip/bin/kubevip /kube-vip
 ENV PATH=/opt/kubevip/bin:/usr/local/bin:/usr/bin:/bin PYTHONDONTWRITEBYTECODE=1
 LABEL org.opencontainers.image.title="kubevip" org.opencontainers.image.licenses="MIT"
 USER 0

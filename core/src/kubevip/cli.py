@@ -4,6 +4,7 @@ from kubevip._cli.main import add_configuration_arguments, whole_parser
 from kubevip._config.options import Options, options_from
 from kubevip._config.resolved import ResolvedInstance
 from kubevip._config.survey import Described, Survey, WhileLeading, survey
+from kubevip._contract.machine import read_machine
 
 __all__ = [
     "Described",
@@ -13,6 +14,7 @@ __all__ = [
     "WhileLeading",
     "add_configuration_arguments",
     "options_from",
+    "read_machine",
     "survey",
     "whole_parser",
 ]

@@ -32,7 +32,7 @@ class Pages:
                     self._metrics.text, status, request.header("accept"), abandon_on_cancel=True, limiter=self._scrapes
                 )
                 return Answer(body=body, content_type=content_type)
-            case "/livez":
+            case "/livez" | "/healthz":  # the second is kube-vip's
                 return Answer()
             case "/readyz":
                 reasons = [it.message for it in problems_of(await self._status()) if it.is_unready]

@@ -103,12 +103,9 @@ def _of_kubernetes(data: Mapping[str, object]) -> str:
     containers = [it for it in _mappings(data) if "kube-vip" in str(it.get("image", ""))]
     if not containers:
         return f"this is a {kind} of Kubernetes, not a configuration; `kubevip sample config` prints one to begin with"
-    variables = {str(it["name"]): it.get("value") for it in _mappings(containers) if "name" in it}
-    address = variables.get("address") or variables.get("vip_address")
-    what = "daemonset" if kind == "DaemonSet" else "pod"
     return (
-        f"this is a {kind} of kube-vip, not a configuration: `kubevip manifest {what}` prints what replaces it, and "
-        f"`kubevip sample config` a file for it to read; write `vip: {address or 'ADDRESS'}` there"
+        f"this is a {kind} of kube-vip, not a configuration: give it kubevip's image, and it runs as it is; "
+        "`kubevip manager --print` with its variables prints the configuration"
     )
 
 

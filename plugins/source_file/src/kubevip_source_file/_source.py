@@ -20,7 +20,7 @@ from attrs import evolve
 
 from kubevip import Place, Problem, in_background
 from kubevip.errors import ConfigError
-from kubevip_source_file._original.environment import variables_of_a_file
+from kubevip_source_file._original.environment import variables_of_a_file, warnings_of_manager
 from kubevip_source_file._reading import Identity, digest_of_text, look_at, read_configuration, read_file
 from kubevip_source_file._text.yaml import LARGEST_BYTES
 
@@ -61,6 +61,8 @@ class FileSource:
         try:
             data, _ = read_file(self._path)
         except ConfigError as error:
+            if of_manager := warnings_of_manager(self._environment):
+                raise ConfigError((*error.problems, *of_manager)) from None
             if variables := variables_of_a_file(self._environment):
                 which = ", ".join(variables)
                 why = (

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from typing import TYPE_CHECKING
 
 from kubevip import Place, Places, Problem, Section
@@ -38,6 +39,8 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
     :raises ConfigError: when one of them is not what it should be, or others ask for what only a file can.
     """
+    if ignored := [name for name in ("address", "cp_enable", "svc_enable") if environment.get(name)]:
+        logging.getLogger("kubevip.k8s").warning("%s: only `kubevip manager` reads that", ", ".join(ignored))
     if not any(environment.get(name) for name in ("vip_interface", "vip_configmap", "vip_arp")):
         if not environment.get("KUBECONFIG"):
             return None

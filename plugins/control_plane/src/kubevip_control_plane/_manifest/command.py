@@ -10,6 +10,7 @@ from ipaddress import ip_address, ip_interface, ip_network
 from typing import TYPE_CHECKING
 
 from kubevip_control_plane._installers import INSTALLERS, TALOS
+from kubevip_control_plane._manifest.kube_vip import KindParser, pass_on
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
 from kubevip_control_plane._manifest.routing import add_options, read_routing
@@ -48,7 +49,7 @@ _WAYS: Mapping[str, ElectionKind] = {
 def configure(parser: argparse.ArgumentParser) -> None:
     """Add the kinds of manifest and their options."""
     version = metadata.version("kubevip-control-plane")
-    kinds = parser.add_subparsers(dest="kind", required=True, metavar="KIND")
+    kinds = parser.add_subparsers(dest="kind", required=True, metavar="KIND", parser_class=KindParser)
     for kind, purpose in _PURPOSES.items():
         it = kinds.add_parser(kind, help=purpose, description=f"{purpose[0].upper()}{purpose[1:]}.")
         _add_common(it, kind, version)
@@ -207,6 +208,8 @@ def run(args: argparse.Namespace, client: Client) -> int:
     from kubevip_control_plane._manifest import objects
     from kubevip_control_plane._manifest.text import render
 
+    if hasattr(args, "kube_vip_arguments"):
+        pass_on(args.kind, args.kube_vip_arguments)
     make: Mapping[str, Callable[[ManifestOptions], list[dict[str, object]]]] = {
         "pod": objects.pod,
         "daemonset": objects.daemonset,

@@ -82,6 +82,15 @@ OBSOLETE: Mapping[str, str] = {
     "vip_remotepeers": "kube-vip never read it; use vip_peers",
 }
 
+#: Variables by which a later kube-vip is told all that it does.
+_OF_MANAGER = ("address", "cp_enable", "svc_enable")
+
+
+def warnings_of_manager(environment: Mapping[str, str]) -> tuple[Problem, ...]:
+    """Return a warning for each variable that only `kubevip manager` reads."""
+    advice = "is ignored: only `kubevip manager` reads the variables of a kube-vip manifest"
+    return tuple(_warning(name, advice) for name in _OF_MANAGER if environment.get(name))
+
 
 def variables_of_a_file(environment: Mapping[str, str]) -> list[str]:
     """Return the variables that are set and override a file."""
@@ -94,7 +103,7 @@ def warnings_beside_native(environment: Mapping[str, str]) -> tuple[Problem, ...
         _warning(name, "is ignored: the file is of the native format")
         for name in (*OVERRIDES, *PREFIX_VARIABLES, *OBSOLETE)
         if environment.get(name)
-    )
+    ) + warnings_of_manager(environment)
 
 
 def override(
@@ -118,6 +127,7 @@ def override(
         for index in range(len(cast("list[object]", value)) if isinstance(value, list) else 0):
             inner[*path, index] = Place(file="environment", path=(name, index))
     warnings = tuple(_warning(name, remedy) for name, remedy in OBSOLETE.items() if environment.get(name))
+    warnings += warnings_of_manager(environment)
     return Places(root=places.root, inner=inner), warnings
 
 

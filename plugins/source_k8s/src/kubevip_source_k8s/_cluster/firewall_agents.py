@@ -56,7 +56,7 @@ class FirewallAgents:
         """Follow the Nodes and the held addresses from the first Service with egress on, until cancelled."""
         await self._is_needed.wait_until(bool)
         async with create_task_group() as tg:
-            tg.start_soon(self._nodes.run, lambda changes: self._on_nodes())
+            tg.start_soon(self._nodes.run, self._on_nodes)
             seen = Snapshot()
             while True:
                 snapshot, before = status.value, set(self._held)
@@ -81,7 +81,7 @@ class FirewallAgents:
             desired = with_agent(desired, "port-filter", {"open": ports})
         return desired
 
-    def _on_nodes(self) -> None:
+    def _on_nodes(self, changes: object) -> None:
         of_nodes = (network for networks in self._nodes.objects.values() for network in networks)
         if (found := cluster_networks(self._config.cluster_networks, of_nodes)) != self._cluster:
             self._cluster = found

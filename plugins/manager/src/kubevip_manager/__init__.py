@@ -1,0 +1,1 @@
+"""Runs kubevip from the variables and flags of a kube-vip manifest."""

@@ -1,0 +1,146 @@
+"""`kubevip manager`: writes the configuration of a kube-vip Pod, and becomes `kubevip run`."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import re
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import NoReturn
+
+import yaml
+
+from kubevip import Machine, __version__
+from kubevip.cli import options_from, read_machine
+from kubevip.errors import NotPermittedError
+from kubevip_manager._translation import manifests
+from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, configuration, instance_of
+from kubevip_manager._translation.names import OLD_VARIABLES, SETTINGS
+from kubevip_manager._translation.settings import BOOLEANS, Settings, add_flags, unknown_variables
+
+NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+#: Every container may write there, also one with a read-only root.
+MEMORY_FOLDER = Path("/dev/shm")
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Add the options of the command."""
+    parser.add_argument("--print", action="store_true", help="print the native configuration, and run nothing")
+    purpose = "print such a manifest in kube-vip's shape, and run nothing"
+    parser.add_argument("--manifest", choices=("pod", "daemonset", "rbac"), help=purpose)
+    parser.epilog = "It also takes the flags and variables of kube-vip 0.4 to 1.2. A variable outranks its flag."
+    parser.add_argument("--image", default="kubevip", help=argparse.SUPPRESS)
+    for flag in ("--inCluster", "--taint"):
+        parser.add_argument(flag, nargs="?", const="true", default="false", choices=BOOLEANS, help=argparse.SUPPRESS)
+    add_flags(parser)
+
+
+def run(args: argparse.Namespace) -> int:
+    """Print a manifest or the configuration; else run the daemon in the place of this process.
+
+    :raises ConfigError: a setting is wrong, or asks for a missing feature.
+    :raises NotPermittedError: there is no folder that can be written.
+    """
+    for warning in unknown_variables(os.environ):
+        print(f"kubevip: warning: {warning}", file=sys.stderr)
+    settings = Settings(vars(args), os.environ)
+    if args.manifest is not None:
+        print(_render(*_manifest(args, settings)), end="")
+        return 0
+    pod = _find_pod(settings)
+    written = configuration(settings, pod)
+    if args.print:
+        print(_render(written, hides_passwords=True), end="")
+    else:
+        _become_daemon(args, settings, instance_of(settings, pod), _render(written))
+    return 0
+
+
+def _manifest(args: argparse.Namespace, settings: Settings) -> list[manifests.Json]:
+    if args.manifest == "rbac":
+        return manifests.rbac(settings)
+    configuration(settings, Pod(machine=Machine()))  # refuse now what the Pod would refuse
+    image = args.image if re.search(r"[:@][^/]+$", args.image) else f"{args.image}:{__version__}"
+    is_in_cluster = BOOLEANS[args.inCluster]
+    if args.manifest == "pod":
+        return [manifests.pod(settings, image, is_in_cluster=is_in_cluster)]
+    return [manifests.daemonset(settings, image, is_in_cluster=is_in_cluster, is_tainted=BOOLEANS[args.taint])]
+
+
+def _find_pod(settings: Settings) -> Pod:
+    kubeconfigs = (settings.text("k8s_config_file"), ADMIN_CONF, os.path.expanduser("~/.kube/config"))
+    hosts = (line.partition("#")[0].split() for line in _read(Path("/etc/hosts")).splitlines())
+    return Pod(
+        machine=read_machine(),
+        namespace=_read(NAMESPACE_FILE).strip() or None,
+        kubeconfig=next(filter(os.path.isfile, kubeconfigs), None),
+        own_server=next((words[0] for words in hosts if "kubernetes" in words[1:]), "127.0.0.1"),
+        has_ipv6=os.path.exists("/proc/net/if_inet6"),
+    )
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""
+
+
+def _become_daemon(args: argparse.Namespace, settings: Settings, instance: str, text: str) -> NoReturn:
+    options = options_from(vars(args), os.environ)
+    if args.instance or os.environ.get("KUBEVIP_INSTANCE"):
+        instance = options.instance
+    # The usual folder, so that `kubevip status` in the container needs no option.
+    folders = (options.state_dir, MEMORY_FOLDER / f"kubevip-{instance}")
+    is_named = bool(args.state_dir or os.environ.get("KUBEVIP_STATE_DIR"))
+    file = _write_configuration(folders[:1] if is_named else folders, f"manager-{instance}.yaml", text)
+    if file.parent != options.state_dir:
+        print(f"kubevip: {options.state_dir} is read-only; commands need --state-dir {file.parent}", file=sys.stderr)
+    arguments = ["run", "--config", str(file), "--state-dir", str(file.parent), "--instance", instance]
+    if node := settings.text("vip_nodename"):
+        arguments += ["--node", node.lower()]
+    # Before 0.9 the levels were those of logrus, in which 5 is debug; since then those of slog.
+    if (level := settings.number("vip_loglevel")) < 0 or level in (5, 6):
+        arguments += ["--log-level", "debug"]
+    rest = {name: it for name, it in os.environ.items() if name not in SETTINGS and name not in OLD_VARIABLES}
+    sys.stderr.flush()
+    os.execve(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments], rest)
+
+
+def _write_configuration(folders: tuple[Path, ...], name: str, text: str) -> Path:
+    """Write the file, for this user alone, into the first folder that takes it.
+
+    :raises NotPermittedError: none does.
+    """
+    for folder in folders:
+        with suppress(OSError):
+            folder.mkdir(0o700, parents=True, exist_ok=True)
+            fresh = folder / f".{name}.new"
+            fresh.unlink(missing_ok=True)
+            with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
+                file.write(text)
+            return fresh.replace(folder / name)
+    raise NotPermittedError(f"cannot write to {' or '.join(map(str, folders))}; name a folder with --state-dir")
+
+
+def _hide_password(section: dict[str, object]) -> dict[str, object]:
+    return section | {"password": "(hidden)"} if "password" in section else section
+
+
+class _Dumper(yaml.SafeDumper):
+    """Quotes every text that does not begin like a word: Kubernetes' parser takes y, 1e5 and 08 for no texts."""
+
+    def represent_text(self, text: str) -> yaml.ScalarNode:
+        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style=None if re.match(r"[A-Za-z/].", text) else "'")
+
+
+_Dumper.add_representer(str, _Dumper.represent_text)
+
+
+def _render(*documents: object, hides_passwords: bool = False) -> str:
+    """Return documents as YAML. They pass through JSON, so that equal parts get no anchors."""
+    copies = json.loads(json.dumps(documents), object_hook=_hide_password if hides_passwords else None)
+    return yaml.dump_all(copies, Dumper=_Dumper, sort_keys=False, width=100)

@@ -1,0 +1,1 @@
+"""The source "manager": the duties of kube-vip that a file cannot express."""

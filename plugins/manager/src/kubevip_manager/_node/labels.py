@@ -1,0 +1,119 @@
+"""Gives the holder's Node kube-vip's labels, and takes them from other Nodes: a holder that died removes nothing."""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, move_on_after, sleep
+
+from kubevip_k8s import MERGE_PATCH, NODES, ApiError
+from kubevip_manager._node.objects import HAS_IP, SERVICE_PROVIDED
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping
+
+    from kubevip import IPAddress, Latest, Snapshot
+    from kubevip_k8s import Api, Reflector
+    from kubevip_manager._node.objects import Node, Service
+
+log = logging.getLogger("kubevip.manager")
+
+REQUEST_SECONDS, GATHER_SECONDS, RETRY_SECONDS, STOP_SECONDS = 5.0, 0.5, 10.0, 1.0
+_LONGEST_NAME = 63
+
+
+def _value_of(address: IPAddress) -> str:
+    return str(address) if address.version == 4 else address.packed.hex()  # a label has no colons
+
+
+class NodeLabels:
+    """Keeps the labels equal to the held addresses.
+
+    Another manifest may label the same Nodes, so only the labels of this one's addresses and Services are touched.
+
+    :param addresses: the control plane's addresses; the first one has the label.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        node: str,
+        nodes: Reflector[Node],
+        services: Reflector[Service],
+        addresses: Latest[Mapping[str, IPAddress]],
+    ) -> None:
+        self._api, self._node, self._nodes, self._services, self._addresses = api, node, nodes, services, addresses
+        self._written: set[str] = set()
+
+    async def run(self, status: Latest[Snapshot], changes: Latest[object]) -> None:
+        """Write after each change of the status or of the cluster, until cancelled."""
+        while True:
+            snapshot, seen = status.value, changes.value
+            try:
+                for node, labels in list(self._differences(snapshot)):
+                    await self._patch(node, labels)
+            except ApiError as error:
+                log.warning("cannot label Nodes: %s", error)
+                await sleep(RETRY_SECONDS)
+                continue
+            await sleep(GATHER_SECONDS)
+            await _wait_for_either(status, snapshot, changes, seen)
+
+    async def remove_own(self) -> None:
+        """Remove the labels that this process gave its Node, within a second, also when cancelled."""
+        with move_on_after(STOP_SECONDS, shield=True):
+            try:
+                await self._patch(self._node, dict.fromkeys(self._written))
+            except ApiError as error:
+                log.warning("cannot remove the labels of this Node; the next holder will: %s", error)
+
+    def _differences(self, snapshot: Snapshot) -> Iterator[tuple[str, Mapping[str, str | None]]]:
+        """Yield each Node with the changes of its labels; None removes one."""
+        groups = {vip.address: vip.group for vip in snapshot.vips if vip.is_held}
+        shared = {it.name for it in snapshot.groups if it.has_many_holders}
+        known = self._known()
+        held = {name: address for name, address in known.items() if address in groups}
+        self._written |= held.keys()
+        for (_, node), facts in self._nodes.objects.items():
+            changes: dict[str, str | None]
+            if node == self._node:
+                changes = {name: _value_of(it) for name, it in held.items() if facts.labels.get(name) != _value_of(it)}
+                changes |= dict.fromkeys(self._stale(facts, known, held))
+            else:
+                taken = (
+                    name for name, value in facts.labels.items() if name in held and value == _value_of(held[name])
+                )
+                changes = {name: None for name in taken if groups[held[name]] not in shared}
+            yield node, changes
+
+    def _known(self) -> dict[str, IPAddress]:
+        """Return the address of each label that this manifest may write."""
+        known = dict(zip([HAS_IP], self._addresses.value.values(), strict=False))
+        for (namespace, name), service in self._services.objects.items():
+            if service.addresses and len(label := f"{name}.{namespace}") <= _LONGEST_NAME:
+                known[SERVICE_PROVIDED + label] = service.addresses[0]
+        return known
+
+    def _stale(self, own: Node, known: Mapping[str, IPAddress], held: Collection[str]) -> list[str]:
+        """Return the labels of this node for addresses that it does not hold."""
+        left = {name for name, it in known.items() if own.labels.get(name) == _value_of(it)}
+        self._written &= {*own.labels, *held}
+        return sorted((left | self._written).difference(held))
+
+    async def _patch(self, node: str, labels: Mapping[str, str | None]) -> None:
+        if labels:
+            path, body = NODES.path(name=node), {"metadata": {"labels": labels}}
+            await self._api.request("PATCH", path, body=body, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS)
+
+
+async def _wait_for_either(status: Latest[Snapshot], snapshot: Snapshot, changes: Latest[object], seen: object) -> None:
+    async with create_task_group() as tg:
+
+        async def wait_for_status() -> None:
+            await status.wait_for_change(snapshot)
+            tg.cancel_scope.cancel()
+
+        tg.start_soon(wait_for_status)
+        await changes.wait_for_change(seen)
+        tg.cancel_scope.cancel()

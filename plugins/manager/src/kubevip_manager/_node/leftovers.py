@@ -1,0 +1,181 @@
+"""Removes the addresses that a killed kube-vip left on this node. They stay for ever, and would block every node.
+
+An address goes only if all of this is true:
+
+1. It is the control plane's, or a Service of this manifest asks for it.
+2. It looks like kube-vip's: it has no end or kube-vip's prefix, and its device has another address.
+3. The Node does not report it as its own. Without the Node, no address of a Service goes: any user may ask for one.
+4. No kube-vip on this node renews its Lease.
+"""
+
+from __future__ import annotations
+
+import logging
+import socket
+import struct
+from typing import TYPE_CHECKING, NamedTuple
+
+from anyio import CapacityLimiter, move_on_after, sleep, to_thread
+
+from kubevip_k8s import LEASES, NODES, SERVICES, ApiError, Forbidden, NotFound, as_mapping
+from kubevip_k8s.fields import key_of, text
+from kubevip_k8s.leases import lease_of_service, parse_lease_name
+from kubevip_manager._node.objects import node_addresses, read_service
+from kubevip_netfilter import netlink
+from kubevip_netfilter.netlink_socket import answers, open_socket
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Iterator, Mapping
+
+    from kubevip import Host, IPAddress, Latest, Machine
+    from kubevip_k8s import Api, JsonObject
+    from kubevip_k8s.leases import LeaseName
+    from kubevip_manager._config import Leftovers, ManagerConfig, Services
+
+log = logging.getLogger("kubevip.manager")
+
+LOOK_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
+#: kube-proxy in IPVS mode parks every Service's address there, and `lo` blocks nobody.
+_PARKING = ("lo", "kube-ipvs0")
+_NETLINK_ROUTE, _DELETE_ADDRESS, _LOCAL = 0, 21, 2  # RTM_DELADDR, IFA_LOCAL
+
+
+class Suspect(NamedTuple):
+    """An address on a device that may be kube-vip's."""
+
+    address: IPAddress
+    prefix_length: int
+    device: str
+
+
+def find_suspects(machine: Machine, prefixes: Collection[int]) -> Iterator[Suspect]:
+    """Yield the addresses that look like kube-vip's. The kernel lists the primary address of a subnet first."""
+    for device in machine.interfaces:
+        temporary = set(device.temporary)
+        lasting = [it for it in device.addresses if it.ip not in temporary and not it.is_link_local]
+        for position, own in enumerate(lasting if device.name not in _PARKING else ()):
+            if own.network.prefixlen == own.max_prefixlen:
+                is_additional = any(it is not own and it.version <= own.version for it in lasting)
+            else:
+                others = lasting[:position] if own.version == 4 else lasting[position + 1 :]  # IPv6: the newest first
+                is_additional = own.network.prefixlen in prefixes and any(own.ip in it.network for it in others)
+            if is_additional:
+                yield Suspect(own.ip, own.network.prefixlen, device.name)
+
+
+def remove_address(suspect: Suspect) -> None:
+    """Take an address off its device. Blocks.
+
+    :raises OSError: the kernel refuses.
+    """
+    family = socket.AF_INET if suspect.address.version == 4 else socket.AF_INET6
+    body = struct.pack("=BBBBI", family, suspect.prefix_length, 0, 0, socket.if_nametoindex(suspect.device))
+    body += netlink.attribute(_LOCAL, suspect.address.packed)
+    with open_socket(_NETLINK_ROUTE) as opened:
+        opened.send(netlink.message(_DELETE_ADDRESS, netlink.REQUEST | netlink.ACK, 1, body))
+        list(answers(opened, 1))
+
+
+class LeftoverRemover:
+    """Looks at the machine now and then. It asks the API only about addresses that it has not cleared of suspicion.
+
+    :param addresses: the control plane's addresses.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        config: ManagerConfig,
+        leftovers: Leftovers,
+        host: Host,
+        addresses: Latest[Mapping[str, IPAddress]],
+    ) -> None:
+        self._api, self._config, self._leftovers, self._host, self._addresses = api, config, leftovers, host, addresses
+        self._limiter = CapacityLimiter(1)
+        self._cleared: set[Suspect] = set()
+
+    async def run(self) -> None:
+        """Remove leftovers until cancelled."""
+        while True:
+            known = self._addresses.value
+            suspects = await to_thread.run_sync(self._read_suspects, limiter=self._limiter)
+            self._cleared &= suspects
+            if suspects - self._cleared:
+                await self._judge(suspects - self._cleared)
+            with move_on_after(LOOK_SECONDS):
+                await self._addresses.wait_for_change(known)
+                self._cleared.clear()
+
+    def _read_suspects(self) -> set[Suspect]:
+        return set(find_suspects(self._host.machine(), self._leftovers.prefixes))
+
+    async def _judge(self, suspects: set[Suspect]) -> None:
+        config = self._config
+        leases: dict[IPAddress, set[LeaseName]] = {}
+        own: Collection[IPAddress] = ()
+        is_known = True
+        try:
+            node = await self._get(NODES.path(name=self._host.node_name))
+            own = node_addresses(node, "InternalIP", "ExternalIP")
+            if config.services is not None:
+                leases = await self._leases_of_services(config.services, {it.address for it in suspects})
+        except ApiError as error:
+            log.debug("cannot tell yet whether a Service left an address here: %s", error)
+            is_known = isinstance(error, Forbidden)  # asking again would not help
+        leases |= {it: set(map(parse_lease_name, config.leases)) for it in self._addresses.value.values()}
+        left = [it for it in suspects if it.address in leases and it.address not in own]
+        if is_known:
+            self._cleared |= suspects.difference(left)
+        renewed = await self._renewed_here({lease for it in left for lease in leases[it.address]})
+        for suspect in left:
+            if leases[suspect.address].isdisjoint(renewed):
+                await self._remove(suspect)
+
+    async def _leases_of_services(
+        self, chosen: Services, among: Collection[IPAddress]
+    ) -> dict[IPAddress, set[LeaseName]]:
+        """Return the Leases of those addresses that Services ask for."""
+        leases: dict[IPAddress, set[LeaseName]] = {}
+
+        def add(item: object) -> None:
+            service = read_service(as_mapping(item), chosen)
+            for address in filter(among.__contains__, service.addresses):
+                try:
+                    own = lease_of_service(*key_of(item), service.lease_name)
+                except ValueError:
+                    own = lease_of_service(*key_of(item), "")
+                leases.setdefault(address, set()).add(parse_lease_name(chosen.lease) if chosen.lease else own)
+
+        path = SERVICES.path(next(iter(chosen.namespaces), None))
+        await self._api.request("GET", path, timeout_seconds=LIST_SECONDS, each=add)
+        return leases
+
+    async def _renewed_here(self, leases: Collection[LeaseName]) -> set[LeaseName]:
+        """Return the Leases that a kube-vip on this node renews while it is watched for two of its periods."""
+        before = {lease: found for lease in leases if (found := await self._renewal(lease)) is not None}
+        if before:
+            await sleep(2 * self._leftovers.retry_period + 0.5)
+        return {lease for lease, found in before.items() if await self._renewal(lease) not in (None, "", found)}
+
+    async def _renewal(self, lease: LeaseName) -> str | None:
+        """Return when kube-vip on this node renewed a Lease; None: it does not hold it; "": the API does not tell."""
+        try:
+            found = await self._get(LEASES.path(lease.namespace, lease.name))
+        except NotFound:
+            return None
+        except ApiError:
+            return ""  # kube-vip takes the same way to the API, so it renews nothing either
+        names = (self._host.node_name, socket.gethostname().lower())
+        return text(found, "spec", "renewTime") if text(found, "spec", "holderIdentity").lower() in names else None
+
+    async def _get(self, path: str) -> JsonObject:
+        return await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
+
+    async def _remove(self, suspect: Suspect) -> None:
+        try:
+            # This node may hold the address by now, and an address of kubevip is no suspect.
+            if suspect in await to_thread.run_sync(self._read_suspects, limiter=self._limiter):
+                await to_thread.run_sync(remove_address, suspect, limiter=self._limiter)
+                log.info("removed address=%s device=%s: kube-vip left it", suspect.address, suspect.device)
+        except OSError as error:
+            log.warning("cannot remove address=%s that kube-vip left: %s", suspect.address, error.strerror)

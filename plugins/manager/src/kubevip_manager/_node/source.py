@@ -1,0 +1,185 @@
+"""The source "manager": publishes the addresses of a host name and the balancer of the API servers.
+
+It also runs the two duties that follow the node's status and publish nothing: the labels, and the leftovers.
+"""
+
+from __future__ import annotations
+
+import logging
+from functools import partial
+from ipaddress import ip_address
+from socket import SOCK_STREAM
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, fail_after, getaddrinfo, sleep, sleep_forever
+
+from kubevip import (
+    Backend,
+    BackendCheck,
+    Desired,
+    Latest,
+    LoadBalancer,
+    Place,
+    Places,
+    Snapshot,
+    VirtualIP,
+    why_unusable,
+)
+from kubevip.status import ProblemDetail
+from kubevip_k8s import NODES, SERVICES, Reflector
+from kubevip_manager._config import Services
+from kubevip_manager._node.labels import NodeLabels
+from kubevip_manager._node.leftovers import LeftoverRemover
+from kubevip_manager._node.objects import read_node, read_service
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+
+    from kubevip import Feed, Host, IPAddress
+    from kubevip_k8s import Api
+    from kubevip_manager._config import Balance, HostName, ManagerConfig
+
+log = logging.getLogger("kubevip.manager")
+
+PLACES = Places(root=Place(file="source manager"))
+LOOK_UP_SECONDS, ANSWER_SECONDS = 3.0, 10.0
+_VERSIONS = {"first": (4, 6), "ipv4": (4,), "ipv6": (6,), "dual": (4, 6)}
+
+
+class ManagerSource:
+    """Does the duties that the configuration names; it watches Nodes and Services only where one needs them."""
+
+    def __init__(self, api: Api, config: ManagerConfig, host: Host) -> None:
+        self._api, self._config, self._host = api, config, host
+        self._of_name: Mapping[str, IPAddress] = {}
+        #: The virtual IPs of the control plane's group, from whichever source.
+        self._addresses: Latest[Mapping[str, IPAddress]] = Latest({})
+        self._changes: Latest[object] = Latest(None)
+        self._nodes = Reflector(api, NODES, keep=read_node, rng=host.rng)
+        chosen = config.services or Services()
+        keep, namespace = partial(read_service, chosen=chosen), next(iter(chosen.namespaces), None)
+        self._services = Reflector(api, SERVICES, keep=keep, rng=host.rng, namespace=namespace)
+        self.labels = NodeLabels(api, host.node_name, self._nodes, self._services, self._addresses)
+        self._name_problem = ""
+
+    async def run(self, feed: Feed) -> None:
+        """Publish now and after each change, until cancelled."""
+        config, published = self._config, self._desired()
+        feed.publish(published)
+        async with create_task_group() as tg:
+            if config.group is not None:
+                tg.start_soon(self._follow_group, feed.status)
+            if config.host_name is not None:
+                tg.start_soon(self._follow_name, config.host_name)
+            if config.balance is not None or config.node_labels:
+                tg.start_soon(self._nodes.run, self._changes.set)
+            if config.node_labels:
+                tg.start_soon(self.labels.run, feed.status, self._changes)
+            if config.node_labels and config.services is not None:
+                tg.start_soon(self._services.run, self._changes.set)
+            if config.leftovers is not None:
+                tg.start_soon(LeftoverRemover(self._api, config, config.leftovers, self._host, self._addresses).run)
+            seen = None
+            while config.host_name is not None or config.balance is not None:
+                seen = await self._changes.wait_for_change(seen)
+                if (desired := self._desired()) != published:
+                    feed.publish(published := desired)
+            await sleep_forever()
+
+    def status(self) -> Mapping[str, object]:
+        """Return the source's fields for `kubevip status`."""
+        details: list[ProblemDetail] = []
+        if self._name_problem and self._config.host_name is not None:
+            is_known = bool(self._of_name)
+            details.append(
+                ProblemDetail(
+                    kind="host-name",
+                    objects=(self._config.host_name.name,),
+                    message=self._name_problem,
+                    consequence="its last address stays" if is_known else "this node cannot hold its address",
+                    remedy="check the record, and this node's DNS servers",
+                    is_urgent=not is_known,
+                    is_unready=not is_known,
+                )
+            )
+        return {"problem_details": [it._asdict() for it in details], "api": self._nodes.problem}
+
+    async def _follow_group(self, status: Latest[Snapshot]) -> None:
+        seen = Snapshot()
+        while True:
+            snapshot, found = status.value, dict(self._addresses.value)
+            for name, vip in snapshot.vips_since(seen).items():
+                if vip is not None and vip.group == self._config.group:
+                    found[name] = vip.address
+                else:
+                    found.pop(name, None)
+            if found != self._addresses.value:
+                self._addresses.set(dict(sorted(found.items())))
+                self._changes.set(found)
+            seen = snapshot
+            await status.wait_for_change(snapshot)
+
+    async def _follow_name(self, wanted: HostName) -> None:
+        while True:
+            problem = ""
+            try:
+                found = await self._look_up(wanted)
+            except OSError as error:  # a timeout is one
+                problem = f"{wanted.name} cannot be looked up: {error.strerror or str(error) or 'no answer'}"
+            else:
+                if found != self._of_name:
+                    log.info("name=%s is %s", wanted.name, ", ".join(map(str, found.values())))
+                    self._of_name = found
+                    self._changes.set(found)
+            if problem and problem != self._name_problem:
+                log.warning("%s", problem)
+            self._name_problem = problem
+            await sleep(LOOK_UP_SECONDS)
+
+    async def _look_up(self, wanted: HostName) -> Mapping[str, IPAddress]:
+        """Return the addresses of the name, by the names of their virtual IPs.
+
+        :raises OSError: it has none.
+        """
+        with fail_after(ANSWER_SECONDS):
+            answers = await getaddrinfo(wanted.name, None, type=SOCK_STREAM)
+        usable = {address for *_, (text, *_) in answers if not why_unusable(address := ip_address(text))}
+        # The lowest of several, and IPv4 first: all nodes must choose alike, whatever the order of the answer.
+        lowest = (
+            min((it for it in usable if it.version == each), key=int, default=None)
+            for each in _VERSIONS[wanted.families]
+        )
+        if not (found := [it for it in lowest if it is not None]):
+            raise OSError(f"it has no usable address for dns_mode {wanted.families}")
+        return {f"api{it.version}": it for it in (found[:1] if wanted.families == "first" else found)}
+
+    def _desired(self) -> Desired:
+        config, vips = self._config, list[VirtualIP]()
+        if config.host_name is not None and config.group is not None:
+            device, announcers = config.host_name.interface, config.host_name.announce
+            vips += (
+                VirtualIP(
+                    name=name, address=it, group=config.group, interface=device, announcers=announcers, places=PLACES
+                )
+                for name, it in self._of_name.items()
+            )
+        balancers = self._balancers(config.balance) if config.balance is not None else ()
+        return Desired(vips=tuple(vips), load_balancers=tuple(balancers))
+
+    def _balancers(self, balance: Balance) -> Iterator[LoadBalancer]:
+        """Yield a balancer for each address. Without Nodes there is none, and the holder's own API server answers."""
+        virtual = self._addresses.value
+        servers = {it for node in self._nodes.objects.values() if node.is_control_plane for it in node.addresses}
+        for name, address in virtual.items():
+            of_family = sorted((it for it in servers - {address} if it.version == address.version), key=int)
+            if of_family:
+                yield LoadBalancer(
+                    name=f"API servers at {name}",
+                    protocol="tcp",
+                    proxy="nft",  # it needs no socket, and the node's own API server has the port
+                    port=balance.port,
+                    bind_to=(name,),
+                    backends=tuple(Backend(address=str(it), port=balance.backend_port) for it in of_family),
+                    health_check=BackendCheck(type="tcp"),
+                    places=PLACES,
+                )

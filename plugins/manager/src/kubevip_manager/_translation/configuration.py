@@ -1,0 +1,314 @@
+"""Writes the native configuration that does what kube-vip would do with the same settings.
+
+It names kube-vip's Leases, so both programs elect together during a rolling update. It asks the API for nothing that
+kube-vip's role does not grant.
+"""
+
+from __future__ import annotations
+
+import re
+import zlib
+from ipaddress import ip_address, ip_network
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+
+from attrs import frozen
+
+from kubevip_k8s.options import parse_lease_name
+from kubevip_manager._config import HOST_NAME
+from kubevip_manager._translation.names import SETTINGS
+from kubevip_manager._translation.routing import bgp_section, route_section
+
+if TYPE_CHECKING:
+    from kubevip import Machine
+    from kubevip_manager._translation.settings import Settings
+
+Section = dict[str, Any]  # Any: YAML
+
+ADMIN_CONF = "/etc/kubernetes/admin.conf"
+#: The group and the election of the control plane's address; the election of the Services.
+API, SERVICES = "api", "services"
+_MODES = {"vip_arp": "arp", "bgp_enable": "bgp", "vip_routingtable": "route"}
+#: Several kube-vips on one node differ in one of these.
+_DISTINCT = ("instance_name", "vip_leasename", "svc_leasename", "svc_namespace", "lb_class_name")
+
+
+@frozen(kw_only=True)
+class Pod:
+    """The facts that kube-vip finds in its container.
+
+    `namespace` is that of the service account, None without one. `kubeconfig` is the first of kube-vip's that is there.
+    `own_server` is the address of the host alias `kubernetes`.
+    """
+
+    machine: Machine
+    namespace: str | None = None
+    kubeconfig: str | None = None
+    own_server: str = "127.0.0.1"
+    has_ipv6: bool = True
+
+
+def instance_of(settings: Settings, pod: Pod) -> str:
+    """Return an instance name that another kube-vip manifest on the same node does not get."""
+    roles = "".join(role for role in ("cp", "svc") if settings.is_on(f"{role}_enable"))
+    return f"kv-{roles}{_suffix(settings, pod)}"
+
+
+def _suffix(settings: Settings, pod: Pod) -> str:
+    """Return four digits that tell a manifest from others in the cluster; "" for one with the usual names."""
+    facts = [settings.text(name) for name in _DISTINCT]
+    namespace = pod.namespace or settings.text("cp_namespace")
+    if facts == [SETTINGS[name].default for name in _DISTINCT] and namespace == "kube-system":
+        return ""
+    return f"{zlib.crc32(' '.join([*facts, namespace]).encode()) & 0xFFFF:04x}"
+
+
+def configuration(settings: Settings, pod: Pod) -> Section:
+    """Return the configuration.
+
+    :raises ConfigError: naming the setting that is wrong, or that asks for a missing feature.
+    """
+    return _Writer(settings, pod).write()
+
+
+class _Writer:
+    """Writes one configuration; `_own` is the section of the source `manager`."""
+
+    def __init__(self, settings: Settings, pod: Pod) -> None:
+        self._settings, self._pod = settings, pod
+        modes = [name for name in _MODES if settings.is_on(name)]
+        if len(modes) != 1:
+            raise settings.error((modes or ["vip_arp"])[-1], f"switch on exactly one of {', '.join(_MODES)}")
+        if not settings.is_on("cp_enable") and not settings.is_on("svc_enable"):
+            raise settings.error("cp_enable", "switch on cp_enable, svc_enable or both")
+        if settings.text("leader_election_type") not in ("kubernetes", ""):
+            remedy = "kubevip cannot elect together with kube-vip in etcd; use `kubevip run` with elections.etcd"
+            raise settings.error("leader_election_type", remedy)
+        self._mode = _MODES[modes[0]]
+        self._access = self._find_access()
+        self._own: Section = {**self._access}
+        self._file: Section = {"apiVersion": "kubevip/v1", "elections": {}, "sources": {}}
+
+    def write(self) -> Section:
+        settings = self._settings
+        if settings.is_on("cp_enable"):
+            self._add_control_plane()
+        if settings.is_on("svc_enable"):
+            self._add_services()
+        self._add_announcer()
+        self._add_observers()
+        if settings.is_on("enable_node_labeling"):
+            self._own["nodeLabels"] = True
+        if self._mode == "arp":
+            prefixes = [it for it in map(self._prefix, (4, 6)) if it is not None]
+            self._own["leftovers"] = {"retryPeriod": f"{settings.number('vip_retryperiod')}s", "prefixes": prefixes}
+        self._file["sources"]["manager"] = self._own
+        return self._file
+
+    def _find_access(self) -> Section:
+        """Return the way to the API that kube-vip takes."""
+        settings, pod = self._settings, self._pod
+        if pod.kubeconfig is None:
+            return {}
+        if server := settings.text("kubernetes_addr"):
+            return {"kubeconfig": pod.kubeconfig, "server": server if "://" in server else f"https://{server}"}
+        if pod.kubeconfig != ADMIN_CONF or not settings.is_on("cp_enable"):
+            return {"kubeconfig": pod.kubeconfig}
+        host = f"[{pod.own_server}]" if ":" in pod.own_server else pod.own_server  # the file names the virtual IP
+        server = f"https://{host}:{self._port('port')}"
+        return {"kubeconfig": pod.kubeconfig, "server": server, "tlsServerName": "kubernetes"}
+
+    def _add_control_plane(self) -> None:
+        settings = self._settings
+        has_lease = self._mode == "arp" or (self._mode == "bgp" and settings.is_on("vip_leaderelection"))
+        check = self._health_check()
+        if has_lease:
+            # Up to 1.0 kube-vip's Lease is in cp_namespace, and since then in the Pod's namespace.
+            leases = {self._lease("vip_leasename"), self._lease("vip_leasename", settings.text("cp_namespace"))}
+            self._own["leases"] = sorted(leases)
+            keys = {"scope": "named", "leases": sorted(leases)} if len(leases) > 1 else {"lease": min(leases)}
+            election = self._lease_election(**keys)
+        else:
+            is_asked = bool(settings.text("control_plane_health_check_address"))
+            election = {"type": "anycast", "whenUnfit": "withdraw" if is_asked else "demote"}
+        self._file["elections"][API] = election
+        self._file["groups"] = {API: {"election": API, **({"healthCheck": check} if check else {})}}
+        interface = settings.text("vip_interface") or ("auto" if self._mode == "arp" else "lo")
+        self._own["group"] = API
+        self._add_addresses({"interface": interface, "announce": ["address", self._mode]})
+        if settings.is_on("lb_enable"):
+            if settings.text("lb_fwdmethod").lower() not in ("local", "masquerade"):
+                raise settings.error("lb_fwdmethod", "kubevip has no tunnel, direct route or bypass; use masquerade")
+            self._own["balance"] = {"port": self._port("lb_port"), "backendPort": self._port("port")}
+
+    def _add_addresses(self, placed: Section) -> None:
+        settings = self._settings
+        name = "address" if settings.text("address") or not settings.text("vip_address") else "vip_address"
+        if not (texts := settings.listed(name)):
+            raise settings.error(name, "name the address of the control plane, or switch cp_enable off")
+        is_name = len(texts) == 1 and re.fullmatch(HOST_NAME, texts[0]) is not None
+        if texts == ["0.0.0.0"] or (is_name and settings.is_on("vip_ddns")):
+            self._add_leased(texts[0] if is_name else "kube-vip", placed)
+            return
+        if is_name:
+            if (mode := settings.text("dns_mode").lower()) not in ("first", "ipv4", "ipv6", "dual"):
+                raise settings.error("dns_mode", f'expected first, ipv4, ipv6 or dual, got "{mode[:40]}"')
+            self._own["hostName"] = {"name": texts[0], "families": mode, **placed}
+            return
+        vips = self._file["virtualIPs"] = list[Section]()
+        for position, text in enumerate(texts):
+            if (address := settings.read_address(name, text)).is_unspecified:
+                raise settings.error(name, "kubevip has DHCP for one IPv4 address alone; name a fixed address")
+            prefix = self._prefix(address.version) if self._mode == "arp" else None
+            written = str(address) if prefix is None else f"{address}/{prefix}"
+            vip = {"name": f"api{position or ''}", "address": written, "group": API, **placed}
+            vips.append(vip)
+
+    def _add_leased(self, host_name: str, placed: Section) -> None:
+        """Add the control plane's address as one that a DHCP server chooses."""
+        name = "dhcp_mode" if self._settings.text("dhcp_mode") else "dns_mode"
+        if self._settings.text(name).lower() in ("ipv6", "dual"):
+            raise self._settings.error(name, "kubevip has no DHCPv6; name a fixed address")
+        self._file["sources"]["dhcp"] = {"addresses": [{"name": API, "hostName": host_name, "group": API, **placed}]}
+
+    def _prefix(self, version: int) -> int | None:
+        """Return the length of the prefix that kube-vip gives addresses of a family; None: they stand alone."""
+        name = "vip_subnet" if self._settings.text("vip_subnet") else "vip_cidr"
+        lengths = [it.removeprefix("/") for it in self._settings.listed(name) if it != "auto"]
+        if not all(re.fullmatch(r"[0-9]{1,3}", it) and 0 < int(it) <= 128 for it in lengths):
+            raise self._settings.error(name, "expected the length of a prefix, such as 32 or 32,128")
+        of_family = (int(it) for it in lengths if (int(it) <= 32) == (version == 4))
+        return next((it for it in of_family if it not in (32, 128)), None)
+
+    def _health_check(self) -> Section | None:
+        settings, prefix = self._settings, "control_plane_health_check_"
+        if not (text := settings.text(f"{prefix}address")):
+            # With a kubeconfig the node renews its Lease at its own API server, which is a check as well.
+            is_in_cluster = self._pod.kubeconfig is None and self._pod.namespace is not None
+            return {"type": "apiserver", "port": self._port("port"), "timeout": "2s"} if is_in_cluster else None
+        try:
+            url = urlsplit(text)
+            host, port = url.hostname or "", url.port
+            address = ip_address("127.0.0.1" if host in ("localhost", "kubernetes") else host)
+        except ValueError:
+            raise settings.error(f"{prefix}address", "expected a URL such as https://localhost:6443/livez") from None
+        period, authority = settings.number(f"{prefix}period_seconds"), settings.text(f"{prefix}ca_path")
+        return {
+            "type": "http",
+            "address": str(address),
+            "host": host,
+            **({"port": port} if port else {}),
+            "path": (url.path or "/") + (f"?{url.query}" if url.query else ""),
+            "tls": url.scheme == "https",
+            **({"caFile": authority} if authority else {}),
+            "interval": f"{period}s",
+            "timeout": f"{min(period, settings.number(f'{prefix}timeout_seconds'))}s",
+            "fall": settings.number(f"{prefix}failure_threshold"),
+        }
+
+    def _add_services(self) -> None:
+        settings = self._settings
+        namespaces = {"namespaces": [it]} if (it := settings.text("svc_namespace")) else {}
+        lease = self._lease("svc_leasename")
+        is_exact = not settings.is_on("lb_class_legacy_handling")
+        chosen = {
+            **namespaces,
+            "loadBalancerClass": settings.text("lb_class_name"),
+            "onlyClass": settings.is_on("lb_class_only") or (is_exact and bool(settings.text("lb_class_name"))),
+        }
+        election, own = SERVICES, {}
+        if settings.is_on("svc_election"):
+            watched = {"namespace": settings.text("svc_namespace")} if namespaces else {}
+            # The agent `dhcp` is no Service, and needs a Lease, too.
+            further = [f"{self._lease('svc_leasename', settings.text('svc_namespace'))}-dhcp"]
+            self._file["elections"][SERVICES] = self._lease_election(scope="named", leases=further, **watched)
+        elif self._mode == "bgp" or (self._mode == "route" and not settings.is_on("vip_leaderelection")):
+            self._file["elections"][SERVICES] = {"type": "anycast"}
+        else:
+            own = {"lease": lease}
+            if lease in self._own.get("leases", ()):
+                election = API
+            else:
+                self._file["elections"][SERVICES] = self._lease_election(lease=lease)
+        self._own["services"] = chosen | own
+        is_attached = self._mode == "arp" or (self._mode == "bgp" and settings.is_on("bgp_attach_ip_to_interface"))
+        interface = settings.text("vip_servicesinterface") or settings.text("vip_interface")
+        self._file["sources"]["k8s"] = {
+            **self._access,
+            **chosen,
+            # The name marks the statuses that these Pods write, so those of another manifest have another one.
+            "group": SERVICES + _suffix(settings, self._pod),
+            "election": election,
+            "leasePerService": settings.is_on("svc_election"),
+            "interface": interface or ("auto" if self._mode == "arp" else "lo"),
+            "announce": ["address", self._mode] if is_attached else [self._mode],
+            "endpoints": "endpoints" if settings.is_on("enable_endpoints") else "slices",
+            "writeStatus": not settings.is_on("disable_service_updates"),
+            "mayPatch": False,
+            "events": False,
+            "egress": True,
+            "clusterNetworks": [*self._networks("egress_podcidr"), *self._networks("egress_servicecidr")],
+            "onlyServicePorts": settings.is_on("enable_service_security"),
+        }
+        if self._mode == "arp":  # for Services that ask for 0.0.0.0
+            self._file.setdefault("groups", {})["dhcp"] = {"election": election}
+            agent = {"group": "dhcp", "interface": interface or "auto", "trustAnnotations": True}
+            self._file["agents"] = {"dhcp": {**agent, **chosen, **self._access}}
+
+    def _add_announcer(self) -> None:
+        settings = self._settings
+        if self._mode == "route":
+            self._file["announcers"] = {"route": route_section(settings)}
+        elif self._mode == "arp":
+            if milliseconds := settings.number("vip_arpRate"):
+                self._file["announcers"] = {"arp": {"refresh": f"{max(milliseconds, 1000)}ms"}}
+        elif not (prefix := settings.text("annotation")):
+            self._file["announcers"] = {"bgp": bgp_section(settings, self._pod.machine)}
+        elif settings.is_on("svc_enable") and not settings.is_on("cp_enable"):
+            self._file["sources"]["k8s"] |= {"bgp": bgp_section(settings, self._pod.machine), "peerAnnotations": prefix}
+        else:
+            raise settings.error("annotation", "kubevip reads peers from the Node for Services alone; set bgp_peers")
+
+    def _add_observers(self) -> None:
+        everywhere, observers = "[::]" if self._pod.has_ipv6 else "0.0.0.0", dict[str, Section]()
+        if listen := self._settings.text("prometheus_server"):
+            host, _, port = listen.rpartition(":")
+            if not port.isdecimal():
+                raise self._settings.error("prometheus_server", f'expected [HOST]:PORT, got "{listen[:60]}"')
+            host = {"": everywhere, "localhost": "127.0.0.1"}.get(host, host)
+            if int(port):
+                observers["metrics"] = {"listen": f"{host}:{port}", "kubeVipNames": True}
+        if self._settings.number("health_check_port"):
+            observers["health"] = {"type": "metrics", "listen": f"{everywhere}:{self._port('health_check_port')}"}
+        if observers:
+            self._file["observers"] = observers
+
+    def _lease(self, name: str, namespace: str = "") -> str:
+        """Return NAMESPACE/NAME of a Lease. By default it is in the Pod's namespace, or else in cp_namespace."""
+        text = self._settings.text(name)
+        namespace = namespace or self._pod.namespace or self._settings.text("cp_namespace")
+        try:
+            return str(parse_lease_name(text if "/" in text else f"{namespace}/{text}"))
+        except ValueError as error:
+            raise self._settings.error(name, str(error)) from None
+
+    def _lease_election(self, **keys: object) -> Section:
+        duration, deadline, period = map(
+            self._settings.number, ("vip_leaseduration", "vip_renewdeadline", "vip_retryperiod")
+        )
+        if not duration > deadline > 1.2 * period > 0:  # client-go's rule
+            rule = "expected more than vip_renewdeadline, and that more than 1.2 times vip_retryperiod"
+            raise self._settings.error("vip_leaseduration", f"{rule}; got {duration}, {deadline} and {period}")
+        timing = {"leaseDuration": f"{duration}s", "renewDeadline": f"{deadline}s", "retryPeriod": f"{period}s"}
+        return {"type": "k8s", **keys, **timing, "mayPatch": False, **self._access}
+
+    def _port(self, name: str) -> int:
+        if not 1 <= (port := self._settings.number(name)) <= 65535:
+            raise self._settings.error(name, f"expected a port, 1-65535, got {port}")
+        return port
+
+    def _networks(self, name: str) -> list[str]:
+        try:
+            return [str(ip_network(it, strict=False)) for it in self._settings.listed(name)]
+        except ValueError as error:
+            raise self._settings.error(name, f"expected networks such as 10.244.0.0/16: {error}") from None

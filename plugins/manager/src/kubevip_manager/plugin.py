@@ -1,0 +1,72 @@
+"""`kubevip manager`, and the source "manager" that its configuration uses."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+from typing import TYPE_CHECKING
+
+from kubevip import Command, Provider, hookimpl
+from kubevip_manager._config import ManagerConfig
+
+if TYPE_CHECKING:
+    import argparse
+    from collections.abc import AsyncGenerator, Iterable
+
+    from kubevip import Host, SourceProvider
+    from kubevip.abc import ConfigSource
+    from kubevip.control import Client
+
+
+def configure_manager(parser: argparse.ArgumentParser) -> None:
+    """Add the options of `kubevip manager`."""
+    from kubevip_manager._command import configure
+
+    configure(parser)
+
+
+def run_manager(args: argparse.Namespace, client: Client) -> int:
+    """Run the daemon, or print."""
+    from kubevip_manager._command import run
+
+    return run(args)
+
+
+@asynccontextmanager
+async def open_source(config: ManagerConfig, host: Host) -> AsyncGenerator[ConfigSource]:
+    """Open a connection to the API; nothing is asked of it before the source runs. Its labels go when it is left."""
+    from kubevip_k8s import open_api
+    from kubevip_manager._node.source import ManagerSource
+
+    async with open_api(config.access) as api:
+        source = ManagerSource(api, config, host)
+        try:
+            yield source
+        finally:
+            await source.labels.remove_own()
+
+
+MANAGER = Command(
+    name="manager",
+    summary="Run the daemon from the variables and flags of a kube-vip manifest",
+    configure=configure_manager,
+    run=run_manager,
+)
+
+SOURCE = Provider(
+    name="manager",
+    summary="Follow a host name, balance API servers, label the Node and clear up, as kube-vip's settings ask",
+    config=ManagerConfig,
+    open=open_source,
+)
+
+
+@hookimpl
+def kubevip_commands() -> Iterable[Command]:
+    """Provide `kubevip manager`."""
+    yield MANAGER
+
+
+@hookimpl
+def kubevip_config_sources() -> Iterable[SourceProvider]:
+    """Provide the source."""
+    yield SOURCE

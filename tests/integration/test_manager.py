@@ -1,0 +1,126 @@
+"""`kubevip manager` in the place of kube-vip: its variables, its role and its leftovers, beside an API server."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from pathlib import Path
+
+import pytest
+from tests.integration import looking
+from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, eventually, run_pods, service
+
+from kubevip.control import Client
+from kubevip_k8s import ENDPOINT_SLICES, LEASES, NODES, SERVICES
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.host import DEVICE
+
+pytestmark = [pytest.mark.netns, pytest.mark.slow]
+
+READ = ["list", "get", "watch"]
+#: The rights that kube-vip publishes.
+RULES = [
+    {"apiGroups": [""], "resources": ["services/status"], "verbs": ["update"]},
+    {"apiGroups": [""], "resources": ["services", "endpoints"], "verbs": [*READ, "update"]},
+    {"apiGroups": [""], "resources": ["nodes"], "verbs": [*READ, "update", "patch"]},
+    {"apiGroups": ["coordination.k8s.io"], "resources": ["leases"], "verbs": [*READ, "update", "create"]},
+    {"apiGroups": ["discovery.k8s.io"], "resources": ["endpointslices"], "verbs": [*READ, "update"]},
+    {"apiGroups": [""], "resources": ["pods"], "verbs": ["list"]},
+]
+VARIABLES = {"vip_arp": "true", "cp_enable": "true", "address": VIP, "vip_interface": DEVICE, "svc_enable": "true"}
+VARIABLES |= {"vip_leaderelection": "true", "vip_leaseduration": "5", "vip_renewdeadline": "3", "vip_retryperiod": "1"}
+
+
+def prepare_pods(network, plan, directory, kubectl, variables):
+    """Prepare a DaemonSet's Pods under kube-vip's role, with two capabilities and a root that cannot be written."""
+    account = {"name": "kube-vip", "namespace": "kube-system"}
+    role = {"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "kube-vip"}
+    binding = {"roleRef": role, "subjects": [{"kind": "ServiceAccount", **account}]}
+    kubectl.apply(
+        [
+            {"kind": "ServiceAccount", "metadata": account},
+            {"kind": "ClusterRole", "metadata": {"name": "kube-vip"}, "rules": RULES},
+            {"kind": "ClusterRoleBinding", "metadata": {"name": "kube-vip"}, **binding},
+        ]
+    )
+    for name, address in plan.nodes.items():
+        kubectl.create(NODES, "", {"metadata": {"name": name, "labels": {"node-role.kubernetes.io/control-plane": ""}}})
+        known = {"status": {"addresses": [{"type": "InternalIP", "address": str(address)}]}}
+        kubectl.ask("PATCH", NODES.path(name=name, subresource="status"), known, "application/merge-patch+json")
+    container = {"args": [], "env": [{"name": name, "value": value} for name, value in variables.items()]}
+    template = {"spec": {"serviceAccountName": "kube-vip", "containers": [container]}}
+    subject = run_pods(
+        network, plan, directory, kubectl, {"metadata": account, "spec": {"template": template}}, "kube-vip"
+    )
+    for name, daemon in subject.daemons.items():
+        (memory := directory / name).mkdir()
+        mounts = f"mount --bind {memory} /dev/shm && mount -t tmpfs -o ro tmpfs /var/lib && mount -t tmpfs x /etc"
+        confined = f"setpriv --bounding-set -all,+net_admin,+net_raw {sys.executable} -m kubevip_keeper manager"
+        daemon.arguments = ["sh", "-c", f"mount --make-rprivate / && {mounts} && exec {confined}"]
+        daemon.environment = {key: it for key, it in daemon.environment.items() if key != "KUBEVIP_STATE_DIR"}
+        daemon.environment["HOME"] = "/nonexistent"
+        subject.state[name] = memory / "kubevip-kv-cpsvc"
+    return subject
+
+
+def test_manager_takes_over_from_a_killed_kube_vip(tmp_path: Path) -> None:
+    """kube-vip held both addresses on n1. The Service's only Pod is on n2, and asks for egress."""
+    more = {"svc_election": "true", "enable_node_labeling": "true", "enable_service_security": "true"}
+    more |= {"lb_enable": "true", "health_check_port": "2113"}
+
+    def make(network, plan, kubectl):
+        for namespace, name in (("kube-system", "plndr-cp-lock"), ("shop", "kubevip-web")):
+            spec = {"holderIdentity": "n1", "leaseDurationSeconds": 5, "leaseTransitions": 1}
+            kubectl.create(LEASES, namespace, {"metadata": {"name": name}, "spec": spec})
+        for address in (VIP, OTHER_VIP):
+            looking.output(network.hosts["n1"], "ip", "address", "add", address, "dev", DEVICE)
+        metadata = {"annotations": {"kube-vip.io/loadbalancerIPs": OTHER_VIP, "kube-vip.io/egress": "true"}}
+        web = service("web", ("http", 80), type="LoadBalancer", externalTrafficPolicy="Local", metadata=metadata)
+        kubectl.create(SERVICES, "shop", web)
+        listed = {"metadata": {"name": "web-1", "labels": {"kubernetes.io/service-name": "web"}}, "addressType": "IPv4"}
+        kubectl.create(
+            ENDPOINT_SLICES, "shop", {**listed, "endpoints": [{"addresses": ["10.244.1.5"], "nodeName": "n2"}]}
+        )
+        return prepare_pods(network, plan, tmp_path, kubectl, VARIABLES | more)
+
+    def body():
+        with cluster_of(2, tmp_path, make) as (lab, subject, kubectl):
+            hosts = {name: lab.network.hosts[name] for name in subject.daemons}
+
+            def holders(address):
+                return [name for name, host in hosts.items() if address in addresses(host)]
+
+            def labelled():
+                nodes = [it["metadata"] for it in kubectl.ask("GET", NODES.path())["items"]]
+                return [it["name"] for it in nodes if it["labels"].get("kube-vip.io/has-ip") == VIP]
+
+            def lease():
+                return kubectl.get(LEASES, "kube-system", "plndr-cp-lock")["spec"]["holderIdentity"]
+
+            def rules(name, agent):
+                return looking.output(hosts[name], "nft", "list", "table", "inet", f"kubevip_{agent}_kv_cpsvc")
+
+            eventually(lambda: kubectl.ingress("web") and holders(OTHER_VIP) == ["n2"], "the Service's address")
+            eventually(lambda: labelled() and labelled() == holders(VIP), "one labelled holder")
+            eventually(lambda: f"to {OTHER_VIP}" in rules("n2", "egress"), "egress on the Pod's node")
+            assert f"tcp . 80 . {OTHER_VIP}" in rules("n2", "port_filter")
+            assert kubectl.get(LEASES, "shop", "kubevip-web")["spec"]["holderIdentity"].startswith("n2_")
+
+            (first,), identity = holders(VIP), lease()
+            status = Client(subject.state[first]).request("status")
+            assert [it["name"] for it in status["listeners"] if it["is_listening"]] == ["API servers at api"]
+            os.kill(subject.control_process(first), signal.SIGKILL)
+            eventually(lambda: lease() not in (identity, "") and len(holders(VIP)) == 1, "a holder after the crash")
+
+            (holder,) = holders(VIP)
+            os.kill(subject.daemons[holder].pid, signal.SIGTERM)
+            assert subject.daemons[holder].wait(20) == 0
+            eventually(lambda: labelled() == holders(VIP) == sorted(hosts.keys() - {holder}), "the other node")
+            return looking.output(hosts[holder], "nft", "list", "ruleset"), addresses(hosts[holder])
+
+    assert sandbox.call(body) == ["", []]
+    log = "".join((tmp_path / f"{name}.log").read_text() for name in ("n1", "n2"))
+    assert [
+        line for line in log.splitlines() if any(it in line for it in ("forbidden", "Traceback", "not released"))
+    ] == []

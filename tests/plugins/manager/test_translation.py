@@ -1,0 +1,163 @@
+"""kube-vip's variables and flags become a configuration that `kubevip check` accepts, or one clear error."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+import pytest
+import yaml
+
+from kubevip import Machine
+from kubevip._cli.main import main
+from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, configuration, instance_of
+from kubevip_manager._translation.settings import Settings
+
+CONTROL_PLANE = {"vip_arp": "true", "cp_enable": "true", "address": "192.0.2.100"}
+SERVICES = {"vip_arp": "true", "svc_enable": "true"}
+BGP = {"vip_arp": "false", "bgp_enable": "true", "bgp_peers": "192.0.2.1:65001"}
+STATIC, IN_CLUSTER = Pod(machine=Machine(), kubeconfig=ADMIN_CONF), Pod(machine=Machine(), namespace="lb")
+
+
+def written(pod=STATIC, **variables):
+    return configuration(Settings({}, variables), pod)
+
+
+@pytest.fixture
+def manager(monkeypatch, capsys):
+    def run(*flags, **variables):
+        monkeypatch.setattr(os, "environ", {"HOME": "/nonexistent", **variables})
+        status = main(["manager", *flags])
+        return status, *capsys.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    "variables",
+    [
+        CONTROL_PLANE | {"lb_enable": "true", "enable_node_labeling": "true", "health_check_port": "2113"},
+        CONTROL_PLANE | SERVICES | {"svc_election": "true", "svc_namespace": "shop", "enable_service_security": "1"},
+        CONTROL_PLANE | {"address": "192.0.2.100,2001:db8::100", "vip_subnet": "24,64", "vip_arpRate": "500"},
+        CONTROL_PLANE | {"address": "api.example.com", "dns_mode": "dual"},
+        CONTROL_PLANE | {"address": "api.example.com", "vip_ddns": "true"},
+        CONTROL_PLANE | SERVICES | BGP | {"control_plane_health_check_address": "https://localhost:6443/livez"},
+        SERVICES | BGP | {"bgp_peers": "[2001:db8::1]:65001:pw:true:1790:mpbgp_nexthop=auto_sourceip:true;;200;"},
+        SERVICES | BGP | {"bgp_peers": "", "annotation": "bgp.example.com"},
+        SERVICES | BGP | {"bgp_peers": "unnumbered:lo", "bgp_peeraddress": "192.0.2.2", "bgp_sourceip": "192.0.2.9"},
+        CONTROL_PLANE | SERVICES | {"vip_arp": "false", "vip_routingtable": "true", "vip_leaderelection": "true"},
+    ],
+)
+def test_check_accepts_the_printed_configuration(manager, tmp_path, capsys, variables):
+    status, printed, warnings = manager("--print", vip_interface="lo", **variables)
+    assert (status, warnings) == (0, "")
+    (tmp_path / "config.yaml").write_text(printed)
+    os.environ.clear()
+    assert main(["check", str(tmp_path / "config.yaml")]) == 0, capsys.readouterr()
+
+
+def test_static_pod_elects_by_kube_vips_lease_at_its_own_server():
+    election = {"type": "k8s", "lease": "kube-system/plndr-cp-lock", "mayPatch": False, "kubeconfig": ADMIN_CONF}
+    election |= {"leaseDuration": "15s", "renewDeadline": "10s", "retryPeriod": "2s"}
+    election |= {"server": "https://127.0.0.1:8443", "tlsServerName": "kubernetes"}
+    found = written(**CONTROL_PLANE, port="8443")
+    assert (found["elections"], found["groups"]) == ({"api": election}, {"api": {"election": "api"}})
+
+
+def test_control_plane_takes_the_leases_of_old_and_new_versions():
+    elections = written(IN_CLUSTER, **CONTROL_PLANE | SERVICES, cp_namespace="other")["elections"]
+    assert elections["api"]["leases"] == ["lb/plndr-cp-lock", "other/plndr-cp-lock"]
+    assert elections["services"]["lease"] == "lb/plndr-svcs-lock"
+
+
+def test_equal_lease_names_make_one_election():
+    found = written(**CONTROL_PLANE | SERVICES, svc_leasename="plndr-cp-lock")
+    assert (list(found["elections"]), found["sources"]["k8s"]["election"]) == (["api"], "api")
+
+
+def test_variable_outranks_flag_and_old_names_count(manager):
+    flags = ("--print", "--controlplane", "--arp", "--services=false", "--vip", "192.0.2.1", "--cidr", "24")
+    found = yaml.safe_load(manager(*flags, vip_address="192.0.2.2", vip_interface="")[1])
+    assert [(it["address"], it["interface"]) for it in found["virtualIPs"]] == [("192.0.2.2/24", "auto")]
+    assert "k8s" not in found["sources"]
+
+
+def test_manifests_on_one_node_get_different_instances():
+    manifests = (CONTROL_PLANE, SERVICES, CONTROL_PLANE | SERVICES, SERVICES | {"lb_class_name": "inner"})
+    names = {instance_of(Settings({}, it), pod) for it in manifests for pod in (STATIC, IN_CLUSTER)}
+    assert (len(names), max(map(len, names))) == (8, 12)
+
+
+def test_peer_keeps_all_its_fields():
+    peers = "192.0.2.1:65001:pw:true:1790:mpbgp_nexthop=fixed;mpbgp_ipv4=192.0.2.9:true;100;200;5"
+    peer = {"address": "192.0.2.1", "asn": 65001, "password": "pw", "multihop": 50, "port": 1790, "holdTime": "30s"}
+    peer |= {"bfd": {"receiveInterval": "100ms", "interval": "200ms", "multiplier": 5}}
+    peer |= {"families": ["ipv4", "ipv6"], "nextHops": ["192.0.2.9"]}
+    assert written(**SERVICES | BGP | {"bgp_peers": peers})["announcers"] == {"bgp": {"asn": 65000, "peers": [peer]}}
+
+
+@pytest.mark.parametrize("peers", ["192.0.2.1:65001:s3cret", "192.0.2.1:x:s3cret"])
+def test_manager_never_prints_a_password(manager, peers):
+    assert "s3cret" not in repr(manager("--print", **SERVICES | BGP | {"bgp_peers": peers}))
+
+
+@pytest.mark.parametrize(
+    ("variables", "words"),
+    [
+        ({"vip_wireguard": "true"}, "vip_wireguard: kubevip has no WireGuard"),
+        ({"enableUPNP": "true"}, "enableUPNP: kubevip has no UPnP"),
+        ({"mirror_dest_interface": "eth1"}, "mirror_dest_interface: kubevip has no traffic mirroring"),
+        ({"vip_arp": "yes"}, "vip_arp: expected true or false"),
+        ({"vip_leaseduration": "5s"}, "vip_leaseduration: expected a whole number"),
+        ({"vip_leaseduration": "5"}, "got 5, 10 and 2"),
+        ({"bgp_enable": "true"}, "exactly one of"),
+        ({"cp_enable": "false"}, "cp_enable, svc_enable or both"),
+        ({"address": "0.0.0.0", "dhcp_mode": "dual"}, "dhcp_mode: kubevip has no DHCPv6"),
+        ({"address": ""}, "address: name the address"),
+        ({"address": "192.0.2.300"}, "address: expected an IPv4 or IPv6 address"),
+        ({"port": "0", "lb_enable": "true"}, "port: expected a port"),
+        ({"vip_subnet": "255.0.0.0"}, "vip_subnet: expected the length"),
+        ({"vip_leasename": "Lock"}, "vip_leasename: "),
+        ({"lb_enable": "true", "lb_fwdmethod": "tunnel"}, "lb_fwdmethod: kubevip has no tunnel"),
+        (BGP | {"bgp_peers": ""}, "bgp_peers: name a router"),
+    ],
+)
+def test_manager_ends_with_one_line_that_names_the_setting(manager, variables, words):
+    status, printed, errors = manager("--print", **CONTROL_PLANE | variables)
+    assert (status, printed, len(errors.splitlines())) == (78, "", 1)
+    assert words in errors
+
+
+def test_unknown_variable_only_warns(manager):
+    status, _, errors = manager("--print", **CONTROL_PLANE, vip_leaseDuration="5s", no_proxy="x", enable_upnp="false")
+    warning = "the variable vip_leaseDuration is ignored, as kube-vip ignores it; did you mean vip_leaseduration?"
+    assert (status, errors) == (0, f"kubevip: warning: {warning}\n")
+
+
+@pytest.mark.parametrize("text", [None, "vip: 192.0.2.1\nsingleNode: true\n", "apiVersion: kubevip/v1\n"])
+def test_other_commands_point_to_manager(monkeypatch, tmp_path, capsys, text):
+    if text is not None:
+        (tmp_path / "config.yaml").write_text(text)
+    monkeypatch.setenv("cp_enable", "true")
+    main(["check", str(tmp_path / "config.yaml")])
+    assert "kubevip manager" in "".join(capsys.readouterr())
+
+
+def test_installer_gets_a_pod_that_runs_manager():
+    flags = ["--interface", "eth0", "--address", "192.0.2.100", "--controlplane", "--arp", "--leaderElection"]
+    command = [sys.executable, "-m", "kubevip", "manifest", "pod", *flags, "--k8sConfigPath", "/etc/super.conf"]
+    pod = yaml.safe_load(subprocess.run(command, capture_output=True, check=True, env={}).stdout)
+    (container,) = pod["spec"]["containers"]
+    variables = {it["name"]: it["value"] for it in container["env"] if "value" in it}
+    assert variables == CONTROL_PLANE | {"vip_interface": "eth0", "vip_leaderelection": "true"}
+    assert (container["args"], container["volumeMounts"][0]["mountPath"]) == (["manager"], ADMIN_CONF)
+    assert pod["spec"]["volumes"] == [{"name": "kubeconfig", "hostPath": {"path": "/etc/super.conf"}}]
+
+
+def test_daemonset_runs_as_the_account_of_the_printed_role(manager):
+    flags = ("--services", "--arp", "--inCluster", "--taint", "--image", "registry.example:5000/kubevip")
+    spec = yaml.safe_load(manager("--manifest", "daemonset", *flags)[1])["spec"]["template"]["spec"]
+    account, *_ = yaml.safe_load_all(manager("--manifest", "rbac")[1])
+    assert (spec["serviceAccountName"], len(spec["tolerations"])) == (account["metadata"]["name"], 2)
+    assert spec["containers"][0]["image"].startswith("registry.example:5000/kubevip:")
