@@ -1,5 +1,7 @@
 """`kubevip manifest daemonset --services --metallb` arrives in a cluster that MetalLB served, on a real API server."""
 
+import json
+import sys
 from functools import partial
 
 import pytest
@@ -77,6 +79,17 @@ def test_services_keep_their_addresses_and_objects_count(tmp_path):
             def holders(address):
                 return [node for node in lab.nodes if address in looking.addresses(lab.network.hosts[node])]
 
+            words = [
+                sys.executable,
+                "-m",
+                "kubevip",
+                "pools",
+                "--metallb",
+                "--json",
+                f"--kubeconfig={tmp_path}/api/kubeconfig",
+            ]
+            overview = json.loads(looking.output(lab.client, *words))
+            seen["overview"] = [it["key"] for it in overview["pools"]], overview["changes"]
             seen["new"] = eventually(lambda: kubectl.ingress("a-new"), "a status")[0]["ip"]
             seen["shared"] = len(eventually(lambda: holders(SHARED), "a holder"))
             seen["manual"] = eventually(lambda: holders(MANUAL), "a selected holder")
@@ -101,4 +114,9 @@ def test_services_keep_their_addresses_and_objects_count(tmp_path):
         return seen
 
     expected = {"new": NEW, "shared": 1, "manual": ["n2"], "silent": [SILENT, []], "kept": True}
-    assert sandbox.call(body) == {**expected, "refused": [], "trouble": []}
+    assert sandbox.call(body) == {
+        **expected,
+        "overview": [["auto", "manual", "silent"], []],
+        "refused": [],
+        "trouble": [],
+    }

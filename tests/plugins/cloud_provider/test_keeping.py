@@ -17,7 +17,7 @@ from tests.plugins.cloud_provider.running import (
 from kubevip_cloud_provider._allocation.claim import ADDRESSES, Rules, read_claim
 from kubevip_cloud_provider._cluster.view import SKIP_SECONDS
 from kubevip_k8s import CONFIG_MAPS, SERVICES
-from kubevip_k8s.pools import IN_USE, condition_of
+from kubevip_k8s.pools import IN_USE, asks_for_dhcp, condition_of
 from kubevip_k8s.testing import Fail, Stall
 
 pytestmark = pytest.mark.anyio
@@ -189,3 +189,13 @@ async def test_reservation_keeps_the_labels_of_the_manifest():
         found = cluster.get(CONFIG_MAPS, "kube-system", "kubevip-reservations")
     assert "192.168.0.200" in found["data"]["addresses"]
     assert found["metadata"]["labels"] == {"a": "b"}
+
+
+async def test_service_that_asks_for_dhcp_gives_its_address_back():
+    cluster = cluster_with(cidr_global="192.168.0.200")
+    put_service(cluster, "shop/a")
+    put_service(cluster, "shop/b")
+    async with providing(cluster):
+        await change(cluster, "shop/a", {"spec": {"loadBalancerIP": "0.0.0.0"}})
+        assert addresses(cluster, "shop/a", "shop/b") == ["", "192.168.0.200"]
+        assert asks_for_dhcp(service(cluster, "shop/a"))

@@ -11,7 +11,7 @@ from kubevip import Section
 from kubevip._config.structuring.structure import structure
 from kubevip_announce_bgp._config import PeerConfig
 from kubevip_k8s import EVENTS, NAMESPACES
-from kubevip_k8s.pools import Route, read_pools
+from kubevip_k8s.pools import LastValid, Route, read_pools
 from kubevip_k8s.testing import Fail
 
 
@@ -70,6 +70,24 @@ def test_invalid_peer_is_left_out_alone(spec):
     found, (problem,) = read(make("BGPPeer", "bad", **PEER | spec), make("BGPPeer", "good", **PEER))
     assert [it.name for it in found.peers] == ["good"]
     assert problem.startswith(f"BGPPeer {NAMESPACE}/bad: spec.{next(iter(spec))}: ")
+
+
+@pytest.mark.parametrize(
+    ("valid", "invalid"),
+    [
+        (make("BGPPeer", "r", **PEER), make("BGPPeer", "r", **PEER, bfdProfile="typo")),
+        (pool("p", "10.0.0.0/24"), pool("p", "10.0.0.0/42")),
+        (other("ConfigMap", "config", config=OLD_FORMAT), other("ConfigMap", "config", config=OLD_FORMAT + "[")),
+    ],
+    ids=lambda it: it["kind"],
+)
+def test_invalid_change_takes_nothing_away(valid, invalid):
+    last_valid = LastValid()
+    before, spoilt, still, _, anew = (
+        read_pools(metallb=it, last_valid=last_valid) for it in ([valid], [invalid], [invalid], [], [invalid])
+    )
+    assert before == spoilt == still != anew == read_pools()
+    assert "its last valid form counts" in str(still.problems[0])
 
 
 def test_advertisement_covers_pools_by_name_or_label():

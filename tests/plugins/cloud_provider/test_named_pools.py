@@ -93,21 +93,14 @@ def test_namespaces_share_only_when_both_agree():
     assert cluster.addresses("blog/asks", "wiki/same-chart", "wiki/local") == ["10.0.1.1", "10.0.1.2", ""]
 
 
-def test_service_that_asks_for_dhcp_gives_its_address_back():
-    cluster = Cluster(cidr_global="10.0.1.1")
-    cluster.put("shop/web")
-    cluster.put("shop/next")
-    cluster.step()
-    cluster.put("shop/web", loadBalancerIP="0.0.0.0")
-    assert cluster.addresses("shop/web", "shop/next") == ["", "10.0.1.1"]
-
-
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
         ("addresses: [", "is not YAML"),
         ("10.0.0.0/24", "expected a mapping"),
         ("addresses: 10.0.0.0/24", "addresses: expected a list"),
+        (named("10.0.0.0/24", "10.0.0.9-10.0.0.1"), "ends before it begins"),
+        (named(), "expected a list of networks or ranges"),
         (named("10.0.0.0/24", autoAssign="no"), "expected true or false"),
         (named("10.0.0.0/24", namespaces=["shop"]), "namespaces: unknown key"),
         (named("10.0.0.0/24", serviceAllocation={"namespace": "shop"}), "namespace: unknown key"),

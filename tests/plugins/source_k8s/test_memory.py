@@ -10,10 +10,12 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 from anyio import create_task_group, sleep
+from tests.plugins.cloud_provider.metallb import NAMESPACE, make, pool, put
 from tests.plugins.source_k8s.following import Following
 from tests.plugins.source_k8s.objects import endpoint_slice, service
 
 from kubevip_k8s import ENDPOINT_SLICES, SERVICES
+from kubevip_k8s.options import PoolPlaces
 from kubevip_k8s.testing import Drop, Fail, FakeCluster, Stall
 from kubevip_source_k8s._cluster.memory import SAVE_SECONDS, Memory, remembering_reflector
 from kubevip_source_k8s._cluster.services_source import ServicesSource
@@ -123,3 +125,20 @@ async def test_damaged_memory_is_as_good_as_none(cluster: FakeCluster, tmp_path:
 def test_lines_of_another_kind_are_refused(text: str) -> None:
     with pytest.raises(ValueError, match=r"."):
         read_copies(text.splitlines())
+
+
+async def test_node_starts_with_the_pools_that_it_knew(cluster, tmp_path):
+    """Also where a kind of MetalLB is not installed, of which there is no copy."""
+    put(cluster, pool("p", "192.168.0.80/32"), make("L2Advertisement", "l", interfaces=["eth1"]))
+    cluster.fail(Fail(status=404), when=lambda it: it.path.endswith("/bgppeers"))
+    pools = PoolPlaces(metallb=NAMESPACE)
+    async with following(cluster, tmp_path, pools=pools) as source:
+        await until_addresses(source, "192.168.0.80", "192.168.0.81")
+        await remembered(tmp_path)
+        await until(lambda: "eth1" in (tmp_path / "cluster.jsonl").read_text())
+        before = source.now
+    cluster.heal()
+    cluster.fail(Fail(status=503), **AWAY)
+    async with following(cluster, tmp_path, pools=pools) as source:
+        await until_addresses(source, "192.168.0.80", "192.168.0.81")
+        assert source.now.parts["192.168.0.80"] == before.parts["192.168.0.80"]

@@ -66,7 +66,7 @@ def _is_meant(service: JsonObject, config: DhcpAgentConfig) -> bool:
 
 
 def _read_applicant(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> Applicant:
-    trusted = service if config.trust_annotations else {}
+    trusted: JsonObject = service if config.trust_annotations else {}
     hardware_address, host_name, refusal, wish = make_hardware_address(uid), "", "", None
     name = "hwaddr"
     try:  # kube-vip lists a value for each address

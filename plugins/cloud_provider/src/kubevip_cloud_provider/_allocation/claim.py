@@ -18,10 +18,10 @@ from kubevip_k8s.pools import (
     ALLOCATED,
     ASKED_ADDRESSES,
     ASKED_POOL,
+    BY_DHCP,
     IN_USE,
     SHARING_KEY,
     allocated_addresses,
-    asks_for_dhcp,
     condition_of,
     find_annotation,
     ingress_addresses,
@@ -137,18 +137,18 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     metadata, spec, status = (as_mapping(service.get(part)) for part in ("metadata", "spec", "status"))
     annotations = as_mapping(metadata.get("annotations"))
     is_deleted = bool(metadata.get("deletionTimestamp"))
-    is_ours = _is_ours(spec, annotations, rules) and not asks_for_dhcp(service)
     annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
     written = tuple(name for name in (ADDRESSES, INTERFACE) if _is_written(metadata, "metadata", "annotations", name))
     conditions = tuple(as_mapping(it) for it in as_sequence(status.get("conditions")))
     given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
-    inherited = shown if is_ours and not given else ()
     where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
     if not request:
         name, request = find_annotation(service, ASKED_ADDRESSES)
         where = f"annotation {name}"
     if not request and not _is_written(metadata, "spec", "loadBalancerIP"):  # earlier releases wrote it
         where, request = "spec.loadBalancerIP", specified
+    is_ours = _is_ours(spec, annotations, rules) and BY_DHCP not in map(str.strip, request.split(","))
+    inherited = shown if is_ours and not given else ()
     asked, asked_badly = _asked(where, request, given or inherited) if is_ours else ((), "")
     in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
     return Claim(

@@ -12,7 +12,7 @@ from kubevip_k8s import fields
 from kubevip_k8s._copies.reflector import Reflector
 from kubevip_k8s._resources import CONFIG_MAPS, NAMESPACES, SECRETS
 from kubevip_k8s.options import MANIFEST_POOLS
-from kubevip_k8s.pools import METALLB, labels_of, read_pools
+from kubevip_k8s.pools import METALLB, LastValid, labels_of, read_pools
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -45,13 +45,19 @@ class PoolMaps:
         recall: Callable[[str], tuple[str, Mapping[fields.Key, Any]] | None] = lambda path: None,  # Any: JSON
     ) -> None:
         def follow(resource: Resource, namespace: str | None, **more: Any) -> Reflector[JsonObject]:
+            def recall_copy() -> tuple[str, Mapping[fields.Key, Any]] | None:
+                # No copy is saved of a collection that counts as absent. A watch from version "0" sends all objects.
+                may_be_absent = more.get("is_optional") or more.get("is_custom")
+                was_absent = may_be_absent and any(recall(it.path) is not None for it in self._own)
+                return recall(made.path) or (("0", {}) if was_absent else None)
+
             made: Reflector[JsonObject] = Reflector(
                 api,
                 resource,
                 keep=partial(_kept, resource),
                 rng=rng,
                 namespace=namespace,
-                recall=lambda: recall(made.path),
+                recall=recall_copy,
                 **more,
             )
             return made
@@ -73,7 +79,7 @@ class PoolMaps:
                 follow(SECRETS, options.metallb, field_selector="type=kubernetes.io/basic-auth", is_optional=True),
             ]
         self._namespaces = follow(NAMESPACES, None)
-        self._changed = Event()
+        self._changed, self._last_valid = Event(), LastValid()
 
     @property
     def reflectors(self) -> Sequence[Reflector[JsonObject]]:
@@ -110,7 +116,7 @@ class PoolMaps:
     async def _read(self) -> Pools:
         own, metallb = ([found for it in some for found in it.objects.values()] for some in (self._own, self._metallb))
         namespaces = {name: labels_of(it, "metadata", "labels") for (_, name), it in self._namespaces.objects.items()}
-        read = partial(read_pools, *own, metallb=metallb, namespaces=namespaces)
+        read = partial(read_pools, *own, metallb=metallb, namespaces=namespaces, last_valid=self._last_valid)
         data = (item for it in (*own, *metallb) for item in labels_of(it, "data").items())
         is_long = sum(len(text) for key, text in data if key.startswith(("pool-", "config"))) > _SHORT_TEXT
         return await in_background(read) if is_long else read()

@@ -41,6 +41,7 @@ from kubevip_k8s.pools._pools import GLOBAL, Advertisement, Peer, Pool, Pools, R
 from kubevip_k8s.pools._ranges import AddressRange, Network
 from kubevip_k8s.pools._reading import CONFIG_MAPS, NAMESPACE, read_pools
 from kubevip_k8s.pools._selectors import labels_of
+from kubevip_k8s.pools._spec import LastValid
 
 __all__ = [
     "ALLOCATED",
@@ -57,6 +58,7 @@ __all__ = [
     "SHARING_KEY",
     "AddressRange",
     "Advertisement",
+    "LastValid",
     "Network",
     "Peer",
     "Pool",

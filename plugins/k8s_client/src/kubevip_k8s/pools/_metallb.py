@@ -1,7 +1,8 @@
-"""Reads MetalLB's objects into pools with their advertisements, and into peers. An invalid object is left out."""
+"""Reads MetalLB's objects into pools with their advertisements, and into peers."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
 from attrs import evolve
@@ -14,7 +15,7 @@ from kubevip_k8s.pools._legacy import convert_legacy, is_legacy, load_yaml
 from kubevip_k8s.pools._named import read_named_pool, read_nodes_and_interfaces
 from kubevip_k8s.pools._pools import Advertisement
 from kubevip_k8s.pools._selectors import labels_of
-from kubevip_k8s.pools._spec import InvalidField, Spec
+from kubevip_k8s.pools._spec import InvalidField, LastValid, Spec
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -57,8 +58,9 @@ class MetalLB:
         objects: Sequence[JsonObject],
         namespaces: Callable[[], Mapping[str, Mapping[str, str]]],
         problems: list[Problem],
+        last_valid: LastValid,
     ) -> None:
-        self._objects, self._problems = sorted(objects, key=fields.key_of), problems
+        self._objects, self._problems, self._last_valid = sorted(objects, key=fields.key_of), problems, last_valid
         self._origin: JsonObject | None = None  # the ConfigMap that the objects were converted from
         if not self._of_kind("IPAddressPool"):
             self._convert_config_map()
@@ -102,26 +104,34 @@ class MetalLB:
         if not candidates:
             return
         origin = min(candidates, key=lambda it: _name(it) != "config")
+        converted = self._last_valid.read(
+            "configuration", _name(origin), partial(self._convert, origin), self._problems
+        )
+        self._origin, self._objects = origin, converted or []
+
+    def _convert(self, origin: JsonObject) -> list[JsonObject]:
         places = Places(root=Place(file=owner_of(origin), path=("data", "config")))
         try:
             converted, unknown = convert_legacy(load_yaml(fields.text(origin, "data", "config")), "")
         except ValueError as error:
-            self._problems.append(places.problem(str(error)))
-            return
+            raise InvalidField(places.problem(str(error))) from None
         self._problems += [places.problem("has no effect in kubevip", it, severity=Severity.WARNING) for it in unknown]
-        self._origin, self._objects = origin, converted
+        return converted
 
     def _read_all(self, kind: str, read: Callable[[str, Spec], T]) -> dict[str, T]:
-        results: dict[str, T] = {}
-        for found in self._of_kind(kind):
-            try:
-                spec = Spec(found.get("spec"), self._places_of(found), ("spec",), self._problems)
-                results[_name(found)] = read(_name(found), spec)
-            except InvalidField as error:
-                self._problems.append(evolve(error.problem, message=f"{error}; the {kind} is left out"))
-            else:
-                spec.report_unread()
-        return results
+        """Return the value of each usable object of a kind, by name."""
+
+        def read_one(found: JsonObject) -> T:
+            spec = Spec(found.get("spec"), self._places_of(found), ("spec",), self._problems)
+            value = read(_name(found), spec)
+            spec.report_unread()
+            return value
+
+        results = {
+            _name(it): self._last_valid.read(kind, _name(it), partial(read_one, it), self._problems)
+            for it in self._of_kind(kind)
+        }
+        return {name: value for name, value in results.items() if value is not None}
 
     def _read_covered(self, spec: Spec) -> set[str]:
         """Return the names of the pools that an advertisement covers."""

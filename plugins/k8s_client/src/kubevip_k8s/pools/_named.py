@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
-from kubevip import Severity
 from kubevip_k8s.pools._pools import Advertisement, Audience, Pool
 from kubevip_k8s.pools._ranges import merged, read_network, read_range
 
@@ -20,19 +19,14 @@ _INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
 def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str, Mapping[str, str]]]) -> Pool:
-    """Return a pool; an invalid range is left out.
+    """Return a pool.
 
     :param namespaces: returns the labels of each namespace; called only if the pool selects by them.
-    :raises InvalidField: when another field is invalid.
+    :raises InvalidField: when a field is invalid.
     """
-    ranges: list[AddressRange] = []
-    for text in spec.texts("addresses"):
-        try:
-            ranges.append(read_range(text) if "-" in text else read_network(text.strip()))
-        except ValueError as error:
-            spec.report("addresses", str(error), Severity.ERROR)
-    if not spec.texts("addresses"):
-        spec.report("addresses", "names no addresses, so the pool gives none", Severity.ERROR)
+    ranges = [spec.convert("addresses", it, _read_addresses) for it in spec.texts("addresses")]
+    if not ranges:
+        raise spec.refuse("addresses", "expected a list of networks or ranges")
     spec.flag("avoidBuggyIPs")  # .0 and .255 go only to Services that ask for them anyway
     allocation = spec.inner("serviceAllocation")
     listed, selectors = allocation.texts("namespaces"), allocation.selectors("namespaceSelectors")
@@ -45,6 +39,10 @@ def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str,
     )
     found = tuple(merged(ranges))
     return Pool(key=name, ranges=found, usable=found, audience=audience)
+
+
+def _read_addresses(text: str) -> AddressRange:
+    return read_range(text) if "-" in text else read_network(text.strip())
 
 
 def read_nodes_and_interfaces(spec: Spec) -> Advertisement:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import TYPE_CHECKING
 
 from attrs import evolve
@@ -14,7 +15,7 @@ from kubevip_k8s.pools._metallb import MetalLB, owner_of
 from kubevip_k8s.pools._named import read_interface, read_named_pool, read_nodes_and_interfaces
 from kubevip_k8s.pools._pools import Pool, Pools, keys_of
 from kubevip_k8s.pools._ranges import AddressRange, merged, read_network, read_range
-from kubevip_k8s.pools._spec import InvalidField, Spec
+from kubevip_k8s.pools._spec import InvalidField, LastValid, Spec
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Mapping, Sequence
@@ -38,13 +39,15 @@ def read_pools(
     *config_maps: JsonObject,
     metallb: Sequence[JsonObject] = (),
     namespaces: Mapping[str, Mapping[str, str]] | None = None,
+    last_valid: LastValid | None = None,
 ) -> Pools:
     """Return the pools of all ConfigMaps together; of a key that is in several, the first counts.
 
     :param metallb: the custom resources, ConfigMaps and Secrets of MetalLB's namespace, each with its `kind`.
     :param namespaces: the labels of each namespace.
+    :param last_valid: the same in each call; it stands in for named pools and objects that have become invalid.
     """
-    reader = _Reader(namespaces or {})
+    reader = _Reader(namespaces or {}, last_valid or LastValid())
     for config_map in config_maps:
         reader.collect(config_map)
     return evolve(reader.pools(metallb), objects={owner_of(it): it for it in (*config_maps, *metallb)})
@@ -53,8 +56,8 @@ def read_pools(
 class _Reader:
     """Collects the keys of all ConfigMaps, then reads them: some say how others are meant."""
 
-    def __init__(self, namespaces: Mapping[str, Mapping[str, str]]) -> None:
-        self._namespaces, self._needs_namespaces = namespaces, False
+    def __init__(self, namespaces: Mapping[str, Mapping[str, str]], last_valid: LastValid) -> None:
+        self._namespaces, self._needs_namespaces, self._last_valid = namespaces, False, last_valid
         self._pool_places: dict[str, Places] = {}
         self._texts: dict[str, str] = {}
         self._places: dict[str, Places] = {}
@@ -74,6 +77,7 @@ class _Reader:
             self._texts[key], self._places[key] = as_text(value).strip(), places
 
     def pools(self, objects: Sequence[JsonObject]) -> Pools:
+        self._last_valid.begin()
         is_descending = self._is_descending()
         skips_ends = self._flag("skip-end-ips-in-cidr")
         pools: dict[str, Pool] = {}
@@ -91,7 +95,8 @@ class _Reader:
                 sharing[namespace] = self._flag(key)
             elif name := self._interface(key):
                 interfaces[namespace] = name
-        used, metallb = self._used(pools), MetalLB(objects, self._labels_of_namespaces, self._problems)
+        used = self._used(pools)
+        metallb = MetalLB(objects, self._labels_of_namespaces, self._problems, self._last_valid)
         named = self._by_name([*self._named_pools(), *metallb.pools])
         self._warn_of_overlaps({**used, **named})
         return Pools(
@@ -110,17 +115,19 @@ class _Reader:
 
     def _named_pools(self) -> Iterator[tuple[Pool, Places]]:
         for key in sorted(it for it in self._texts if it.startswith("pool-")):
-            try:
-                spec = Spec(load_yaml(self._texts[key]), self._places[key], ("data", key), self._problems)
-                pool = read_named_pool(key.removeprefix("pool-"), spec, self._labels_of_namespaces)
-                pool = evolve(pool, advertisements=(read_nodes_and_interfaces(spec),))
-                spec.refuse_unread()  # a mistyped restriction would open the pool to everybody
-            except InvalidField as error:
-                self._problems.append(evolve(error.problem, message=f"{error}; the pool is left out"))
-            except ValueError as error:
-                self._problem(key, f"{error}; the pool is left out")
-            else:
+            if pool := self._last_valid.read("pool", key, partial(self._named_pool, key), self._problems):
                 yield pool, self._places[key].below("data", key)
+
+    def _named_pool(self, key: str) -> Pool:
+        try:
+            value = load_yaml(self._texts[key])
+        except ValueError as error:
+            raise InvalidField(self._places[key].problem(str(error), "data", key)) from None
+        spec = Spec(value, self._places[key], ("data", key), self._problems)
+        pool = read_named_pool(key.removeprefix("pool-"), spec, self._labels_of_namespaces)
+        pool = evolve(pool, advertisements=(read_nodes_and_interfaces(spec),))
+        spec.refuse_unread()  # a mistyped restriction would open the pool to everybody
+        return pool
 
     def _by_name(self, pools: Sequence[tuple[Pool, Places]]) -> dict[str, Pool]:
         named: dict[str, Pool] = {}

@@ -1,8 +1,10 @@
-"""Reads the fields of a specification by their types, and knows which of them nobody has read."""
+"""Reads the fields of a specification by their types, and keeps the last valid value of each object."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
+
+from attrs import evolve
 
 from kubevip import Severity
 from kubevip_k8s import fields
@@ -24,6 +26,30 @@ class InvalidField(ValueError):
         self.problem = problem
 
 
+class LastValid:
+    """The last valid value of each object, so that a mistake in a change takes nothing away."""
+
+    def __init__(self) -> None:
+        self._before: dict[tuple[str, str], Any] = {}  # Any: each kind has its own type
+        self._now: dict[tuple[str, str], Any] = {}
+
+    def begin(self) -> None:
+        """Begin to read all objects anew; those that are not read again are forgotten."""
+        self._before, self._now = self._now, {}
+
+    def read(self, kind: str, name: str, read: Callable[[], T], problems: list[Problem]) -> T | None:
+        """Return `read()`. If that raises `InvalidField`, add the problem, and return the last valid value, or None."""
+        try:
+            self._now[kind, name] = read()
+        except InvalidField as error:
+            fate = f"the {kind} is left out"
+            if (kind, name) in self._before:
+                self._now[kind, name], fate = self._before[kind, name], "its last valid form counts until a restart"
+            problems.append(evolve(error.problem, message=f"{error}; {fate}"))
+        value: T | None = self._now.get((kind, name))
+        return value
+
+
 class Spec:
     """The mapping `value`, which stands at `path` of an object. Lesser problems are appended to `problems`.
 
@@ -42,9 +68,9 @@ class Spec:
         """Return the error for a field."""
         return InvalidField(self._places.problem(message, *self._path, name))
 
-    def report(self, name: str, message: str, severity: Severity = Severity.WARNING) -> None:
-        """Note a problem of a field that leaves the object usable."""
-        self._problems.append(self._places.problem(message, *self._path, name, severity=severity))
+    def report(self, name: str, message: str) -> None:
+        """Note a warning about a field that leaves the object usable."""
+        self._problems.append(self._places.problem(message, *self._path, name, severity=Severity.WARNING))
 
     def report_unread(self) -> None:
         """Warn of each field that is set and was not read."""

@@ -357,6 +357,7 @@ class ServicesSource:
 
     def _on_drain(self) -> None:
         self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban)
+        self._remember()
         self._update_announcer()
         self._publication.touch()
 
