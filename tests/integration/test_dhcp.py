@@ -11,6 +11,7 @@ import pytest
 import yaml
 from tests.integration import looking
 from tests.integration.test_kubernetes import BACKENDS, cluster_of, get, manifests, run_daemonset, service, status
+from tests.integration.test_metallb import thorough
 
 from kubevip.control import Client
 from kubevip_k8s import SERVICES
@@ -108,6 +109,7 @@ def test_address_of_a_file_outlives_holder_and_server(tmp_path):
     }
 
 
+@thorough
 def test_service_gets_a_lease_and_gives_it_back(tmp_path):
     """With the manifest's rights. The Service is deleted while nobody holds its address: it has no Pod."""
 
@@ -117,7 +119,7 @@ def test_service_gets_a_lease_and_gives_it_back(tmp_path):
 
     def body():
         with (
-            cluster_of(1, tmp_path, make, is_fake=True) as (lab, _, kubectl),
+            cluster_of(1, tmp_path, make) as (lab, _, kubectl),
             ExitStack() as stack,
         ):
             leases = stack.enter_context(

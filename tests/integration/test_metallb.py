@@ -1,6 +1,7 @@
-"""`kubevip manifest daemonset --services --metallb` arrives in a cluster that MetalLB served, on a real API server."""
+"""`kubevip manifest daemonset --services --metallb` arrives in a cluster that MetalLB served."""
 
 import json
+import os
 import sys
 from functools import partial
 
@@ -18,6 +19,8 @@ pytestmark = [pytest.mark.netns, pytest.mark.slow]
 eventually = partial(looking.eventually, seconds=60.0)
 SHARED, NEW, MANUAL, SILENT, ROUTED = "10.77.0.96", "10.77.0.97", "10.77.0.110", "10.77.0.120", "192.0.2.10"
 BEFORE = {("shop", "web"): SHARED, ("blog", "web"): SHARED, ("shop", "manual"): MANUAL}
+
+thorough = pytest.mark.skipif(os.environ.get("KUBEVIP_TEST_POOLS") != "all", reason="set KUBEVIP_TEST_POOLS=all")
 
 
 def define(kubectl, resource):
@@ -39,11 +42,11 @@ def create(kubectl, *objects):
         kubectl.create(RESOURCES[it["kind"]], NAMESPACE, it)
 
 
-def arrive(folder, network, plan, kubectl):
-    """Make the cluster as MetalLB leaves it, without the definitions of BFDProfile and Community."""
+def arrive(folder, is_fake, network, plan, kubectl):
+    """Make the cluster as MetalLB leaves it. A real server gets no definitions of BFDProfile and Community."""
     for name in ("blog", NAMESPACE):
         kubectl.create(NAMESPACES, "", {"metadata": {"name": name}})
-    for kind in ("IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer"):
+    for kind in () if is_fake else ("IPAddressPool", "L2Advertisement", "BGPAdvertisement", "BGPPeer"):
         define(kubectl, RESOURCES[kind])
     create(
         kubectl,
@@ -69,12 +72,13 @@ def ask_for(kubectl, name):
     return eventually(lambda: kubectl.ingress(name), f"an address of the pool {name}")[0]["ip"]
 
 
-def test_services_keep_their_addresses_and_objects_count(tmp_path):
+@pytest.mark.parametrize("is_fake", [True, pytest.param(False, marks=thorough)], ids=["fake", "real"])
+def test_services_keep_their_addresses_and_objects_count(tmp_path, is_fake):
     """One is shared by two namespaces, and one is of a pool without autoAssign. Then a pool is added for BGP."""
 
     def body():
         seen = {}
-        with cluster_of(2, tmp_path, partial(arrive, tmp_path)) as (lab, subject, kubectl):
+        with cluster_of(2, tmp_path, partial(arrive, tmp_path, is_fake), is_fake=is_fake) as (lab, subject, kubectl):
 
             def holders(address):
                 return [node for node in lab.nodes if address in looking.addresses(lab.network.hosts[node])]
