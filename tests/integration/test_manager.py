@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 import sys
+from contextlib import closing
+from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
@@ -65,14 +68,17 @@ def prepare_pods(network, plan, directory, kubectl, variables):
 
 
 def test_manager_takes_over_from_a_killed_kube_vip(tmp_path: Path) -> None:
-    """kube-vip held both addresses on n1. The Service's only Pod is on n2, and asks for egress."""
+    """kube-vip held both addresses on n1. The Service's only Pod is on n2, and asks for egress. Port 2112 is taken."""
     more = {"svc_election": "true", "enable_node_labeling": "true", "enable_service_security": "true"}
     more |= {"lb_enable": "true", "health_check_port": "2113"}
+    taken = []
 
     def make(network, plan, kubectl):
         for namespace, name in (("kube-system", "plndr-cp-lock"), ("shop", "kubevip-web")):
             spec = {"holderIdentity": "n1", "leaseDurationSeconds": 5, "leaseTransitions": 1}
             kubectl.create(LEASES, namespace, {"metadata": {"name": name}, "spec": spec})
+        with network.hosts["n2"].entered():
+            taken.append(socket.create_server(("", 2112)))
         for address in (VIP, OTHER_VIP):
             looking.output(network.hosts["n1"], "ip", "address", "add", address, "dev", DEVICE)
         metadata = {"annotations": {"kube-vip.io/loadbalancerIPs": OTHER_VIP, "kube-vip.io/egress": "true"}}
@@ -106,6 +112,9 @@ def test_manager_takes_over_from_a_killed_kube_vip(tmp_path: Path) -> None:
             eventually(lambda: f"to {OTHER_VIP}" in rules("n2", "egress"), "egress on the Pod's node")
             assert f"tcp . 80 . {OTHER_VIP}" in rules("n2", "port_filter")
             assert kubectl.get(LEASES, "shop", "kubevip-web")["spec"]["holderIdentity"].startswith("n2_")
+            with hosts["n2"].entered(), closing(HTTPConnection("127.0.0.1", 2113, timeout=20)) as probe:
+                probe.request("GET", "/healthz")
+                assert probe.getresponse().status == 200
 
             (first,), identity = holders(VIP), lease()
             status = Client(subject.state[first]).request("status")
