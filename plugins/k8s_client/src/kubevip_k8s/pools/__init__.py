@@ -25,6 +25,7 @@ from kubevip_k8s.pools._annotations import (
     asks_for_dhcp,
     find_annotation,
 )
+from kubevip_k8s.pools._bgp import read_peer_address
 from kubevip_k8s.pools._condition import (
     ALLOCATED,
     IN_USE,
@@ -74,5 +75,6 @@ __all__ = [
     "labels_of",
     "leased_address",
     "load_yaml",
+    "read_peer_address",
     "read_pools",
 ]

@@ -57,7 +57,7 @@ def read_peer(name: str, spec: Spec, profiles: Mapping[str, object], secrets: Ma
         "holdTime": f"{_read_hold_seconds(spec)}s",
     }
     if text := spec.text("routerID"):
-        if spec.convert("routerID", text, _read_address).version != 4:
+        if spec.convert("routerID", text, read_peer_address).version != 4:
             raise spec.refuse("routerID", "expected an IPv4 address")
         section["routerId"] = text
     if password := _read_password(spec, secrets):
@@ -82,22 +82,26 @@ def _read_way(spec: Spec) -> dict[str, object]:
             way["interface"] = spec.convert(name, text, read_interface)
     version = 6
     if not spec.text("interface"):
-        address = spec.convert("peerAddress", spec.text("peerAddress"), _read_address)
+        address = spec.convert("peerAddress", spec.text("peerAddress"), read_peer_address)
         way["address"], version = str(address), address.version
         if spec.flag("ebgpMultiHop"):
             way["multihop"] = _MULTIHOP
     if text := spec.text("sourceAddress"):
-        if spec.convert("sourceAddress", text, _read_address).version != version:
+        if spec.convert("sourceAddress", text, read_peer_address).version != version:
             raise spec.refuse("sourceAddress", f"expected an IPv{version} address, as the peer has")
         way["source"] = text
     return way
 
 
-def _read_address(text: str) -> IPAddress:
+def read_peer_address(text: str) -> IPAddress:
+    """Return the address of either end of a peering.
+
+    :raises ValueError: when the announcer would refuse it; the message is for people.
+    """
     try:
         address = ip_address(text)
     except ValueError:
-        raise ValueError(f'expected an IPv4 or IPv6 address, got "{text[:60]}"') from None
+        raise ValueError(f"expected an address, got {text[:60]!r}") from None
     if (
         address.is_unspecified
         or address.is_multicast

@@ -9,10 +9,10 @@ from __future__ import annotations
 import base64
 import re
 from collections.abc import Mapping
-from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
 from kubevip import Instance, Kind, Section
+from kubevip_k8s.pools import read_peer_address
 from kubevip_source_k8s._config import NodeState
 from kubevip_source_k8s._objects.advertising import BGP
 from kubevip_source_k8s._objects.quorum.ban import EXCLUDED, NOT_EXCLUDED
@@ -21,7 +21,6 @@ from kubevip_source_k8s._objects.terms import PLACES
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from kubevip import IPAddress
     from kubevip_k8s.pools import Peer
     from kubevip_source_k8s._config import K8sSourceConfig
 
@@ -78,25 +77,10 @@ def _read_peers(values: Mapping[str, str], *, has_asn: bool) -> Iterator[dict[st
         shared["multihop"] = _MULTIHOP
     if values.get("bgp-pass"):
         shared["password"] = _read_password(values["bgp-pass"])
-    sources = {it.version: str(it) for it in map(_read_address, filter(None, [values.get("src-ip")]))}
-    for address in [_read_address(it.strip()) for it in values["peer-ip"].split(",")]:
+    sources = {it.version: str(it) for it in map(read_peer_address, filter(None, [values.get("src-ip")]))}
+    for address in [read_peer_address(it.strip()) for it in values["peer-ip"].split(",")]:
         source = {"source": sources[address.version]} if address.version in sources else {}
         yield {"name": f"annotated-{address}", "address": str(address), **source, **shared}
-
-
-def _read_address(text: str) -> IPAddress:
-    try:
-        address = ip_address(text)
-    except ValueError:
-        raise ValueError(f"expected an address, got {text[:60]!r}") from None
-    if (
-        address.is_unspecified
-        or address.is_multicast
-        or "%" in text
-        or (address.version == 6 and address.is_link_local)
-    ):
-        raise ValueError(f"{text[:60]} is no plain address of a machine")
-    return address
 
 
 def _read_asn(values: Mapping[str, str], key: str) -> int:
