@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import subprocess
 import sys
 
@@ -18,7 +19,7 @@ BEGIN = f"""
 import logging, os, signal, subprocess, sys, threading
 import anyio
 from kubevip._daemon.scheduling import realtime
-from kubevip._daemon.scheduling.realtime import Urgency
+from kubevip._daemon.scheduling.realtime import RealTime
 
 TELL = {TELL!r}
 
@@ -64,9 +65,9 @@ def run(body: str, *before: str) -> str:
 @needs_permission
 def test_all_threads_run_in_real_time_while_it_is_held() -> None:
     said = run("""
-urgency, over = Urgency(), threading.Event()
+real_time, over = RealTime(), threading.Event()
 threading.Thread(target=over.wait).start()
-async with urgency.held(1) as is_real_time_now:
+async with real_time.held(1) as is_real_time_now:
     print(is_real_time_now, threads(), os.sched_getparam(0).sched_priority)
     threading.Thread(target=over.wait).start()
     await wait(lambda: threads() == [True] * 3)
@@ -79,7 +80,7 @@ over.set()
 @needs_permission
 def test_started_processes_are_scheduled_as_ordinary() -> None:
     said = run("""
-async with Urgency().held(1):
+async with RealTime().held(1):
     subprocess.run([sys.executable, "-c", TELL], check=True)
     await anyio.run_process([sys.executable, "-c", TELL], stdout=None)
     if os.fork() == 0:
@@ -94,7 +95,7 @@ async with Urgency().held(1):
 @needs_permission
 def test_busy_thread_is_ordinary_until_the_next_look() -> None:
     said = run("""
-async with Urgency().held(1):
+async with RealTime().held(1):
     while any(threads()):  # without a pause; the kernel counts it
         pass
     print("ordinary")
@@ -113,7 +114,7 @@ def test_busy_thread_gives_way_to_its_equals() -> None:
 os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})
 asked, done = threading.Event(), []
 threading.Thread(target=lambda: done.append(asked.wait())).start()
-async with Urgency().held(1):
+async with RealTime().held(1):
     asked.set()
     while not done:
         pass
@@ -126,12 +127,12 @@ async with Urgency().held(1):
 def test_process_is_ordinary_after_the_end() -> None:
     said = run("""
 realtime.LOOK_SECONDS = 0.01
-urgency = Urgency()
-async with urgency.held(1):
-    urgency.end()
+real_time = RealTime()
+async with real_time.held(1):
+    real_time.end()
     await anyio.sleep(0.05)
     print(threads())
-async with urgency.held(1) as is_real_time_now:
+async with real_time.held(1) as is_real_time_now:
     print(is_real_time_now, threads())
 """)
     assert said == "[False]\nFalse [False]\n"
@@ -141,7 +142,7 @@ async with urgency.held(1) as is_real_time_now:
 def test_process_keeps_real_time_that_others_gave_it() -> None:
     said = run("""
 os.sched_setscheduler(0, os.SCHED_RR, os.sched_param(5))
-async with Urgency().held(1) as is_real_time_now:
+async with RealTime().held(1) as is_real_time_now:
     print(is_real_time_now)
 print(os.sched_getscheduler(0) == os.SCHED_RR)
 """)
@@ -161,7 +162,7 @@ def without_real_time(thread, policy, parameter):  # as in a control group witho
 
 
 os.sched_setscheduler = without_real_time
-async with Urgency().held(1) as is_real_time_now:
+async with RealTime().held(1) as is_real_time_now:
     print(is_real_time_now, *threads(), os.getpriority(os.PRIO_PROCESS, 0), flush=True)
     subprocess.run([sys.executable, "-c", TELL], check=True)
 print(os.getpriority(os.PRIO_PROCESS, 0))
@@ -172,10 +173,13 @@ print(os.getpriority(os.PRIO_PROCESS, 0))
 @needs_permission
 def test_process_goes_on_when_everything_is_refused() -> None:
     body = """
-async with Urgency().held(1) as is_real_time_now:
+async with RealTime().held(1) as is_real_time_now:
     print(is_real_time_now, *threads(), os.getpriority(os.PRIO_PROCESS, 0))
 """
-    assert run(body, "prlimit", "--nice=0:0", "--rtprio=0:0", *WITHOUT_RIGHT) == "False False 0\n"
+    assert (
+        run(body, "prlimit", "--nice=0:0", "--rtprio=0:0", *WITHOUT_RIGHT)
+        == f"False False {os.getpriority(os.PRIO_PROCESS, 0)}\n"
+    )
 
 
 @needs_permission
@@ -184,7 +188,7 @@ def test_limit_is_enough_without_the_capability() -> None:
     limit = ["prlimit", "--rtprio=1:1"]
     if subprocess.run([*limit, "true"], stderr=subprocess.DEVNULL, check=False).returncode != 0:
         pytest.skip("raising a limit is not permitted here")
-    body = "async with Urgency().held(1) as is_real_time_now:\n    print(is_real_time_now, *threads())"
+    body = "async with RealTime().held(1) as is_real_time_now:\n    print(is_real_time_now, *threads())"
     assert run(body, *limit, *WITHOUT_RIGHT) == "True True\n"
 
 
@@ -202,7 +206,7 @@ def work():
     while not is_done():
         pass
     print(has_begun, len(turns))
-async with Urgency().held(1), anyio.create_task_group() as tg:
+async with RealTime().held(1), anyio.create_task_group() as tg:
     tg.start_soon(in_background, work)
     await wait(lambda: has_begun)
     for turn in range(3):
@@ -218,15 +222,15 @@ def test_large_start_is_ordinary_until_its_work_is_done() -> None:
 import gc
 from kubevip._daemon.scheduling import large_start
 realtime.LOOK_SECONDS, large_start._CALM_SECONDS = 0.01, 100
-urgency = Urgency()
+real_time = RealTime()
 async with anyio.create_task_group() as tg:
     starting, started = anyio.CancelScope(), anyio.Event()
     async def start():
         with starting:
-            await large_start.ease_large_start(urgency, started)
+            await large_start.ease_large_start(real_time, started)
     tg.start_soon(start)
     await anyio.sleep(0.01)
-    async with urgency.held(1):
+    async with real_time.held(1):
         await anyio.sleep(0.03)
         print(threads(), gc.isenabled())
         started.set()

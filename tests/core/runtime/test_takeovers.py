@@ -397,3 +397,28 @@ async def test_observers_hear_of_a_leadership_before_its_address(announcer) -> N
         names = [event.name for event in events if {"g9", "v9"} & {*event.fields.values()}]
         assert names == ["leading", "announced", "following", "withdrawn"]
         tg.cancel_scope.cancel()
+
+
+async def test_address_that_leaves_during_a_batch_is_not_raised() -> None:
+    rig = ListeningRig()
+    rig.announcer.slow = frozenset({"v0"})
+    async with rig.running(1):
+        rig.lead()
+        await sleep(0.005)
+        await rig._slot.empty()
+        await sleep(1)
+        assert rig.record.words.count("raise 1 of 1") == 1
+        assert rig.count_listening() == 0
+
+
+async def test_node_rests_after_giving_although_it_takes_a_group() -> None:
+    rig = Rig(2)
+    async with rig.running(2):
+        rig.election.lead("g0", 1000)
+        await sleep(1)
+        rig.election.follow("g0", "n2", seconds=5)
+        rig.election.lead("g1", 1000)
+        await sleep(0.045)
+        assert "withdraw v0" not in rig.record.words
+        await sleep(1)
+        assert "withdraw v0" in rig.record.words

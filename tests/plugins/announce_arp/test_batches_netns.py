@@ -212,7 +212,7 @@ async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any,
         table = shell("nft list tables arp").split()[-1]
         assert shell(f"nft list set arp {table} led0").count("0x") == 3
         led["g0"].lease._valid_until = 0.0  # time has passed, of which no follower is told
-        await address._upkeep.flush()
+        await address._reconciler.flush()
         assert await address.silence_all(led.values())
         assert "0x" not in shell(f"nft list set arp {table} led0")
 

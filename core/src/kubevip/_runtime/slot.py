@@ -45,7 +45,7 @@ class Slot(Generic[T]):
             wakeups += [turn.set for turn in self._waiting]
             self._waiting.clear()
         if self._queue is not None:
-            self._queue.call_soon(wakeups)
+            self._queue.call_now_or_soon(wakeups)
         else:
             for wake in wakeups:
                 wake()

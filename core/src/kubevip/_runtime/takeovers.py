@@ -172,12 +172,12 @@ class Takeovers:
             self._has_raising.set()
             if not self._is_raising:
                 self._is_raising = True
-                self._queue.pause_reports(math.inf)
+                self._queue.pause_deferred(math.inf)
 
     async def _keep_raising(self, tasks: TaskGroup) -> None:
         async def raise_slow(slow: Sequence[_Led]) -> None:
             left_out = await self._raise(slow, len(slow))  # together, as all of them wait for the same
-            self._queue.call_soon(partial(self._start_holding, *each) for each in left_out)
+            self._queue.call_now_or_soon(partial(self._start_holding, *each) for each in left_out)
 
         while True:
             await self._has_raising.wait()
@@ -187,7 +187,8 @@ class Takeovers:
                 tasks.start_soon(raise_slow, slow)
             if not self._has_raising.is_set():
                 self._is_raising = False
-                self._queue.pause_reports(sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0)
+                next_part_seconds = sizes.BETWEEN_PARTS_SECONDS if self._queue.has_backlog else 0.0
+                self._queue.pause_deferred(max(next_part_seconds, self.rest_seconds))
 
     async def _raise(self, led: Sequence[_Led], at_once: int) -> list[_Led]:
         """Raise addresses, so many at once, and let their listeners relay; return the addresses that are left out."""
@@ -195,11 +196,11 @@ class Takeovers:
         by_announcers: defaultdict[tuple[SupportsBatches, ...], list[_Led]] = defaultdict(list)
         for address, tenure in led:
             by_announcers[address.announcers].append((address, tenure))
-        try:
-            for announcers, some in by_announcers.items():
+        for announcers, some in by_announcers.items():
+            try:
                 await self._raise_in_stages(announcers, some, at_once)
-        except Exception:  # a mistake in a plugin; its `announce` may still work
-            logger.exception("addresses cannot be raised in one go")
+            except Exception:  # a mistake in a plugin; its `announce` may still work
+                logger.exception("addresses cannot be raised in one go")
         raised = [(address, tenure) for address, tenure in led if address.raised_in is tenure]
         self._summary.add_addresses(len(raised), began, is_taking=True)
         # Last, as it takes longest: clients can connect already, and wait in the queues of the sockets.
@@ -233,17 +234,18 @@ class Takeovers:
                 listening = [
                     (address, tenure)
                     for address, tenure in led[start : start + at_once]
-                    if self.is_current(tenure) and tenure.valid_until > now and address.listeners.listen_at_once(tenure)
+                    if self._is_wanted(address, tenure) and tenure.valid_until > now
+                    if address.listeners.listen_at_once(tenure)
                 ]
                 if listening:
                     tg.start_soon(finish, await pass_stages(listening, times, 1), times)
 
-    def is_current(self, tenure: Tenure) -> bool:
-        """Return whether a tenure has not ended. It may have run out all the same."""
-        return self._tenures.get(tenure.group) is tenure
+    def _is_wanted(self, address: ReadyAddress, tenure: Tenure) -> bool:
+        """Return whether an address is still ready, and the tenure has not ended. It may have run out all the same."""
+        return self._tenures.get(tenure.group) is tenure and address in self._ready.get(tenure.group, ())
 
     def _start_holding(self, address: ReadyAddress, tenure: Tenure) -> None:
-        if self.is_current(tenure):
+        if self._is_wanted(address, tenure):
             address.tenure.put(tenure)
 
     # Out
@@ -262,14 +264,14 @@ class Takeovers:
                     slow.append((tenure, loud))
                 else:
                     self._note_silent(tenure)
-            self._queue.call_soon(partial(tasks.start_soon, self._withdraw, *each) for each in slow)
+            self._queue.call_now_or_soon(partial(tasks.start_soon, self._withdraw, *each) for each in slow)
 
     async def _silence(self, tenures: Sequence[Tenure]) -> set[SupportsBatches]:
         """Silence the addresses of these tenures; return the announcers that cannot promise it."""
         began, failed = current_time(), set[SupportsBatches]()
         addresses = [address for tenure in tenures for address in self._ready.get(tenure.group, ())]
-        stacks = dict.fromkeys(address.announcers for address in addresses)
-        for announcer in dict.fromkeys((*(it for stack in stacks for it in reversed(stack)), *self._adopting)):
+        announcers = dict.fromkeys(it for address in addresses for it in address.announcers)
+        for announcer in dict.fromkeys((*reversed(announcers), *self._adopting)):
             try:
                 if not await announcer.silence_all(tenures):
                     failed.add(announcer)
@@ -281,7 +283,7 @@ class Takeovers:
         needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
         self._rests_until = max(self._rests_until, began + sizes.REST_SECONDS + needed)
         if not self._is_raising:
-            self._queue.pause_reports(self.rest_seconds)
+            self._queue.pause_deferred(self.rest_seconds)
         return failed
 
     async def _withdraw(self, tenure: Tenure, addresses: Iterable[ReadyAddress]) -> None:

@@ -1,8 +1,11 @@
 """The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-Order in: the listeners listen, then the address, then the announcement, so that no client finds a closed port. Order
-out, also under hard cancellation: the listeners reset their connections and close, because clients must hear that while
-the address is still there to say it; then the announcers withdraw, last first. `takeovers.py` says when.
+As a rule a batch has raised the address before this task has its turn, and has silenced it before this task lets go
+(`takeovers.py`). For an address that its batch left out, entering and leaving `announce` does that.
+
+Order in: the listeners listen, then the announcers are entered, so that no client finds a closed port. Order out, also
+under hard cancellation: the listeners reset their connections and close while the address is still on its device; then
+the announcers are left, last first.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """The queue that spreads the work for thousands of addresses over many turns of the event loop.
 
-It has two priorities. Work that the network waits for comes first, some in every turn. Reports (the log, observers, the
-status, resets of connections) come in turns with pauses, and never during a takeover.
+It has two priorities. Urgent work, which the network waits for, comes first, some in every turn. Deferred work comes in
+turns with pauses, and never during a takeover: the log, observers and the status, and the tasks that hold raised
+addresses or take silent ones off.
 """
 
 from __future__ import annotations
@@ -21,15 +22,15 @@ if TYPE_CHECKING:
 
 
 class WorkQueue:
-    """Makes the calls of each priority in order, while `run` runs. A call must not block or raise."""
+    """Makes urgent and deferred calls, while `run` runs; the deferred ones in order. A call must not block or raise."""
 
     def __init__(self) -> None:
         self._urgent: deque[Call] = deque()
-        self._reports: deque[tuple[Call, int]] = deque()  # each with its cost, in cheap calls
-        self._reports_at = -math.inf  # when they go on
+        self._deferred: deque[tuple[Call, int]] = deque()  # each with its cost, in cheap calls
+        self._deferred_at = -math.inf  # when they go on
         self._changed = Event()
 
-    def call_soon(self, calls: Iterable[Call]) -> None:
+    def call_now_or_soon(self, calls: Iterable[Call]) -> None:
         """Make calls that the network waits for; the first ones at once, unless others are waiting."""
         was_empty = not self._urgent
         self._urgent.extend(calls)
@@ -37,31 +38,31 @@ class WorkQueue:
             self._call_urgent()
 
     def call_later(self, calls: Iterable[Call], *, is_cheap: bool = False) -> None:
-        """Queue reports. One that is not cheap wakes a task."""
+        """Queue deferred calls. One that is not cheap wakes a task."""
         cost = 1 if is_cheap else CHEAP_PER_TURN // PER_TURN
-        self._reports.extend((call, cost) for call in calls)
+        self._deferred.extend((call, cost) for call in calls)
         self._changed.set()
 
-    def pause_reports(self, seconds: float) -> None:
-        """Make no reports for so long, which may be infinite. This replaces any earlier pause."""
-        self._reports_at = current_time() + seconds
+    def pause_deferred(self, seconds: float) -> None:
+        """Make no deferred calls for so long, which may be infinite. This replaces any earlier pause."""
+        self._deferred_at = current_time() + seconds
         self._changed.set()
 
     @property
     def has_backlog(self) -> bool:
-        """Whether the reports need more than one turn."""
-        return len(self._reports) > PER_TURN
+        """Whether the deferred calls need more than one turn."""
+        return len(self._deferred) > PER_TURN
 
     async def run(self) -> None:
         """Make the calls until cancelled."""
         while True:
-            with move_on_at(self._reports_at if self._reports else math.inf):
+            with move_on_at(self._deferred_at if self._deferred else math.inf):
                 await self._changed.wait()
             self._changed = Event()
             if self._urgent:
                 self._call_urgent()
-            elif current_time() >= self._reports_at:
-                self._call_reports()
+            elif current_time() >= self._deferred_at:
+                self._call_deferred()
 
     def _call_urgent(self) -> None:
         for call in [self._urgent.popleft() for _ in range(min(PER_TURN, len(self._urgent)))]:
@@ -69,11 +70,11 @@ class WorkQueue:
         if self._urgent:
             self._changed.set()
 
-    def _call_reports(self) -> None:
+    def _call_deferred(self) -> None:
         budget = CHEAP_PER_TURN
-        while self._reports and budget > 0:
-            call, cost = self._reports.popleft()
+        while self._deferred and budget > 0:
+            call, cost = self._deferred.popleft()
             budget -= cost
             call()
-        if self._reports:
-            self._reports_at = max(self._reports_at, current_time() + PAUSE_SECONDS)
+        if self._deferred:
+            self._deferred_at = max(self._deferred_at, current_time() + PAUSE_SECONDS)

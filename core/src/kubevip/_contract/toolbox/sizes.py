@@ -13,10 +13,10 @@ PER_TURN, CHEAP_PER_TURN, TASKS_PER_TURN = 20, 200, 10
 #: So many addresses pass from one announcer to the next at a time.
 BATCH = 128
 
-#: The pause between two turns of reports, which leaves the processor to the election most of the time.
+#: The pause between two turns of deferred work, which leaves the processor to the election.
 PAUSE_SECONDS = 0.03
 
-#: A large takeover comes in parts, which are closer together than this. Reports wait for the last part.
+#: A large takeover comes in parts, which are closer together than this. Deferred work waits for the last part.
 BETWEEN_PARTS_SECONDS = 0.06
 
 #: A node rests after it has silenced addresses, because the next holder may share its processors. Clients that are
