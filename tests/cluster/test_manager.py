@@ -32,6 +32,8 @@ def kube_vip(cluster, arguments):
 
 def test_static_pod_holds_the_address_and_balances(cluster):
     remove_static_pod(cluster)
+    # A kubelet that has just restarted may kill the Pod, which then leaves its fence.
+    eventually(lambda: cluster.sh("n1", "kubevip cleanup --instance kube-api"), "the end of its process")
     flags = f"--address {VIP} --controlplane --arp --leaderElection --enableLoadBalancer --enableNodeLabeling"
     cluster.sh("n1", f"kubevip manifest pod {flags} >/root/kube-vip.yaml; mv /root/kube-vip.yaml {MANIFESTS}")
     assert cluster.holder(VIP) == "n1"
