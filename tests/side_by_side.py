@@ -24,7 +24,7 @@ COMPUTING = "gw0"
 """The worker that takes tests from the end of the list; the others take them from its beginning."""
 
 
-_PATIENT = 10
+_PATIENT = 5
 """The nice value of tests that compute."""
 
 

@@ -82,7 +82,7 @@ def plugins_of(checkout: Path) -> set[str]:
 
 
 def test_setup_installs_every_plugin_of_the_checkout(small: Path, index: None) -> None:
-    for purpose, plugins in (("build", set()), ("run", {"raft", "file"})):
+    for purpose, plugins in (("build", set()), ("run", {"raft", "file", "commands"})):
         result = run(small / "tools" / "setup", purpose, env=environment())
         assert result.returncode == 0, result.stderr
         assert plugins_of(small) == plugins
