@@ -60,7 +60,11 @@ def test_doctor_knows_which_settings_do_harm(
 @pytest.mark.anyio
 @pytest.mark.parametrize(
     ("holder", "is_good", "fact"),
-    [("n2", True, "which has to be n2"), ("n1", False, "another machine answers for 10.9.0.100")],
+    [
+        ("n2", True, "which has to be n2"),
+        ("n1", False, "another machine answers for 10.9.0.100"),
+        (None, False, "knows no holder"),
+    ],
 )
 async def test_doctor_finds_another_machine_with_the_address(wire: Any, holder: str, is_good: bool, fact: str) -> None:
     status = {"vips": [{"name": "api", "holder": holder}]}

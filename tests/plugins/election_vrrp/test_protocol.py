@@ -76,7 +76,7 @@ def test_reader_refuses_what_is_no_advert(spoil, reason) -> None:
         (V2, V3, "`version` differs: n1 has 2, this node has 3", False),
         (SECRET, V2, "`password` differs: n1 has one, this node has none", False),
         (V2, SECRET, "`password` differs: n1 has none, this node has one", False),
-        (evolve(SECRET, password=b"x"), SECRET, "`password` differs: n1 has another one, this node has one", False),
+        (evolve(SECRET, password=b"x"), SECRET, "`password` differs from that of n1", False),
         (evolve(V2, interval_seconds=1.0), V2, "`interval` differs: n1 has 1 s, this node has 2 s", False),
         (evolve(V3, addresses=(VIP.packed,)), V3, "n1 has 10.0.0.100, this node has also 10.0.0.101", True),
         (evolve(V3, addresses=(PEER.packed,)), V3, "n1 has 10.0.0.2, this node has 10.0.0.100, 10.0.0.101", False),

@@ -154,7 +154,15 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
         return [Finding(fact=f"{vip.address} is on several machines: {who}", consequence=_LOST, remedy=move)]
     if not answers:
         return [Finding(fact=f"no other machine answers for {vip.address}")]
-    if outlook.status is not None and holder in (outlook.node_name, None):
+    if outlook.status is not None and holder is None:
+        return [
+            Finding(
+                fact=f"this node knows no holder of {vip.address}, and another machine answers for it: {who}",
+                consequence="clients reach that machine",
+                remedy="if it should elect with this node, mend the election; else give it another address",
+            )
+        ]
+    if holder == outlook.node_name:
         return [Finding(fact=f"another machine answers for {vip.address}: {who}", consequence=_LOST, remedy=move)]
     return [
         Finding(fact=f"{vip.address} is answered for by {who}, which has to be {holder or 'the node that holds it'}")

@@ -9,6 +9,7 @@ from anyio import create_task_group, move_on_after
 
 from kubevip import Description, Finding, Machine, Place, Problem, Severity
 from kubevip.errors import NotPermittedError
+from kubevip.status import problems_of
 from kubevip_election_vrrp._config import PASSWORD_BYTES
 from kubevip_election_vrrp._network.link import Link
 from kubevip_election_vrrp._port import Network, Port
@@ -92,6 +93,7 @@ def _check_password(config: VrrpConfig) -> Iterator[Problem]:
 async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
     """Listen for the adverts of each router, and compare them with those that this node would send."""
     findings: list[Finding] = []
+    known = {(it.kind, it.objects) for it in problems_of(outlook.status or {})}  # `doctor` lists the daemon's problems
     seconds = min(max(2.2 * config.interval_seconds, _LEAST_LISTENING_SECONDS), _MOST_LISTENING_SECONDS)
 
     async def read_machine() -> Machine:
@@ -99,6 +101,7 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
 
     async def listen(router: RouterConfig, password: bytes) -> None:
         with closing(Port(router, config, password, Network(read_machine=read_machine, open_link=Link))) as port:
+            port.logs_problems = False
             port.set_vips(_vips_of(router, outlook))
             try:
                 await port.open()
@@ -110,7 +113,9 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
                 await port.run(lambda: heard.update((source, advert.priority) for source, advert in port.receive()))
             if problems := port.problems():
                 findings.extend(
-                    Finding(fact=it.message, consequence=it.consequence, remedy=it.remedy) for it in problems
+                    Finding(fact=it.message, consequence=it.consequence, remedy=it.remedy)
+                    for it in problems
+                    if (it.kind, it.objects) not in known
                 )
             elif heard:
                 senders = ", ".join(f"{source} (priority {priority})" for source, priority in heard.items())

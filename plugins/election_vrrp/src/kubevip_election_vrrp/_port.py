@@ -71,6 +71,7 @@ class Port:
         self._vips: Collection[VirtualIP] = ()
         self._in_use, self._trouble, self._is_refused = CancelScope(), "", False
         self._mismatches: dict[str, _Shown] = {}  # by key
+        self.logs_problems = True  # `doctor` prints them itself
 
     async def open(self) -> None:
         """Try to open the socket; `problems` tells of a failure.
@@ -205,7 +206,8 @@ class Port:
             consequence="keepalived ignores such adverts, and holds the addresses as well",
             remedy="make both alike; if that is another cluster, choose another ID",
         )
-        if (shown := self._mismatches.get(mismatch.key)) is None or shown.until <= current_time():
+        shown = self._mismatches.get(mismatch.key)
+        if self.logs_problems and (shown is None or shown.until <= current_time()):
             logger.warning("%s; %s", problem.message, problem.consequence)
         until = current_time() + max(_SHOWN_INTERVALS * interval_seconds, _SHOWN_SECONDS)
         self._mismatches[mismatch.key] = _Shown(problem, source, until)
@@ -224,6 +226,6 @@ class Port:
         self._set_trouble(why)
 
     def _set_trouble(self, trouble: str) -> None:
-        if trouble and trouble != self._trouble:
+        if self.logs_problems and trouble and trouble != self._trouble:
             logger.warning("%s", trouble)
         self._trouble = trouble

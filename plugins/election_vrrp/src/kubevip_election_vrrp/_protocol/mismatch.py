@@ -22,16 +22,19 @@ _MOST_SHOWN = 4  # addresses in one message
 class Mismatch:
     """A field that differs between two routers: `key` is its name in the configuration.
 
-    `is_obeyed`: the advert counts all the same, so that a change can reach one machine after the other.
+    `theirs` and `ours` are empty for a secret. `is_obeyed`: the advert counts all the same, so that a change can reach
+    one machine after the other.
     """
 
     key: str
-    theirs: str
-    ours: str
+    theirs: str = ""
+    ours: str = ""
     is_obeyed: bool = False
 
     def explain(self, sender: str) -> str:
         """Return one line for people."""
+        if not self.theirs:
+            return f"`{self.key}` differs from that of {sender}"
         return f"`{self.key}` differs: {sender} has {self.theirs}, this node has {self.ours}"
 
 
@@ -57,9 +60,11 @@ def find_mismatch(packet: Packet, theirs: Advert, ours: Advert, peers: Collectio
     if theirs.version != ours.version:
         return Mismatch(key="version", theirs=str(theirs.version), ours=str(ours.version))
     if (theirs.authentication, theirs.password) != (ours.authentication, ours.password):
-        has_ours = ours.authentication != NO_AUTHENTICATION
-        other = "none" if theirs.authentication == NO_AUTHENTICATION else "another one" if has_ours else "one"
-        return Mismatch(key="password", theirs=other, ours="one" if has_ours else "none")
+        if theirs.authentication == NO_AUTHENTICATION:
+            return Mismatch(key="password", theirs="none", ours="one")
+        if ours.authentication == NO_AUTHENTICATION:
+            return Mismatch(key="password", theirs="one", ours="none")
+        return Mismatch(key="password")
     if ours.version == 2 and theirs.interval_seconds != ours.interval_seconds:
         return Mismatch(key="interval", theirs=f"{theirs.interval_seconds:g} s", ours=f"{ours.interval_seconds:g} s")
     listed, own = set(theirs.addresses), set(ours.addresses)
