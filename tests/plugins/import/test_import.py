@@ -137,6 +137,16 @@ def test_several_weights_give_the_priority_of_keepalived() -> None:
     assert (config["elections"]["web"]["priority"], config["elections"]["web"]["weight"]) == (125, -20)
 
 
+def test_comment_explains_a_weighted_script_beside_an_unweighted_one() -> None:
+    scripts = "vrrp_script a {\nscript /a\nweight 2\n}\nvrrp_script b {\nscript /b\n}\n"
+    draft = convert([File(name="k", text=scripts + INSTANCE % "track_script {\na\nb\n}")])
+    election = draft.sections["elections"]["web"]
+    (reason,) = {it.reason for it in draft.remarks if it.text in ("a", "b")}
+    assert (election["priority"], election.get("weight")) == (102, None)
+    assert "there is no `weight`" in reason
+    assert "`priority` includes the positive weights" in reason
+
+
 def test_files_of_both_machines_become_one() -> None:
     unicast = "unicast_src_ip 192.0.2.%d\nunicast_peer {\n192.0.2.%d\n}\n"
     backup = (INSTANCE % (unicast % (2, 1) + "nopreempt")).replace("web", "other").replace("eth0", "ens3")
@@ -265,6 +275,11 @@ def test_comments_show_no_secret(line) -> None:
     text = write_draft(convert([File(name="h", text=LISTEN % ("", "check") + line)]))
     assert " ...\n" in text
     assert "hunter2" not in text
+
+
+def test_comment_says_that_the_client_is_named_anyway() -> None:
+    draft = convert([File(name="h", text=LISTEN % ("mode http\noption forwardfor", ""))])
+    assert "always sends X-Forwarded-For" in write_draft(draft)
 
 
 def test_second_backup_gets_no_connections_beside_the_first() -> None:

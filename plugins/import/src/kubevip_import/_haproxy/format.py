@@ -30,7 +30,8 @@ _LEFT_OUT = {
     r"stats": "see `kubevip status`, and the page of observers.web",
     r"error(file|files|loc\d*)": "kubevip has its own pages for errors",
     r"(filter )?compression": "kubevip does not compress",
-    r"option (forwardfor|redispatch|(cli|srv)?tcpka|http-keep-alive|http-server-close|httpclose|abortonclose|splice-\S+"
+    r"option forwardfor": "a load balancer of type http always sends X-Forwarded-For",
+    r"option (redispatch|(cli|srv)?tcpka|http-keep-alive|http-server-close|httpclose|abortonclose|splice-\S+"
     r"|contstats|socket-stats|tcp-smart-\w+)|http-reuse|hash-type|tcp-request inspect-delay|description|id|fullconn"
     r"|backlog|timeout|retries|maxconn|acl|stick-table|default-server|balance|mode|email-alert|option httpchk": (
         "kubevip needs no such setting, or it has no effect here"

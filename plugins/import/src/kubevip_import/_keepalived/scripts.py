@@ -70,9 +70,15 @@ class Trackers:
             self._draft.remark(Fate.CHANGED, entry, "priority 255 takes no weight, as in keepalived: it moves nothing")
         if len(weights) <= 1 or not any(weights):
             return priority, sum(weights) or None
-        for _, entry in weighted:
-            self._draft.remark(Fate.CHANGED, entry, "weights do not add up: any failed check counts like the heaviest")
         fit = priority if priority == 255 else min(priority + sum(it for it in weights if it > 0), 254)
+        if all(weights):
+            reason = "weights do not add up: any failed check counts like the heaviest"
+        else:
+            reason = "one check has no weight, so there is no `weight`: any failed check makes the node unfit"
+        if fit != priority:
+            reason += "; `priority` includes the positive weights, as keepalived's does while all checks pass"
+        for _, entry in weighted:
+            self._draft.remark(Fate.CHANGED, entry, reason)
         return fit, -max(map(abs, weights)) if all(weights) else None
 
     def _read(self, kind: str, entry: Statement, devices: Collection[object]) -> tuple[Section, int] | None:
