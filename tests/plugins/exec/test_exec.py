@@ -140,6 +140,12 @@ def test_check_of_the_file_refuses_unsafe_and_warns_of_missing(script):
     ]
 
 
+def test_plan_says_that_it_hides_arguments():
+    hooks = config(OBSERVER, onGained=["true", "s3cret"], onLost=["true"])
+    lines = OBSERVER.describe(hooks, Outlook(node_name="n1", instance="test", machine=Machine())).lines
+    assert lines == ("onGained true ... (arguments are not shown: they may be secret)", "onLost true")
+
+
 @pytest.mark.parametrize(
     ("provider", "keys", "problem"),
     [

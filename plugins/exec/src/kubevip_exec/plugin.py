@@ -55,9 +55,11 @@ def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outloo
         except CommandError as error:
             severity = Severity.ERROR if isinstance(error, UnsafeProgramError) else Severity.WARNING
             problems.append(Problem(place=Place(file="", path=(key,)), message=str(error), severity=severity))
-    return Description(
-        lines=tuple(f"{key} {words[0]}" for key, words in config.commands.items()), problems=tuple(problems)
+    lines = (
+        f"{key} {program}{' ... (arguments are not shown: they may be secret)' if arguments else ''}"
+        for key, (program, *arguments) in config.commands.items()
     )
+    return Description(lines=tuple(lines), problems=tuple(problems))
 
 
 CHECK = Provider(
