@@ -517,6 +517,14 @@ def test_thousand_addresses_with_one_problem_are_one_line() -> None:
     assert len(problem.objects) == 1000
 
 
+@pytest.mark.parametrize(("holder", "shown"), [("n2", "n2 (of many)"), (None, "not this node")])
+def test_status_of_anycast_speaks_of_this_node_alone(holder: str | None, shown: str) -> None:
+    vip = {"name": "web", "group": "web", "holder": holder, "health": {"level": "failed", "reason": "no peering"}}
+    status = {"node": "n2", "vips": [vip], "groups": [{"name": "web", "has_many_holders": True}]}
+    assert [it.message for it in problems_of(status)] == ["this node cannot serve vip web: no peering"]
+    assert shown in render(status)
+
+
 def test_status_notes_an_election_that_is_not_exclusive() -> None:
     services = (ServiceStatus(kind="election", name="pair", provider="vrrp", state="open"),)
     status = status_of(Snapshot(node="n1", services=services), {("election", "pair"): {"is_exclusive": False}})

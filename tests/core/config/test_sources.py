@@ -153,7 +153,7 @@ async def test_snapshot_changes_nothing_when_it_says_nothing_new(rig: Rig, caplo
         await rig.publish(first, evolve(ONE))
         assert rig.sources.wanted.value is before
         assert [record.getMessage() for record in caplog.records] == [
-            "configuration in force source=first digest=aaaaaaaa"
+            "configuration in force source=first digest=0123abcd"
         ]
         tg.cancel_scope.cancel()
 
@@ -278,7 +278,7 @@ async def test_sources_log_a_change_only_when_a_person_made_it(caplog: pytest.Lo
         assert caplog.messages[before:] == []
         first.publish(wanted(9, digest="a" * 8))
         await sleep(1)
-        assert "configuration in force source=first digest=aaaaaaaa" in caplog.messages[before:]
+        assert "configuration in force source=first digest=0123abcd" in caplog.messages[before:]
         assert rig.sources.since is not None
         tg.cancel_scope.cancel()
 
@@ -288,7 +288,7 @@ async def test_source_need_not_repeat_what_was_loaded(caplog: pytest.LogCaptureF
     rig = Rig(loaded={"first": ONE})
     assert rig.sources.has_published.is_set()
     assert rig.wanted == [("api", 1)]
-    assert caplog.messages == ["configuration in force source=first digest=aaaaaaaa"]
+    assert caplog.messages == ["configuration in force source=first digest=0123abcd"]
     async with create_task_group() as tg:
         first, second = await rig.start(tg)
         assert (first.known, second.known) == ("0123abcd", "")

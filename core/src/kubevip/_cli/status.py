@@ -155,7 +155,7 @@ def _vips(status: Mapping[str, object]) -> list[list[str]]:
     table = [["VIP", "ADDRESS", "GROUP", "HOLDER", "SINCE", "WHY", "LAST OUTAGE (detect+elect+add+announce)"]]
     shared = find_groups_with_many_holders(status)
     for it in rows(status, "vips"):
-        holder = text(it, "holder")
+        holder, is_shared = text(it, "holder"), text(it, "group") in shared
         outage = part(it, "last_outage") if holder else {}  # without a holder the newest one is not over
         parts = "+".join(f"{it:.0f}" for it in items(outage, "parts") if isinstance(it, int | float) and abs(it) < 1e15)
         how = parts or text(outage, "how")
@@ -164,7 +164,7 @@ def _vips(status: Mapping[str, object]) -> list[list[str]]:
                 text(it, "name", "?"),
                 text(it, "address", "-"),
                 text(it, "group", "-"),
-                (holder or "-") + (" (of many)" if text(it, "group") in shared else ""),
+                (f"{holder} (of many)" if holder else "not this node") if is_shared else holder or "-",
                 date(number(it, "held_since")),
                 text(it, "why", "-"),
                 millis(number(outage, "milliseconds")) + (f" ({how})" if how else ""),

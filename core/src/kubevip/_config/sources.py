@@ -204,9 +204,8 @@ class Sources:
             return
         before = self.wanted.value
         for name in taken:
-            if digest := by_source[
-                name
-            ].digest:  # a file that a person changed; objects of a cluster change all the time
+            if by_source[name].digest:  # a file that a person changed; objects of a cluster change all the time
+                digest = by_source[name].text_digest or by_source[name].digest  # as `status` shows it
                 logger.info("configuration in force source=%s digest=%s", name, digest)
                 self.since = time.time()  # noqa: TID251 -- shown to people, decides nothing
             else:

@@ -138,13 +138,17 @@ def find_groups_with_many_holders(status: Row) -> set[str]:
 
 def _of_vips(status: Row) -> Iterator[ProblemDetail]:
     vips, shared = rows(status, "vips"), find_groups_with_many_holders(status)
-    by_health: defaultdict[tuple[str, str], list[str]] = defaultdict(list)
+    by_health: defaultdict[tuple[str, str, bool], list[str]] = defaultdict(list)
     for it in vips:
         health = part(it, "health")
-        by_health[text(health, "level", "good"), text(health, "reason")].append(text(it, "name"))
-    for (level, reason), names in by_health.items():
+        level, is_shared = text(health, "level", "good"), text(it, "group") in shared
+        by_health[level, text(health, "reason"), is_shared and level == "failed"].append(text(it, "name"))
+    for (level, reason, is_unserved), names in by_health.items():
         which = _name_some(names, "vip")
-        if level == "failed":
+        if is_unserved:  # one of many holders may keep the address
+            message = f"this node cannot serve {which}: {reason}"
+            yield ProblemDetail("vip-failed", tuple(names), message, "other nodes have to serve its clients")
+        elif level == "failed":
             message = f"this node cannot hold {which}: {reason}"
             yield ProblemDetail("vip-failed", tuple(names), message, "another member has to hold it")
         elif level != "good":
