@@ -117,10 +117,10 @@ def kernel_routes(host, table="main"):
 class Node:
     """`kubevip run` on one host."""
 
-    def __init__(self, host, folder):
+    def __init__(self, host, folder, plugins="bgp,arp,raft,tcp,checks"):
         self.host, self.file, self.state = host, folder / f"{host.name}.yaml", folder / host.name
         arguments = [sys.executable, "-m", "kubevip_keeper", "run", "--config", str(self.file), "--insecure"]
-        arguments += ["--state-dir", str(self.state), "--node", host.name, "--plugins", "bgp,arp,raft,tcp,checks"]
+        arguments += ["--state-dir", str(self.state), "--node", host.name, "--plugins", plugins]
         self.daemon = Daemon(host=host, arguments=arguments, log=folder / f"{host.name}.log")
 
     def configure(self, **config):

@@ -165,7 +165,9 @@ def test_refusal_outlasts_the_closed_connections_after_it():
     bench = Bench(A)
     for reason in ("notification received (2,2)", "closing connection"):
         bench.event(A, "state", state="down", reason=reason)
-    assert bench.dialogue.peerings["a"].problem == "the router expects another AS of this node than 1"
+    assert bench.dialogue.peerings["a"].problem.startswith(
+        "the router expects another AS of this node than 1; correct `announcers.bgp.asn`"
+    )
 
 
 @pytest.mark.parametrize("seed", range(10))

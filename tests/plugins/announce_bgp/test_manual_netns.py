@@ -37,7 +37,7 @@ def announce(node, announcer, section, *, is_on_node=True):
 @pytest.mark.parametrize(("kind", "word"), [(Bird, "neighbor range"), (Frr, "listen range")])
 def test_router_of_the_manual_takes_routes_and_speaks_bfd(site, kind, word):
     host, node = site
-    with open_router(kind, host, texts=[BIRD_BEGINS * (kind is Bird) + block(word)]) as router:
+    with open_router(kind, host, texts=[block(word)]) as router:
         announce(node, "bgp", {"asn": 65001, "peers": [{"address": "10.0.1.1", "asn": 65000, "bfd": {}}]})
         node.wait_for(lambda: router.routes() == {"192.0.2.11": {"10.0.1.2"}} and router.count_bfd_up() == 1)
 

@@ -30,8 +30,11 @@ _NOTIFICATION = re.compile(r"notification (sent|received) \((\d+),(\d+)\)")
 
 #: RFC 4271 4.5, RFC 4486
 _NOTIFICATIONS = {
-    ("sent", 2, 2): "the router's AS is not {asn}; correct asn",
-    ("received", 2, 2): "the router expects another AS of this node than {local_asn}",
+    ("sent", 2, 2): "the router's AS is not {asn}; correct the peer's `asn`",
+    ("received", 2, 2): (
+        "the router expects another AS of this node than {local_asn}; "
+        "correct `announcers.bgp.asn`, or the peer's `localAsn`"
+    ),
     ("sent", 2, 3): "the router has this node's router ID {router_id}; set routerId",
     ("received", 2, 3): "the router refuses the router ID {router_id}; set routerId",
     ("received", 2, 6): "the router refuses the hold time of {hold_seconds} s; set holdTime",
