@@ -18,7 +18,7 @@ from attrs import define, evolve, field
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
-from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, TASKS_PER_TURN
+from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
 from kubevip._contract.toolbox.turns import in_turns
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListener
@@ -332,6 +332,7 @@ class Reconciler:
 
     async def _stop_all(self) -> None:
         """Stop candidacies, which silences and releases; then addresses, unbound listeners, which drain, services."""
+        was_leading = self.leads
         for rank in (("group",), ("vip", "agent", "check"), ("listener",), ("service",)):
             keys = [key for key in self._running if key[0] in rank]
             leaving = self._leaving if "listener" in rank else []
@@ -345,8 +346,8 @@ class Reconciler:
                     self._running[key].cancel()
             for running in (*leaving, *(self._running.pop(key) for key in keys)):
                 await running.done.wait()
-            if "group" in rank:
-                await sleep(self._takeovers.rest_seconds)
+            if "group" in rank and was_leading:
+                await sleep(max(REST_SECONDS, self._takeovers.rest_seconds))
             if "vip" in rank:
                 self._released()
 

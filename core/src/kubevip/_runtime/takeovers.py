@@ -280,8 +280,9 @@ class Takeovers:
                 failed.add(announcer)
         if not failed:
             self._summary.add_addresses(len(addresses), began, is_taking=False)
-        needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
-        self._rests_until = max(self._rests_until, began + sizes.REST_SECONDS + needed)
+        if len(addresses) > sizes.FEW or any(it.valid_until > began for it in tenures):  # a few lost ones go at once
+            needed = sizes.REST_SECONDS_PER_ADDRESS * len(addresses) + sizes.REST_SECONDS_PER_GROUP * len(tenures)
+            self._rests_until = max(self._rests_until, began + sizes.REST_SECONDS + needed)
         if not self._is_raising:
             self._queue.pause_deferred(self.rest_seconds)
         return failed
