@@ -20,7 +20,7 @@ from kubevip.testing import free_port, make_host
 from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd._driver.instance import open_instance
 from kubevip_election_etcd._will import goodbye
-from kubevip_keeper._wills import FIRST_STATEMENT
+from kubevip_keeper._wills import FIRST_NOTICE
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
 
@@ -40,7 +40,7 @@ async def left_by(folder: Path, options: dict[str, Any], then: Callable[[bytes],
     wills: Wills = {}
 
     def leave(order: int, function: str, payload: bytes | None) -> None:
-        assert order >= FIRST_STATEMENT
+        assert order >= FIRST_NOTICE
         wills[order, function] = payload
 
     (folder / "n0").mkdir()

@@ -30,7 +30,7 @@ from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft.plugin import RAFT
 from kubevip_keeper._protocol import will_message
-from kubevip_keeper._wills import FIRST_STATEMENT
+from kubevip_keeper._wills import FIRST_NOTICE
 
 from .certificates import make_keys
 from .members import config, host
@@ -257,7 +257,7 @@ async def test_member_revokes_its_goodbye_when_it_stops(port: int, keys: Path, t
             ((order, function), payload), *others = wills.left.items()
             assert others == []
             assert (order, function) == (goodbye.ORDER, goodbye.FUNCTION)
-            assert order >= FIRST_STATEMENT  # it rests on the deeds
+            assert order >= FIRST_NOTICE  # it rests on the deeds
             await until(lambda: two.transport._death_notices._hashes._hashes)
             await say(payload)
             assert ("n1", Goodbye()) in two.received
