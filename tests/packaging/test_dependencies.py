@@ -89,7 +89,8 @@ def declared(part: Path) -> set[str]:
 def test_distribution_declares_every_dependency_it_imports(part: Path) -> None:
     packages = {module.partition(".")[0] for _, module in imports(part)}
     foreign = packages - set(sys.stdlib_module_names) - own_packages(part) - TYPES_ONLY
-    assert {distribution_of(package) for package in foreign} == declared(part)
+    plugins = {"kubevip-commands", "kubevip-netfilter"} if part.name == "source_file" else set()  # found by hooks
+    assert {distribution_of(package) for package in foreign} | plugins == declared(part)
 
 
 @pytest.mark.parametrize("part", PARTS[1:], ids=lambda part: part.name)

@@ -94,8 +94,8 @@ def _wheel_packages(folder: Path) -> list[str]:
 
 def test_root_pins_the_other_distributions_exactly() -> None:
     project = PYPROJECTS[ROOT]["project"]
-    extras = {key: value for key, value in project["optional-dependencies"].items() if key != "all"}
-    texts = [*project["dependencies"], *(text for extra in extras.values() for text in extra)]
+    texts = [*project["dependencies"], *(text for extra in project["optional-dependencies"].values() for text in extra)]
+    texts = [text for text in texts if Requirement(text).name != "kubevip"]  # an extra may name other extras
     assert {str(Requirement(text).specifier) for text in texts} == {f"=={VERSION}"}
     assert {canonicalize_name(Requirement(text).name) for text in texts} <= set(NAMES)
 
@@ -113,10 +113,9 @@ def test_root_reaches_every_distribution() -> None:
     reached = {canonicalize_name(Requirement(text).name) for text in project["dependencies"]}
     reached |= {
         canonicalize_name(Requirement(text).name)
-        for extra, texts in project["optional-dependencies"].items()
-        if extra != "all"
+        for texts in project["optional-dependencies"].values()
         for text in texts
-    }
+    } - {"kubevip"}
     for name in tuple(reached):
         reached |= {canonicalize_name(wanted.name) for wanted in dependencies(NAMES[name])} & set(NAMES)
     assert reached == set(NAMES) - {"kubevip"}
