@@ -120,7 +120,8 @@ async def examine(config: VrrpConfig, outlook: Outlook) -> Sequence[Finding]:
             elif heard:
                 senders = ", ".join(f"{source} (priority {priority})" for source, priority in heard.items())
                 findings.append(Finding(fact=f"router {router.id}: the adverts of {senders} match this file"))
-            else:
+            elif not any(kind == "vrrp-mismatch" and str(router.id) in objects for kind, objects in known):
+                # A keepalived that drops this node's adverts is silent for seconds, although it holds.
                 findings.append(Finding(fact=f"router {router.id}: no peer advertises; only a holder does"))
 
     try:
