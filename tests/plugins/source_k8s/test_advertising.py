@@ -148,3 +148,18 @@ async def test_source_serves_the_address_of_a_lease(only_allocated):
             condition = {"type": LEASED, "status": status, "message": json.dumps({"address": ADDRESS})}
             cluster.put(SERVICES, {**found, "status": {"conditions": [condition]}})
             await source.until_addresses(*addresses)
+
+
+@pytest.mark.parametrize(
+    ("web", "mail", "is_drained"),
+    [("n1 n2", "n1 n2", False), ("n1 n2", "n1", False), ("n1 n2", "n2", True), ("n1", "n2", False)],
+)
+async def test_shared_address_leaves_a_node_when_another_serves_more_of_its_services(web, mail, is_drained):
+    cluster = cluster_with()
+    for port, (name, nodes) in enumerate((("web", web), ("mail", mail)), 80):
+        cluster.put(SERVICES, service(name, policy="Local", ports=[{"name": "http", "port": port}]))
+        for node in nodes.split():
+            cluster.put(ENDPOINT_SLICES, endpoint_slice(name, f"10.1.{node[1]}.{port}", name=name + node, node=node))
+    async with following(cluster) as source:
+        groups = (await resolved(source)).groups
+    assert [it.is_drained for it in groups if it.name == ADDRESS] == [is_drained]

@@ -398,9 +398,14 @@ class Translator:
                     yield request.lease
 
     def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
-        """Return whether all endpoints on this node are terminating, and another node has a ready one."""
-        ready = {it.node for request in requests for it in self.endpoints(request.service) if it.is_ready and it.node}
-        return bool(ready) and self._terms.node not in ready
+        """Return whether another node has a ready endpoint of the same Services as this node, and of one more."""
+        ready: dict[str, set[Hashable]] = {}
+        for request in requests:
+            for it in self.endpoints(request.service):
+                if it.is_ready and it.node:
+                    ready.setdefault(it.node, set()).add(request.service)
+        own = ready.get(self._terms.node, set())
+        return any(own < other for other in ready.values())
 
     def _nodes_of(self, request: AddressRequest) -> set[str]:
         """Return the nodes that have an endpoint of `request` to send clients to."""
