@@ -156,7 +156,8 @@ def _vips(status: Mapping[str, object]) -> list[list[str]]:
     shared = find_groups_with_many_holders(status)
     for it in rows(status, "vips"):
         holder, is_shared = text(it, "holder"), text(it, "group") in shared
-        outage = part(it, "last_outage") if holder else {}  # without a holder the newest one is not over
+        # Without a holder the newest outage is not over.
+        outage: Mapping[str, object] = part(it, "last_outage") if holder else {}
         parts = "+".join(f"{it:.0f}" for it in items(outage, "parts") if isinstance(it, int | float) and abs(it) < 1e15)
         how = parts or text(outage, "how")
         table.append(
