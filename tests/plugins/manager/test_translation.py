@@ -152,6 +152,7 @@ def test_installer_gets_a_pod_that_runs_manager():
     variables = {it["name"]: it["value"] for it in container["env"] if "value" in it}
     assert variables == CONTROL_PLANE | {"vip_interface": "eth0", "vip_leaderelection": "true"}
     assert (container["args"], container["volumeMounts"][0]["mountPath"]) == (["manager"], ADMIN_CONF)
+    assert container["imagePullPolicy"] == "Never"  # no node pulls a stranger's kubevip
     assert pod["spec"]["volumes"] == [{"name": "kubeconfig", "hostPath": {"path": "/etc/super.conf"}}]
 
 
@@ -161,3 +162,4 @@ def test_daemonset_runs_as_the_account_of_the_printed_role(manager):
     account, *_ = yaml.safe_load_all(manager("--manifest", "rbac")[1])
     assert (spec["serviceAccountName"], len(spec["tolerations"])) == (account["metadata"]["name"], 2)
     assert spec["containers"][0]["image"].startswith("registry.example:5000/kubevip:")
+    assert spec["containers"][0]["imagePullPolicy"] == "IfNotPresent"

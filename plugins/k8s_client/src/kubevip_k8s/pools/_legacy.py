@@ -125,8 +125,10 @@ class _Converter:
         """Add a pool, and its advertisements."""
         spec = self.rename(pool, _POOL, path, "name", "protocol", "bgp-advertisements")
         name, protocol = fields.text(pool, "name"), fields.text(pool, "protocol")
-        if not re.fullmatch(r"\S{1,240}", name) or protocol not in ("layer2", "bgp"):
-            raise ValueError(f"{path.rstrip('.')}: expected a name, and the protocol layer2 or bgp")
+        if not re.fullmatch(r"\S{1,240}", name):
+            raise ValueError(f"{path}name: expected a name without spaces, got {name!r:.60}")
+        if protocol not in ("layer2", "bgp"):
+            raise ValueError(f"{path}protocol: expected layer2 or bgp, got {protocol!r:.60}")
         self.add("IPAddressPool", name, spec)
         if protocol == "layer2":
             self.add("L2Advertisement", name, {"ipAddressPools": [name]})

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, Any
 
 from kubevip_manager._translation.configuration import ADMIN_CONF
@@ -33,7 +34,8 @@ def pod(settings: Settings, image: str, *, is_in_cluster: bool) -> Json:
     container: Json = {
         "name": "kube-vip",
         "image": image,
-        "imagePullPolicy": "IfNotPresent",
+        # A runtime would look for the bare name on Docker Hub, where it is not ours.
+        "imagePullPolicy": "Never" if re.split("[:@]", image)[0] == "kubevip" else "IfNotPresent",
         "args": ["manager"],
         "env": variables,
         "securityContext": {"capabilities": {"add": ["NET_ADMIN", "NET_RAW"], "drop": ["ALL"]}},
