@@ -42,10 +42,21 @@ def stages() -> list[list[tuple[str, str]]]:
 
 def test_image_contains_only_the_installed_environment() -> None:
     _, build, final = stages()
-    assert [word for word, _ in final] == ["FROM", "COPY", "ENV", "LABEL", "USER", "STOPSIGNAL", "ENTRYPOINT", "CMD"]
+    assert [word for word, _ in final] == [
+        "FROM",
+        "COPY",
+        "RUN",
+        "ENV",
+        "LABEL",
+        "USER",
+        "STOPSIGNAL",
+        "ENTRYPOINT",
+        "CMD",
+    ]
     told = dict(final)
     assert told["FROM"] == build[0][1].removesuffix(" AS build")
     assert told["COPY"] == "--from=build /opt/kubevip /opt/kubevip"
+    assert told["RUN"] == "ln -s /opt/kubevip/bin/kubevip /kube-vip"
     assert json.loads(told["ENTRYPOINT"]) + json.loads(told["CMD"]) == ["kubevip", "run"]
     assert "/opt/kubevip/bin:" in told["ENV"]
 
