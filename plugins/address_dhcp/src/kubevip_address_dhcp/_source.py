@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, sleep
 
-from kubevip import in_background
+from kubevip import in_background, save_file
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._lease import read_lease, write_lease
 from kubevip_address_dhcp._network import open_network
@@ -83,8 +83,6 @@ def _store(folder: Path, leases: Mapping[str, Lease | None]) -> None:
     try:
         for name, lease in leases.items():
             folder.mkdir(exist_ok=True)
-            fresh = folder / f"{name}.new"
-            fresh.write_text(write_lease(lease) if lease is not None else "")
-            fresh.replace(folder / name)
+            save_file(folder / name, write_lease(lease).encode() if lease is not None else b"", sync=False)
     except OSError as error:
         log.warning("cannot store leases in %s, so a restart needs the DHCP server: %s", folder, error.strerror)
