@@ -10,10 +10,11 @@ from pathlib import Path
 
 import pytest
 from anyio import create_task_group, sleep, to_thread
+from attrs import evolve
 
-from kubevip import Leading, Port
+from kubevip import Duration, Leading, Port
 from kubevip.testing import free_port
-from kubevip_election_raft._config import Profile
+from kubevip_election_raft._config import TimingConfig
 from kubevip_election_raft._consensus.values.messages import MoveRequest, MoveResponse
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._tls.key_store import KeyStore, Step
@@ -246,7 +247,8 @@ async def test_member_whose_ca_is_trusted_no_more_is_hung_up_on(port: int, tmp_p
 async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Scenario 146: three members, three steps, each copied to one member after the other.
 
-    Their promises are long: a busy machine costs a leader as well.
+    New keys make a member connect anew, which loses messages. So the next member gets its keys when the lease has been
+    renewed again, as it has when a person copies them.
     """
     store = KeyStore(tmp_path / "keys")
     store.create(NAMES)
@@ -264,13 +266,11 @@ async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.Monkey
 
     monkeypatch.setattr(Keyring, "refresh", count)
     stands = [Stand() for _ in NAMES]
-    base = config(3, insecure=False)
+    base = config(3, insecure=False, timing=TimingConfig(heartbeat=Duration(0.05), promise=Duration(1.2)))
     async with AsyncExitStack() as stack:
         elections: list[RaftElection] = []
         for name in NAMES:
-            settings = RAFT.config(
-                members=base.members, port=base.port, timing=Profile.RELAXED, pki=place / name, stand_first=name == "n1"
-            )
+            settings = evolve(base, pki=place / name, stand_first=name == "n1")
             election = await stack.enter_async_context(RAFT.open(settings, host(tmp_path, name)))
             assert isinstance(election, RaftElection)
             elections.append(election)
@@ -279,18 +279,24 @@ async def test_new_ca_costs_no_leader(tmp_path: Path, monkeypatch: pytest.Monkey
             tg.start_soon(stand.run, election)
         await until(lambda: any(stand.holds for stand in stands))
         leader = next(stand for stand in stands if stand.holds)
-        terms = {report.term for report in leader.reports if isinstance(report, Leading)}
+        terms = leader.terms
         for _ in Step:
             await to_thread.run_sync(store.replace_authority)  # it waits for the disk, and the members must not
             for name in NAMES:
                 install(store, place, name)
                 installed.append(name)
                 await until(lambda: len(renewed) == len(installed))
-                await sleep(0.1)
+                await sleep(len(NAMES) * transport.RENEWAL_SECONDS)
+                await wait_for_renewal(leader)
         assert leader.holds
         first = next(index for index, report in enumerate(leader.reports) if isinstance(report, Leading))
         assert all(isinstance(report, Leading) for report in leader.reports[first:]), leader.reports
-        assert {report.term for report in leader.reports if isinstance(report, Leading)} == terms
-        assert not any(isinstance(it, Leading) for stand in stands if stand is not leader for it in stand.reports)
+        assert leader.terms == terms
+        assert not any(stand.terms for stand in stands if stand is not leader)
         tg.cancel_scope.cancel()
     assert renewed == installed
+
+
+async def wait_for_renewal(stand: Stand) -> None:
+    reports = len(stand.reports)
+    await until(lambda: len(stand.reports) > reports)
