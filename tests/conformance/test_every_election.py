@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 from attrs import evolve, frozen
 from tests.plugins.election_k8s.leases import LoopClock
+from tests.plugins.election_raft.members import stall_free_backend
 from tests.plugins.election_vrrp.segment import Segment, config_of
 
 from kubevip import Duration, Port
@@ -48,7 +49,7 @@ def single(folder: Path, nodes: int) -> Sequence[Make]:
 
 
 def raft(folder: Path, nodes: int) -> Sequence[Make]:
-    """Members with loopback addresses of their own, slower than usual because other tests may keep the machine busy."""
+    """Members with loopback addresses of their own, slower than usual because other tests may keep the disk busy."""
     addresses = {f"n{number}": IPv4Address(f"127.0.0.{number}") for number in range(1, nodes + 1)}
     members = tuple(MemberConfig(name=name, address=address) for name, address in addresses.items())
     port = Port(free_port(*map(str, addresses.values())))
@@ -118,9 +119,13 @@ def rig(request: pytest.FixtureRequest) -> Rig:
 
 
 @pytest.fixture
-def anyio_backend(rig: Rig, virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[str, Any]]:
+def anyio_backend(
+    rig: Rig, virtual_time: tuple[str, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+) -> tuple[str, dict[str, Any]]:
     if rig.is_asyncio_only and virtual_time[0] != "asyncio":
         pytest.skip("its library runs on asyncio only")
+    if rig is RAFT_RIG:
+        return stall_free_backend(virtual_time[0], monkeypatch)
     return virtual_time if rig.is_virtual else (virtual_time[0], {})
 
 

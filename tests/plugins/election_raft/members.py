@@ -13,9 +13,11 @@ from typing import Any
 import pytest
 from anyio import CancelScope, Event, create_task_group, current_time, fail_after, sleep
 from attrs import evolve
+from tests.event_loops import StallFreeClock
 
 from kubevip import Candidacy, Duration, Host, Latest, Leadership, Leading, Placement, Port
 from kubevip.testing import free_port
+from kubevip_election_raft import _instance
 from kubevip_election_raft._config import MemberConfig, RaftConfig, TimingConfig
 from kubevip_election_raft._consensus.state.introductions import Membership
 from kubevip_election_raft._consensus.values.messages import (
@@ -26,8 +28,15 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import Answer
 from kubevip_election_raft.plugin import RAFT
 
-#: Longer than the defaults: other tests may keep the machine busy, and none of these is about time.
+#: Longer than the defaults, for the disk: a vote waits for it, also on a clock without stalls.
 TIMING = TimingConfig(heartbeat=Duration(0.05), promise=Duration(0.4))
+
+
+def stall_free_backend(name: str, monkeypatch: pytest.MonkeyPatch) -> tuple[str, dict[str, Any]]:
+    """Put an event loop and its members on one `StallFreeClock`; return the value for `anyio_backend`."""
+    clock = StallFreeClock()
+    monkeypatch.setattr(_instance.Clock, "now", lambda _: clock.current_time())
+    return clock.backend(name)
 
 
 def config(size: int, **options: Any) -> RaftConfig:
@@ -154,7 +163,7 @@ async def until(test: Callable[[], Any]) -> None:
 
 
 def ask_one_that_dies(election: RaftElection, answer: Answer, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have the first question answered by a leader whose decision is lost with it."""
+    """Answer the first request as a leader that dies before its decision is stored."""
     ask, answers = election._leader_requests._ask, [answer]
 
     async def first_that_one(leader: str, request: MoveRequest | MembersRequest) -> Answer | None:
@@ -164,7 +173,7 @@ def ask_one_that_dies(election: RaftElection, answer: Answer, monkeypatch: pytes
 
 
 def moved(settings: RaftConfig, *names: str) -> RaftConfig:
-    """Return the same with other addresses for some members."""
+    """Return the settings with other addresses for some members."""
     members = (
         evolve(member, address=member.address + 100) if member.name in names else member for member in settings.members
     )
