@@ -11,5 +11,7 @@ from kubevip_announce_arp._upkeep.kernel import Outcome
 
 @pytest.mark.parametrize(("lapsed", "whose"), [("api", "group=api"), (GATE_NAMES[0], "each group of a shared lease")])
 def test_log_names_the_groups_of_a_late_renewal(lapsed, whose, caplog) -> None:
-    FenceState("table", "").note_outcome(Outcome(lapsed=frozenset([lapsed])), was_checked=False)
+    state = FenceState("table", "")
+    state.note_outcome(Outcome(lapsed=frozenset([lapsed])), was_checked=False)
     assert caplog.messages == [f"fence: {whose} was silent for a moment, its renewal came late"]
+    assert state.late_renewals == 1

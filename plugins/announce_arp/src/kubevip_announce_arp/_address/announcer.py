@@ -102,7 +102,8 @@ class AddressAnnouncer:
     def status(self) -> Mapping[str, object]:
         """Return the state of the fence, and the addresses for which this node hears no holder."""
         unheard = self._conflict_probe.unheard() if self._conflict_probe is not None else ()
-        return {"fence": str(self._reconciler.fence), "unfenced": self._reconciler.fence.problem, "unheard": unheard}
+        now = self._reconciler.fence
+        return {"fence": str(now), "unfenced": now.problem, "late_renewals": now.late_renewals, "unheard": unheard}
 
     @property
     def soonest_takeover_seconds(self) -> float:

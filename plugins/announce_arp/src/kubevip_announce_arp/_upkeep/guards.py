@@ -106,6 +106,8 @@ class FenceState:
     def __init__(self, table: str, unfenced: str) -> None:
         self._table, self._passing = table, ""
         self.unfenced = unfenced
+        self.late_renewals = 0
+        """How often the fence silenced addresses for a moment, because their renewal came late."""
 
     @property
     def problem(self) -> str:
@@ -119,6 +121,7 @@ class FenceState:
     def note_outcome(self, outcome: Outcome, *, was_checked: bool) -> None:
         """Log and keep the fence's faults in an outcome. The work looked at the tables if it `was_checked`."""
         if outcome.lapsed:
+            self.late_renewals += 1
             has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # its name would tell people nothing
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
             _logger.warning("fence: %s was silent for a moment, its renewal came late", whose)
