@@ -117,7 +117,10 @@ class Translator:
         self._terms, self._may_hold = terms, may_hold
         self.announcers: tuple[Instance, ...] = ()
         """The announcers that the source configures itself."""
+        self.has_yielded = False
+        """Whether this node has ever left an address to a node with more ready endpoints."""
         self._is_drained = False
+        self._drained_nodes = frozenset[str]()
         self._ban: Ban | None = None
         self._subnets = Subnets()
         self._advertising = Advertising()
@@ -221,12 +224,15 @@ class Translator:
             self._advertising = advertising
             self.reconsider(None)
 
-    def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
-        """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
+    def set_drained(self, is_drained: bool, ban: Ban | None, drained_nodes: frozenset[str]) -> None:
+        """Set whether this node leaves all groups to others; under a `ban` it stands for none.
+
+        :param drained_nodes: this node leaves no address to these, since they would not hold it.
+        """
         if ban != self._ban:
             self._ban = ban
             self.reconsider(None)
-        self._is_drained = is_drained
+        self._is_drained, self._drained_nodes = is_drained, drained_nodes
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
@@ -376,11 +382,12 @@ class Translator:
             return evolve(grant, vip=evolve(vip, group=ANYCAST, moves_group=False))
         is_far = vip.interface == "auto" and self._subnets.lack(address)
         if is_alone or first.lease is not None:
-            leases = list(self._leases(first))
+            leases, yields = list(self._leases(first)), self._is_ready_only_elsewhere(local)
+            self.has_yielded |= yields
             group = Group(
                 name=group_with_leases(vip.name, leases) if leases else vip.name,
                 election=ANYCAST if way.is_anycast else terms.local_election,
-                is_drained=self._is_drained or self._is_ready_only_elsewhere(local),
+                is_drained=self._is_drained or yields,
                 is_second_choice=is_far,
                 places=first.places,
             )
@@ -402,7 +409,7 @@ class Translator:
         ready: dict[str, set[Hashable]] = {}
         for request in requests:
             for it in self.endpoints(request.service):
-                if it.is_ready and it.node:
+                if it.is_ready and it.node and it.node not in self._drained_nodes:
                     ready.setdefault(it.node, set()).add(request.service)
         own = ready.get(self._terms.node, set())
         return any(own < other for other in ready.values())
