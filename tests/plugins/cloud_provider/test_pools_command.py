@@ -140,6 +140,9 @@ def test_pools_command_reads_the_kubeconfig_of_the_home(tmp_path, monkeypatch, c
     monkeypatch.setenv("HOME", str(tmp_path))
     for name in ("KUBECONFIG", "KUBERNETES_SERVICE_HOST"):
         monkeypatch.delenv(name, raising=False)
+    assert main(["pools", "--metallb"]) == 1
+    remedy = "name a file of kubectl's format with --kubeconfig or KUBECONFIG"
+    assert capsys.readouterr().err == f"kubevip pools: there is no {tmp_path}/.kube/config: {remedy}\n"
     (tmp_path / ".kube").mkdir()
     (tmp_path / ".kube/config").write_text("current-context: lost")
     assert main(["pools"]) == 1

@@ -39,7 +39,7 @@ async def refusal(file: Path) -> str:
 
 
 async def test_missing_kubeconfig_is_named_once_with_the_remedy(tmp_path: Path) -> None:
-    said = "FILE: no such file yet; make one, or name another with `kubeconfig`"
+    said = "FILE: no such file yet; make one, or name another with `kubeconfig` or --kubeconfig"
     assert await refusal(tmp_path / "kc.conf") == said
 
 
@@ -74,7 +74,7 @@ async def test_client_says_what_mounts_a_missing_token(monkeypatch: pytest.Monke
         await read_credentials(Access())
     assert str(refused.value) == (
         "the Pod's service account: /var/run/secrets/kubernetes.io/serviceaccount/token: No such file or directory; "
-        "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig`"
+        "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig` or --kubeconfig"
     )
 
 

@@ -11,6 +11,7 @@ from random import Random
 from typing import TYPE_CHECKING
 
 from anyio import create_task_group, move_on_after, run, sleep
+from attrs import evolve
 
 from kubevip.errors import KubevipError
 from kubevip_cloud_provider._allocation.allocator import Allocator
@@ -72,10 +73,9 @@ def run_pools(args: argparse.Namespace) -> int:
             config_maps=tuple(args.configmap or CONFIG_MAPS),
             metallb=args.metallb,
             entries=False,
-            kubeconfig=args.kubeconfig or _default_kubeconfig(),
             context=args.context,
         )
-        found = run(_ask, config)
+        found = run(_ask, evolve(config, kubeconfig=args.kubeconfig or _default_kubeconfig()))
     except (KubevipError, ValueError) as error:
         print(f"kubevip pools: {error}", file=sys.stderr)
         return 1
@@ -87,10 +87,15 @@ def run_pools(args: argparse.Namespace) -> int:
 
 
 def _default_kubeconfig() -> Path | None:
-    """Return kubectl's default file; None where KUBECONFIG or a Pod's service account gives the access."""
+    """Return kubectl's default file; None where KUBECONFIG or a Pod's service account gives the access.
+
+    :raises KubevipError: none of the three exists.
+    """
     if os.environ.get("KUBECONFIG") or os.environ.get("KUBERNETES_SERVICE_HOST"):
         return None
-    return Path(os.path.expanduser("~/.kube/config"))
+    if not os.path.exists(default := os.path.expanduser("~/.kube/config")):
+        raise KubevipError(f"there is no {default}: name a file of kubectl's format with --kubeconfig or KUBECONFIG")
+    return Path(default)
 
 
 async def _ask(config: CloudProviderConfig) -> Overview:

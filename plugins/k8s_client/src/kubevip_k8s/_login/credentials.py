@@ -26,7 +26,7 @@ logger = logging.getLogger("kubevip.k8s")
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 _HOST, _PORT = "KUBERNETES_SERVICE_HOST", "KUBERNETES_SERVICE_PORT"
 
-_NO_TOKEN = "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig`"
+_NO_TOKEN = "does the Pod mount it (automountServiceAccountToken)? Or name a file with `kubeconfig` or --kubeconfig"
 _NO_POD = f"this is no Pod ({_HOST} or {_PORT} is not set)"
 _NO_POD_REMEDY = "name a file of kubectl's format with `kubeconfig` or --kubeconfig, or run it in a Pod"
 
@@ -145,7 +145,9 @@ def _describe(error: Exception, access: Access, files: Sequence[Path]) -> str:
         return "there is no token" if access.is_optional else f"{error.filename}: {error.strerror}; {_NO_TOKEN}"
     if isinstance(error, FileNotFoundError) and error.filename in (None, *map(str, files)):
         what = "no such file" if len(files) == 1 else "none of these files exists"
-        return what if access.is_optional else f"{what} yet; make one, or name another with `kubeconfig`"
+        return (
+            what if access.is_optional else f"{what} yet; make one, or name another with `kubeconfig` or --kubeconfig"
+        )
     if isinstance(error, OSError) and error.strerror:
         is_other = error.filename and error.filename not in map(str, files)  # which the message names already
         return f"{error.filename}: {error.strerror}" if is_other else error.strerror
