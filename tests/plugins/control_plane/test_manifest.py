@@ -563,3 +563,14 @@ def test_command_refuses_wrong_options_by_name(
 def test_manifest_keeps_services_off_drained_nodes(more, expected):
     text = manifest("daemonset", "--services", *more)["ConfigMap"]["data"]["config.yaml"]
     assert yaml.safe_load(text)["sources"]["k8s"].get("lastResort") is expected
+
+
+@pytest.mark.parametrize("kind", ["pod", "daemonset"])
+def test_help_points_to_the_flags_of_kube_vip(kind, capsys):
+    parser = argparse.ArgumentParser()
+    configure(parser)
+    with pytest.raises(SystemExit):
+        parser.parse_args([kind, "--help"])
+    assert "kube-vip's flags instead of these options: see `kubevip manager --help`" in " ".join(
+        capsys.readouterr().out.split()
+    )

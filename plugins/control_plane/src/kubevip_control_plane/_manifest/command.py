@@ -29,6 +29,10 @@ if TYPE_CHECKING:
     from kubevip.control import Client
 
 USAGE_STATUS = 2
+_KUBE_VIP_HELP = (
+    "With a flag of kube-vip, such as --controlplane or --arp, this command takes kube-vip's flags instead of these "
+    "options: see `kubevip manager --help`."
+)
 
 _PURPOSES: Mapping[str, str] = {
     "pod": "print a static Pod for the nodes of the control plane; it starts without an API server",
@@ -65,6 +69,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
             _add_metrics(it)
             _add_cluster(it)
             add_options(it, is_static=kind == "pod")
+            it.epilog = _KUBE_VIP_HELP
         if kind == "pod":
             _add_vip(it)
             _add_interface(it)
