@@ -3,15 +3,14 @@
 from kubevip._cli.main import add_configuration_arguments, whole_parser
 from kubevip._config.options import Options, options_from
 from kubevip._config.resolved import ResolvedInstance
-from kubevip._config.survey import Described, Survey, WhileLeading, survey
+from kubevip._config.survey import Answer, Survey, survey
 from kubevip._contract.machine import read_machine
 
 __all__ = [
-    "Described",
+    "Answer",
     "Options",
     "ResolvedInstance",
     "Survey",
-    "WhileLeading",
     "add_configuration_arguments",
     "options_from",
     "read_machine",

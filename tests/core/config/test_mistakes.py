@@ -251,7 +251,7 @@ async def test_daemon_keeps_what_runs_when_a_live_file_is_wrong(
     file = tmp_path / "config.yaml"
     file.write_text(GOOD)
     options, registry = Options(config=file, node="n1"), PluginRegistry.load()
-    loaded = await load(options, registry)
+    loaded = load(options, registry)
     judged = judge((loaded.base,), loaded.file, registry)
     assert judged.errors == ()
     store = StatusStore(node="n1", instance="default")

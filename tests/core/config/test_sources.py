@@ -343,3 +343,32 @@ def test_problems_of_a_text_are_told_by_their_cause() -> None:
         "Service shop/1: group: group 'g1' is left out: no election is configured",
         "Service shop/1: group: virtual IP 'v1' is left out: it needs group 'g1'",
     ]
+
+
+async def test_reload_waits_for_the_verdict_on_a_second_file(tmp_path) -> None:
+    class Slow:
+        async def run(self, feed: Feed) -> None:
+            await feed.reload.wait_until(bool)
+            await sleep(5)
+            feed.reject([BROKEN])
+
+    section = Section(provider="file", data={"path": str(tmp_path / "more.yaml")})
+    base = Desired(instances=(Instance(kind=Kind.SOURCE, name="more", section=section), source("silent")))
+    store = StatusStore(node="n1", instance="test")
+    sources = Sources(base, PluginRegistry.load(["file"]), status=store.published, report=store.report_configuration)
+    async with create_task_group() as tg:
+        tg.start_soon(sources.follow, "more", Slow())
+        tg.start_soon(sources.follow, "silent", Rig())
+        await sleep(1)
+        refusal = await sources.read_and_wait()
+        assert (refusal.origin, refusal.problems) == ("config.yaml", (BROKEN,))
+        tg.cancel_scope.cancel()
+
+
+async def test_reload_reports_the_refusal_of_any_source(rig: Rig) -> None:
+    async with create_task_group() as tg:
+        _, second = await rig.start(tg)
+        assert await rig.sources.read_and_wait() is None
+        second.reject([BROKEN])
+        assert (await rig.sources.read_and_wait()).problems == (BROKEN,)
+        tg.cancel_scope.cancel()

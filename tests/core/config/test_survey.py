@@ -10,7 +10,7 @@ from attrs import field, frozen
 from kubevip import Description, Interface, Kind, Machine, Outlook, Place, Port, Problem, Provider, Severity
 from kubevip import __version__ as version
 from kubevip._config.options import Options
-from kubevip._config.survey import Described, Survey, WhileLeading, survey
+from kubevip._config.survey import Survey, survey
 from kubevip._plugins.plugin import Origin, Plugin, built_in, load_plugin
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.errors import ConfigError
@@ -108,15 +108,21 @@ def told(found: Survey, config: Path) -> list[str]:
     return [f"{problem.severity.value} {problem}".replace(str(config), "c.yaml") for problem in found.problems]
 
 
+def answers(found: Survey) -> list[tuple[str | None, str]]:
+    return [(it.group, line) for it in found.answers for line in it.description.lines]
+
+
 def test_survey_asks_each_provider_what_it_would_do(config: Path) -> None:
     found = survey(Options(config=config, node="n2"), REGISTRY)
     assert (found.node, found.is_here, found.form) == ("n2", True, "native")
-    assert found.elections == (Described(name="vote", lines=("n2 votes for a b",)),)
-    assert found.groups == (
-        WhileLeading(group="api", announced=("wires a b", "rings for a"), served=("serves one on a b",)),
-    )
-    assert found.always == ("serves two on all",)
-    assert found.firewall == ("in 10000/tcp", "in 80/tcp")
+    assert answers(found) == [
+        (None, "n2 votes for a b"),
+        ("api", "serves one on a b"),
+        ("api", "wires a b"),
+        ("api", "rings for a"),
+        (None, "serves two on all"),
+    ]
+    assert {port for it in found.answers for port in it.description.firewall} == {"in 10000/tcp", "in 80/tcp"}
 
 
 def test_survey_places_what_providers_find(config: Path) -> None:
@@ -134,7 +140,7 @@ def test_check_refuses_what_the_daemon_here_would_refuse(config: Path) -> None:
         "error c.yaml:3: elections.vote.members[1].name: has no key",
         "warning c.yaml:6: virtualIPs[0].interface: is unplugged",
     ]
-    assert found.elections[0].lines == ("n2 votes for a b",)
+    assert answers(found)[0] == (None, "n2 votes for a b")
 
 
 def test_survey_shows_that_a_witness_holds_nothing(config: Path) -> None:
@@ -145,9 +151,7 @@ def test_survey_shows_that_a_witness_holds_nothing(config: Path) -> None:
     origin = Origin(name="fake", distribution="fake", load=lambda: None)
     registry = PluginRegistry([load_plugin(built_in()), Plugin(origin=origin, providers=providers)])
     found = survey(Options(config=config, node="n2"), registry)
-    assert {(it.announced, it.served) for it in found.groups} == {
-        (("never here: this node votes, and holds nothing",), ())
-    }
+    assert answers(found) == [(None, "votes"), (None, "serves two on all")]
 
 
 def test_survey_tells_providers_the_state_directory(config: Path, tmp_path: Path) -> None:
@@ -158,7 +162,7 @@ def test_survey_tells_providers_the_state_directory(config: Path, tmp_path: Path
     origin = Origin(name="fake", distribution="fake", load=lambda: None)
     registry = PluginRegistry([load_plugin(built_in()), Plugin(origin=origin, providers=providers)])
     found = survey(Options(config=config, node="n2", state_dir=tmp_path / "state"), registry)
-    assert found.elections == (Described(name="vote", lines=(str(tmp_path / "state"),)),)
+    assert answers(found)[0] == (None, str(tmp_path / "state"))
 
 
 def test_check_works_when_this_machine_is_no_member(config: Path) -> None:

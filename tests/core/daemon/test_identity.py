@@ -14,8 +14,8 @@ from kubevip import Interface, Machine
 from kubevip._config.loading import load
 from kubevip._config.options import Options
 from kubevip._daemon import identity
-from kubevip._daemon.identity import Identification, SharedLink
-from kubevip._daemon.keeper import Command, NoKeeper
+from kubevip._daemon.identity import Identification
+from kubevip._daemon.keeper import Command
 from kubevip._plugins.registry import PluginRegistry
 from kubevip.control import Client
 
@@ -37,7 +37,7 @@ class Rig:
         self.file = folder / "config.yaml"
         self.file.write_text(TEXT)
         self.options = Options(config=self.file, state_dir=folder)
-        self.link, self.address = SharedLink(NoKeeper()), "198.51.100.7/24"
+        self.address = "198.51.100.7/24"
         self.found: list[str | None] = []
         monkeypatch.setattr(identity, "read_machine", self.machine)
         monkeypatch.setattr(identity, "LOOK_SECONDS", 0.01)
@@ -48,7 +48,8 @@ class Rig:
 
     async def wait(self) -> None:
         registry = PluginRegistry.load()
-        found = await Identification(self.options, registry, await load(self.options, registry)).wait(self.link)
+        self.waiting = Identification(self.options, registry, load(self.options, registry))
+        found = await self.waiting.wait()
         self.found.append(found[0].node if found is not None else None)
 
     async def status(self) -> dict[str, object]:
@@ -81,7 +82,7 @@ async def test_machine_takes_part_when_the_file_is_mended(rig: Rig) -> None:
         tg.start_soon(rig.wait)
         await rig.status()
         rig.file.write_text("elections: [")
-        rig.link.obey(Command.RELOAD)
+        rig.waiting.obey(Command.RELOAD)
         await rig.status()
         rig.file.write_text(TEXT.replace("192.0.2.1", "198.51.100.7"))
     assert rig.found == ["n1"]
@@ -91,5 +92,5 @@ async def test_machine_stops_at_once_when_it_waits(rig: Rig) -> None:
     async with create_task_group() as tg:
         tg.start_soon(rig.wait)
         await rig.status()
-        rig.link.obey(Command.STOP)
+        rig.waiting.obey(Command.STOP)
     assert rig.found == [None]

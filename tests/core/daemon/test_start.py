@@ -4,7 +4,6 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-import anyio
 import pytest
 from attrs import frozen
 
@@ -62,7 +61,7 @@ def test_load_returns_the_source_that_stands_in(
     registry: PluginRegistry, options: Options, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("GREETING", "hello")
-    loaded = anyio.run(load, options, registry)
+    loaded = load(options, registry)
     assert loaded.base.instances == (GREETING,)
 
 

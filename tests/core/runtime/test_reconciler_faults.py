@@ -200,7 +200,7 @@ async def test_service_that_is_refused_for_good_is_not_tried_again(rig: Rig) -> 
     rig.opening["raft"] = Refused("peers have no keys; see --insecure")
     async with rig.running(rig.resolved(API)):
         await sleep(1000)
-        task = rig.reconciler.service(Kind.ELECTION, "raft")
+        (task,) = (task for kind, _, task in rig.reconciler.services() if kind is Kind.ELECTION)
         assert task is not None
         assert isinstance(task.refused, Refused)
         assert "stand api" not in rig.record.words

@@ -124,11 +124,13 @@ virtualIPs: [{", ".join(f"{{name: v{number}, {it}}}" for number, it in enumerate
 
 def test_plan_names_routes_peers_and_ports(tmp_path):
     found = look(tmp_path, "address: 192.0.2.1, announce: [route, {bgp: {also: [{aggregationLength: 24}]}}]")
-    assert found.groups[0].announced == (
+    said = [it.description for it in found.answers if it.group is not None]
+    assert tuple(line for it in said for line in it.lines) == (
         "table 198 += 192.0.2.1/32 (protocol 248)",
         "BGP 192.0.2.1/32 192.0.2.0/24 to rack (10.0.0.1, AS 65000, BFD 100 ms x 3)",
     )
-    assert (found.firewall, found.problems) == (("out 179/tcp to 10.0.0.1", "in 3784/udp from 10.0.0.1"), ())
+    assert [port for it in said for port in it.firewall] == ["out 179/tcp to 10.0.0.1", "in 3784/udp from 10.0.0.1"]
+    assert found.problems == ()
 
 
 @pytest.mark.parametrize(

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from kubevip._version import __version__
+from kubevip.errors import ConfigError, ControlError, NotPermittedError
 from kubevip_keeper._exit_status import REFUSED
 
 if TYPE_CHECKING:
@@ -18,13 +21,10 @@ if TYPE_CHECKING:
 
 def run(parsed: argparse.Namespace, options: Options) -> int:
     """Run the control process until it is asked to stop."""
-    import os
-
     from kubevip._contract.places import Place, Problem
     from kubevip._daemon.log import configure_logging
     from kubevip._daemon.node import rehearse
     from kubevip._daemon.node import run as run_node
-    from kubevip.errors import ConfigError
 
     if str(options.config) == "-":
         raise ConfigError(
@@ -38,11 +38,16 @@ def run(parsed: argparse.Namespace, options: Options) -> int:
 
 def plugins(parsed: argparse.Namespace, options: Options) -> int:
     """List the providers and commands of the installed plugins."""
-    from kubevip._cli.plugin_table import render_plugins
     from kubevip._plugins.registry import PluginRegistry
+    from kubevip.status._words import aligned
 
-    registry = PluginRegistry.load(options.plugins)
-    print(render_plugins(registry))
+    registry, rows = PluginRegistry.load(options.plugins), list[tuple[str, str, str, str]]()
+    for plugin in registry.plugins:
+        origin = f"{plugin.origin.distribution} {plugin.origin.version}".rstrip()
+        rows += [(kind.value, provider.name, origin, provider.summary) for kind, provider in plugin.providers]
+        rows += [("command", command.name, origin, command.summary) for command in plugin.commands]
+    table = aligned([("KIND", "NAME", "DISTRIBUTION", "SUMMARY"), *sorted(rows)])
+    print(*table, *(f"broken: {error}" for error in registry.broken), sep="\n")
     return REFUSED if parsed.check and registry.broken else 0
 
 
@@ -71,21 +76,27 @@ def backend(parsed: argparse.Namespace, options: Options) -> int:
     return _ask(options, "backend", name=parsed.name, drain=parsed.action == "drain")
 
 
-def reload(parsed: argparse.Namespace, options: Options) -> int:
-    """Ask the daemon to read its configuration again, and perhaps to become the installed version."""
-    if parsed.upgrade:
-        from kubevip._cli.upgrade import upgrade
-
-        return upgrade(options)
-    return _ask(options, "reload", wait=True)
-
-
 def cleanup(parsed: argparse.Namespace, options: Options) -> int:
-    """Remove the leftovers of an instance that no longer runs."""
-    from kubevip._cli.cleanup import cleanup as clean_up
+    """Let each provider remove the leftovers of an instance that no longer runs."""
+    from kubevip._contract.desired import Kind
     from kubevip._plugins.registry import PluginRegistry
+    from kubevip_keeper._state.lock import Lock, LockHeldError
 
-    removed = clean_up(options, PluginRegistry.load(options.plugins))
+    registry, lock = PluginRegistry.load(options.plugins), None
+    try:
+        lock = Lock(str(options.state_dir / "lock"))
+    except LockHeldError as error:
+        raise ControlError(f"instance {options.instance!r} runs, so nothing was removed: {error}") from None
+    except (FileNotFoundError, NotADirectoryError):
+        pass  # it never ran, or its state was removed: its leftovers may still be on the machine
+    except OSError as error:
+        raise NotPermittedError(f"{error.filename}: {error.strerror}; run kubevip cleanup as root") from None
+    try:
+        cleanups = [it.cleanup for kind in Kind for it in registry.providers(kind).values() if it.cleanup is not None]
+        removed = [thing for clean_up in cleanups for thing in clean_up(options.instance, options.state_dir)]
+    finally:
+        if lock is not None:
+            os.close(lock.fd)
     for thing in removed:
         print(f"removed {thing}")
     if not removed:
@@ -95,8 +106,6 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
 
 def version(parsed: argparse.Namespace, options: Options) -> int:
     """Print the version."""
-    from kubevip._version import __version__
-
     print(f"kubevip {__version__}")
     return 0
 

@@ -14,11 +14,11 @@ from kubevip.control import Client
 from kubevip.errors import KubevipError
 from kubevip.status import date, items, number, part, printable, problems_of, rows, text
 from kubevip.status._problems import DIGEST_LENGTH, describe_down_backends, find_groups_with_many_holders
-from kubevip.status._words import NOT_EXCLUSIVE, clock, millis, span
+from kubevip.status._words import NOT_EXCLUSIVE, aligned, clock, millis, span
 from kubevip_keeper._exit_status import BAD_RESULT
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
 WATCH_SECONDS = 1.0
@@ -73,7 +73,7 @@ def render(status: Mapping[str, object], *, check: bool = False) -> str:
     lines = [_heading(status), *(it.message for it in problems if it.kind in _ABOVE)]
     for table in (make(status) for make in (_elections, _members, _peers, _vips, _listeners, _agents)):
         if len(table) > 1:  # more than the column names
-            lines += _aligned(table)
+            lines += aligned(table)
     weak = [text(it, "name", "?") for it in rows(status, "elections") if it.get("is_exclusive") is False]
     lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in weak]
     shown = (*_ABOVE, "source-unread", *(() if check else _IN_TABLES))
@@ -216,9 +216,3 @@ def _drained_backends(listener: Mapping[str, object]) -> Iterator[str]:
         if it.get("weight") == 0:
             state = f", {count} open" if (count := text(it, "connections")) else ""
             yield f"{text(it, 'name', '?')} drained" + (state if it.get("is_up") is True else ", down")
-
-
-def _aligned(table: Sequence[Sequence[str]]) -> Iterator[str]:
-    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
-    for row in table:
-        yield "  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip()

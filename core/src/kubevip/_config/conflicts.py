@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol, TypeVar
 from kubevip._contract.desired import Desired
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+    from collections.abc import Hashable, Iterable, Mapping, Sequence
 
     from kubevip._contract.calls import Socket
     from kubevip._contract.desired import Instance, LoadBalancer, Member, VirtualIP
@@ -27,7 +27,6 @@ class _Named(Protocol):
 
 
 NamedT = TypeVar("NamedT", bound=_Named)
-ItemT = TypeVar("ItemT")
 
 
 def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
@@ -51,13 +50,16 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
         if (known := instances.setdefault((instance.kind, instance.name), instance)) is not instance:
             message = _taken(instance.kind.value, instance.name, known.section.places)
             problems.append(instance.section.places.problem(message))
+    members: dict[str, Member] = {}
+    for member in (member for it in snapshots for member in it.members):
+        members.setdefault(member.name, member)
     desired = Desired(
         instances=tuple(instances.values()),
         groups=join("group", (group for it in snapshots for group in it.groups)),
         vips=join("virtual IP", (vip for it in snapshots for vip in it.vips)),
         load_balancers=join("load balancer", (balancer for it in snapshots for balancer in it.load_balancers)),
         agents=join("agent", (agent for it in snapshots for agent in it.agents)),
-        members=_first_of((member for it in snapshots for member in it.members), lambda member: member.name),
+        members=tuple(members.values()),
         cluster=next((it.cluster for it in snapshots if it.cluster), ""),
         node_name=next((it.node_name for it in snapshots if it.node_name is not None), None),
         digest=next((it.digest for it in snapshots if it.digest), ""),
@@ -68,13 +70,6 @@ def merge(snapshots: Sequence[Desired]) -> tuple[Desired, list[Problem]]:
 
 def _taken(what: str, name: str, places: Places) -> str:
     return f"{what} {name!r} is configured already, at {places.root}, which wins"
-
-
-def _first_of(items: Iterable[ItemT], key: Callable[[ItemT], Hashable]) -> tuple[ItemT, ...]:
-    kept: dict[Hashable, ItemT] = {}
-    for item in items:
-        kept.setdefault(key(item), item)
-    return tuple(kept.values())
 
 
 class Listeners:

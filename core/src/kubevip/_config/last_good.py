@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip._config.judgement import judge
-from kubevip._config.loading import base_of, load_now, node_name
+from kubevip._config.loading import base_of, load, node_name
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.machine import read_machine
 from kubevip.errors import ConfigError
@@ -46,7 +46,7 @@ class LastGood:
         :raises ConfigError: when the file cannot be read, and there is no good copy.
         """
         try:
-            loaded = load_now(self._options, self._registry)
+            loaded = load(self._options, self._registry)
         except ConfigError:
             if (kept := self.load()) is None:
                 raise
@@ -62,7 +62,7 @@ class LastGood:
         try:
             if self.path.read_bytes() == unless:
                 return None
-            kept = load_now(self._options._replace(config=self.path, is_config_named=True), self._registry)
+            kept = load(self._options._replace(config=self.path, is_config_named=True), self._registry)
         except (OSError, ConfigError):
             return None
         kept = evolve(kept, base=base_of(self._options.config))

@@ -31,7 +31,7 @@ FILE_SOURCE = "file"
 ENVIRONMENT = "environment"
 
 
-@frozen(kw_only=True, repr=False)  # asyncio shows what a task returned, and a file may be large
+@frozen(kw_only=True, repr=False)  # a file may be large
 class Loaded:
     """The wishes of the command line (`base`) and of the configuration file, with the problems of the file.
 
@@ -88,11 +88,23 @@ def _is_missing(path: Path) -> bool:
     return False
 
 
-async def load(options: Options, registry: PluginRegistry) -> Loaded:
-    """Read the configuration once, touching nothing.
+def load(options: Options, registry: PluginRegistry) -> Loaded:
+    """Read the configuration once, touching nothing. Needs no event loop, whose import takes a tenth of a command.
 
     :raises ConfigError: when there is no configuration, or it cannot be read.
     """
+    reading = _load(options, registry)
+    try:
+        reading.send(None)
+    except StopIteration as end:
+        loaded: Loaded = end.value
+        return loaded
+    finally:
+        reading.close()
+    raise RuntimeError(f"the source {FILE_SOURCE!r} waits for something when it is opened")
+
+
+async def _load(options: Options, registry: PluginRegistry) -> Loaded:
     if instances := stand_ins(options, registry, os.environ):
         return Loaded(base=Desired(instances=instances), file=Desired(), origin=ENVIRONMENT)
     base = base_of(options.config)
@@ -119,19 +131,6 @@ async def load(options: Options, registry: PluginRegistry) -> Loaded:
                 raise
             desired = error.rest
     return Loaded(base=base, file=desired, origin=str(options.config))
-
-
-def load_now(options: Options, registry: PluginRegistry) -> Loaded:
-    """Read the configuration without an event loop, whose import takes a tenth of a command's time."""
-    reading = load(options, registry)
-    try:
-        reading.send(None)
-    except StopIteration as end:
-        loaded: Loaded = end.value
-        return loaded
-    finally:
-        reading.close()
-    raise RuntimeError(f"the source {FILE_SOURCE!r} waits for something when it is opened")
 
 
 def node_name(options: Options, *, node_name: str | None, members: Sequence[Member], machine: Machine) -> str:

@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import AnyProvider
 
-__all__ = ["Frame", "Resolved", "ResolvedInstance", "resolve", "resolve_frame", "resolve_part"]
-
 #: Kinds of which every configured instance is opened, whether or not anything names it.
 _ALWAYS_OPEN = (Kind.SOURCE, Kind.OBSERVER)
 

@@ -34,8 +34,9 @@ logger = logging.getLogger("kubevip.config")
 
 @frozen(kw_only=True)
 class Refusal:
-    """A configuration that was not taken over: when (wall-clock seconds, for people), and why."""
+    """A refused snapshot: the name of its file or source, when (wall-clock seconds, for people), and why."""
 
+    origin: str
     at: float
     problems: tuple[Problem, ...]
 
@@ -79,7 +80,8 @@ class Sources:
         self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
         self._changed = Event()
-        self._verdicts = Latest(0)  # how often the file was accepted or refused
+        self._verdicts = Latest(dict.fromkeys(self._snapshots, 0))
+        """How often each file was accepted or refused, by source. Other sources need not answer a reload."""
         self._resolution = Resolution(registry)
         if resolved is None:
             resolved = resolve((base, *self._snapshots.values()), registry)
@@ -101,6 +103,9 @@ class Sources:
     async def follow(self, name: str, source: ConfigSource) -> None:
         """Run `source` and accept its snapshots, until it returns or this is cancelled."""
         await checkpoint()
+        instance = self.wanted.value.instance(Kind.SOURCE, name) if self.wanted.value is not None else None
+        if (name if instance is None else instance.provider.name) == FILE_SOURCE:
+            self._verdicts.set({name: 0, **self._verdicts.value})
         by_source = self._snapshots.get(name) if name not in self._refused else None
         feed = Feed(
             publish=partial(self._publish, name),
@@ -113,7 +118,7 @@ class Sources:
         try:
             await source.run(feed)
         except ImportError as error:  # a module that is loaded late belongs to another version than the rest
-            if name == FILE_SOURCE:
+            if name in self._verdicts.value:
                 why = f"cannot be judged ({error}); if kubevip was upgraded, run: kubevip reload --upgrade"
                 self._reject(name, [Problem(place=Place(file="the configuration file"), message=why)])
             raise
@@ -122,13 +127,12 @@ class Sources:
         """Ask all sources to read again."""
         self.reload.set(self.reload.value + 1)
 
-    async def read_file_again(self) -> Refusal | None:
-        """Ask all sources to read again, and wait for the verdict on the file; return its refusal, if it is one."""
+    async def read_and_wait(self) -> Refusal | None:
+        """Ask all sources to read again, and wait for the verdict on each file; return the newest standing refusal."""
         seen = self._verdicts.value
         self.read_again()
-        if FILE_SOURCE in self._snapshots:
-            await self._verdicts.wait_until(lambda verdicts: verdicts != seen)
-        return self._refused.get(FILE_SOURCE)
+        await self._verdicts.wait_until(lambda now: all(now.get(name) != count for name, count in seen.items()))
+        return self.refused
 
     def replace_file(self, desired: Desired, problem: Problem) -> None:
         """Refuse the file that is in force after all, and want `desired` until the file changes."""
@@ -165,19 +169,19 @@ class Sources:
         self._count_verdict(name)
 
     def _count_verdict(self, name: str) -> None:
-        if name == FILE_SOURCE:
-            self._verdicts.set(self._verdicts.value + 1)
+        if name in (verdicts := self._verdicts.value):
+            self._verdicts.set({**verdicts, name: verdicts[name] + 1})
 
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
         before = self._refused.get(name)
-        if name != FILE_SOURCE and before is not None and before.problems == tuple(problems):
+        if name not in self._verdicts.value and before is not None and before.problems == tuple(problems):
             return  # a source that polls says so every time
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
-        self._refused[name] = Refusal(at=at, problems=tuple(problems))
+        origin = problems[0].place.file if problems else f"source {name}"
+        self._refused[name] = Refusal(origin=origin, at=at, problems=tuple(problems))
         for problem in problems:
             logger.error("%s", problem)
-        what = problems[0].place.file if problems else f"source {name}"
-        logger.error("%s is refused: the previous configuration stays in force", what)
+        logger.error("%s is refused: the previous configuration stays in force", origin)
         self._count_verdict(name)
         self._report(*self._reported)
 
@@ -198,6 +202,7 @@ class Sources:
             # a removed source loses its snapshot; a source that fails and is restarted keeps it
             self._snapshots = {name: desired for name, desired in self._snapshots.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}
+            self._verdicts.set({name: count for name, count in self._verdicts.value.items() if name in followed})
         taken = [name for name in by_source if name in changed or name in self._recovered]
         self._recovered.difference_update(by_source)
         if self.wanted.value is not None and not taken:

@@ -1,6 +1,6 @@
-"""Describes this machine's actions for a configuration, for `kubevip check` and `plan`; changes nothing.
+"""Asks each provider to describe its actions for a configuration on this machine; changes nothing.
 
-The `describe` of each provider tells about its elections, announcers or proxies.
+A daemon refuses a changed file for the errors in these descriptions. `kubevip check` and `plan` print them.
 """
 
 from __future__ import annotations
@@ -8,13 +8,13 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from attrs import define, evolve, field, frozen
+from attrs import evolve, frozen
 
 from kubevip._config.judgement import errors_of, judge
-from kubevip._config.loading import Loaded, load_now, load_plugins, node_name
+from kubevip._config.loading import load, load_plugins, node_name
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
-from kubevip._contract.desired import Desired, Kind
+from kubevip._contract.desired import Kind
 from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Severity
 from kubevip.errors import ConfigError
@@ -23,38 +23,32 @@ from kubevip.status._words import NOT_EXCLUSIVE
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from kubevip._config.judgement import Judgement
     from kubevip._config.options import Options
     from kubevip._config.resolved import Resolved, ResolvedInstance
-    from kubevip._contract.desired import AgentItem, Group, LoadBalancer, VirtualIP
+    from kubevip._contract.desired import Desired, LoadBalancer, VirtualIP
     from kubevip._contract.machine import Machine
     from kubevip._contract.places import Problem
     from kubevip._plugins.registry import PluginRegistry
 
 
 @frozen(kw_only=True)
-class Described:
-    """The description of one instance by its provider; `lines` are its own words."""
+class Answer:
+    """An instance's description of its actions for the virtual IPs and load balancers of `outlook`.
 
-    name: str
-    lines: tuple[str, ...]
+    `group` is set for actions that this node takes only while it leads that group.
+    """
 
-
-@frozen(kw_only=True)
-class WhileLeading:
-    """The addresses, announcements and listeners that this node would have while it leads a group."""
-
-    group: str
-    announced: tuple[str, ...]
-    served: tuple[str, ...]
+    instance: ResolvedInstance
+    outlook: Outlook
+    description: Description
+    group: str | None = None
 
 
 @frozen(kw_only=True)
 class Survey:
-    """The providers' descriptions of a configuration, in the order in which to show them.
+    """A configuration, the providers' answers about it, and all its problems in file order.
 
-    `is_here` tells whether this machine is the node that was looked at; where it is none of the configured ones, the
-    first of them stands for it.
+    `is_here`: whether this machine is the node `node`. On a machine that is no member, `node` is the first member.
     """
 
     file: str
@@ -64,16 +58,8 @@ class Survey:
     is_here: bool
     machine: Machine
     resolved: Resolved
-    sources: tuple[Described, ...]
-    elections: tuple[Described, ...]
-    groups: tuple[WhileLeading, ...]
-    always: tuple[str, ...]
-    agents: tuple[Described, ...]
-    firewall: tuple[str, ...]
+    answers: tuple[Answer, ...]
     problems: tuple[Problem, ...]
-    observers: tuple[Described, ...] = ()
-    asked: tuple[tuple[ResolvedInstance, Outlook], ...] = ()
-    """The instances that were asked, each with all that is its own."""
     is_refused: bool = False
     """Whether the text is wrong in itself, and not only for this machine."""
 
@@ -86,22 +72,39 @@ class Survey:
 def survey(options: Options, registry: PluginRegistry | None = None, *, is_about_file: bool = False) -> Survey:
     """Read the configuration, and ask the providers to describe it.
 
-    :param registry: the loaded plugins; None: those that `options` ask for.
+    :param registry: the loaded plugins; None: load the plugins that `options` name.
     :param is_about_file: judge the file and not the machine: a machine that is none of the nodes will do.
     :raises ConfigError: when the configuration cannot be read, or for want of a node name.
     """
     registry = registry or load_plugins(options)
-    loaded = load_now(options, registry)
+    loaded = load(options, registry)
     judged = judge((loaded.base,), loaded.file, registry)
-    machine = read_machine()
-    is_here = True
+    resolved, machine, is_here = judged.resolved, read_machine(), True
     try:
-        node = node_name(options, node_name=judged.resolved.node_name, members=judged.resolved.members, machine=machine)
+        node = node_name(options, node_name=resolved.node_name, members=resolved.members, machine=machine)
     except ConfigError:
         if not is_about_file and not judged.errors:
             raise
-        node, is_here = judged.resolved.members[0].name, False
-    return _survey(loaded, judged, options, node, machine, is_here=is_here)
+        node, is_here = resolved.members[0].name, False
+    answers = _ask_providers(options, resolved, node, machine)
+    if is_here:
+        problems = [*_problems_of(answers), *_never_held(resolved.vips, node, machine)]
+    else:  # the nodes may have the devices and keys that this machine lacks
+        without_keys = _problems_of(_ask_providers(options._replace(insecure=True), resolved, node, machine))
+        errors = errors_of(_problems_of(answers))
+        problems = [it if it in without_keys else evolve(it, severity=Severity.WARNING) for it in errors]
+    return Survey(
+        file=loaded.origin,
+        form=loaded.file.form,
+        options=options,
+        node=node,
+        is_here=is_here,
+        machine=machine,
+        resolved=resolved,
+        answers=tuple(answers),
+        problems=tuple(in_file_order((*judged.problems, *problems))),
+        is_refused=bool(judged.errors),
+    )
 
 
 @frozen(kw_only=True)
@@ -115,51 +118,19 @@ class ChangeJudge:
     def __call__(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
         """Return the errors of `desired`, which comes after `known`.
 
-        `before` is what runs now. An error that it has on this machine, too, does not count against `desired`.
+        `before` is the running snapshot. An error that it has on this machine, too, does not count against `desired`.
         """
         judged = judge(known, desired, self.registry)
-        if judged.errors or not (errors := self._errors_here(judged)):
+        if judged.errors or not (errors := self._errors_here(judged.resolved)):
             return judged.errors
-        had = set[str]() if before is None else self._errors_here(judge(known, before, self.registry))
+        had = set[str]() if before is None else self._errors_here(judge(known, before, self.registry).resolved)
         return tuple(problem for message, problem in errors.items() if message not in had)
 
-    def _errors_here(self, judged: Judgement) -> dict[str, Problem]:
-        surveyed = _survey(Loaded(base=Desired(), file=Desired()), judged, self.options, self.node, read_machine())
-        return {problem.message: problem for problem in surveyed.errors}
-
-
-def _survey(
-    loaded: Loaded, judged: Judgement, options: Options, node: str, machine: Machine, *, is_here: bool = True
-) -> Survey:
-    """Collect the providers' descriptions; `is_here`: `machine` is the node `node`."""
-    resolved = judged.resolved
-    describer = _Describer(options, resolved, node, machine)
-    described = describer.problems
-    if not is_here:  # this machine is no node: the nodes may have the things that it lacks
-        described = [problem for problem in described if problem.severity is Severity.ERROR]
-        lenient = _Describer(options._replace(insecure=True), resolved, node, machine).problems
-        described = [it if it in lenient else evolve(it, severity=Severity.WARNING) for it in described]
-    else:
-        described = [*described, *_never_held(resolved.vips, node, machine)]
-    return Survey(
-        file=loaded.origin,
-        form=loaded.file.form,
-        options=options,
-        node=node,
-        is_here=is_here,
-        machine=machine,
-        resolved=resolved,
-        sources=describer.sources,
-        elections=describer.elections,
-        groups=describer.groups,
-        always=describer.always,
-        agents=describer.agents,
-        observers=describer.observers,
-        firewall=tuple(dict.fromkeys(describer.firewall)),
-        problems=tuple(in_file_order((*judged.problems, *described))),
-        asked=tuple(describer.asked()),
-        is_refused=bool(judged.errors),
-    )
+    def _errors_here(self, resolved: Resolved) -> dict[str, Problem]:
+        machine = read_machine()
+        answers = _ask_providers(self.options, resolved, self.node, machine)
+        problems = in_file_order((*_problems_of(answers), *_never_held(resolved.vips, self.node, machine)))
+        return {problem.message: problem for problem in errors_of(problems)}
 
 
 def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:
@@ -178,143 +149,80 @@ def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Itera
             )
 
 
-@define
-class _Asked:
-    """An instance, and the virtual IPs and load balancers that it was asked about."""
+def _ask_providers(options: Options, resolved: Resolved, node: str, machine: Machine) -> list[Answer]:
+    """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers."""
+    machine = machine.without_held({vip.address for vip in resolved.vips})
+    devices = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
+    base = Outlook(
+        node_name=node,
+        instance=options.instance,
+        machine=machine,
+        allow_insecure=options.insecure,
+        state_dir=options.state_dir,
+        devices={name: device for name, device in devices.items() if device},
+    )
+    answers: list[Answer] = []
 
-    instance: ResolvedInstance
-    vips: list[VirtualIP] = field(factory=list["VirtualIP"])
-    balancers: list[LoadBalancer] = field(factory=list["LoadBalancer"])
+    def ask(kind: Kind, name: str, outlook: Outlook = base, group: str | None = None) -> None:
+        if (it := resolved.instance(kind, name)) is not None:
+            answers.append(Answer(instance=it, outlook=outlook, description=_describe(it, outlook), group=group))
 
-
-class _Describer:
-    """Asks the providers, and collects their descriptions, problems and firewall ports."""
-
-    def __init__(self, options: Options, resolved: Resolved, node: str, machine: Machine) -> None:
-        self.resolved = resolved
-        self.problems: list[Problem] = []
-        self.firewall: list[str] = []
-        self.voting: set[str] = set()  # elections in which this node holds nothing
-        self._asked: dict[str, _Asked] = {}
-        machine = machine.without_held({vip.address for vip in resolved.vips})
-        devices = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
-        self.outlook = Outlook(
-            node_name=node,
-            instance=options.instance,
-            machine=machine,
-            allow_insecure=options.insecure,
-            state_dir=options.state_dir,
-            devices={name: device for name, device in devices.items() if device},
-        )
-        unbound = tuple(it for it in resolved.load_balancers if not it.bind_to)
-        self.sources = self._describe_all(Kind.SOURCE)  # those that bring more than is known before they run
-        self.elections = self._elections()
-        self.groups = self._groups()
-        self.always = self._served(unbound, resolved.vips)
-        self.agents = self._agents()
-        self.observers = self._describe_all(Kind.OBSERVER)
-
-    def asked(self) -> Iterator[tuple[ResolvedInstance, Outlook]]:
-        """Yield each instance that was asked, with one outlook on all its virtual IPs and load balancers."""
-        for it in self._asked.values():
-            vips, balancers = {vip.name: vip for vip in it.vips}, {balancer.name: balancer for balancer in it.balancers}
-            outlook = evolve(self.outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))
-            yield it.instance, outlook
-
-    def _describe_all(self, kind: Kind) -> tuple[Described, ...]:
-        """Return the descriptions of all instances of a kind, without the empty ones."""
-        descriptions = (Described(name=it.name, lines=self._ask(it)) for it in self.resolved.of_kind(kind))
-        return tuple(it for it in descriptions if it.lines)
-
-    def _elections(self) -> tuple[Described, ...]:
-        descriptions: list[Described] = []
-        for instance in self.resolved.of_kind(Kind.ELECTION):
-            groups = {group.name for group in self.resolved.groups if group.election == instance.name}
-            vips = tuple(vip for vip in self.resolved.vips if vip.group in groups)
-            caveat = () if instance.provider.is_exclusive else (NOT_EXCLUSIVE,)
-            descriptions.append(Described(name=instance.name, lines=(*self._ask(instance, vips=vips), *caveat)))
-        return tuple(descriptions)
-
-    def _agents(self) -> tuple[Described, ...]:
-        descriptions: list[Described] = []
-        for agent in self.resolved.agents:
-            instance = self.resolved.instance(Kind.AGENT, agent.name)
-            lines = self._ask(instance) if instance is not None else ()
-            descriptions.append(Described(name=agent.name, lines=lines or (_where(agent),)))
-        return tuple(descriptions)
-
-    def _groups(self) -> tuple[WhileLeading, ...]:
-        vips, bound = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)
-        group_of = {vip.name: vip.group for vip in self.resolved.vips}
-        for vip in self.resolved.vips:
-            vips[vip.group].append(vip)
-        for balancer in self.resolved.load_balancers:
-            for group in {group_of[name] for name in balancer.bind_to}:
-                bound[group].append(balancer)
-        return tuple(self._while_leading(it, vips[it.name], bound[it.name]) for it in self.resolved.groups)
-
-    def _while_leading(self, group: Group, vips: Sequence[VirtualIP], bound: Sequence[LoadBalancer]) -> WhileLeading:
-        if group.election in self.voting:
-            return WhileLeading(
-                group=group.name, announced=("never here: this node votes, and holds nothing",), served=()
-            )
-        served = (*self._served(bound, vips), *self._checked(group, vips))
-        return WhileLeading(group=group.name, announced=tuple(self._announced(vips)), served=served)
-
-    def _checked(self, group: Group, vips: Sequence[VirtualIP]) -> Iterator[str]:
-        """Say when this node gives the group up for the sake of its health."""
-        for check in group.checks:
-            instance = self.resolved.instance(Kind.CHECK, check.check)
-            what = ("; ".join(self._ask(instance, tuple(vips))) if instance is not None else "") or check.check
-            pace = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
-            yield f"unfit after {check.fall} failures of {what} ({pace}), fit after {check.rise} successes"
-
-    def _announced(self, vips: Sequence[VirtualIP]) -> Iterator[str]:
-        for name in dict.fromkeys(name for vip in vips for name in vip.announcers):
-            instance = self.resolved.instance(Kind.ANNOUNCER, name)
-            if instance is not None:
-                yield from self._ask(instance, vips=tuple(vip for vip in vips if name in vip.announcers))
-
-    def _served(self, balancers: Sequence[LoadBalancer], vips: Sequence[VirtualIP]) -> tuple[str, ...]:
-        lines: list[str] = []
+    def ask_proxies(balancers: Sequence[LoadBalancer], vips: Sequence[VirtualIP], group: str | None = None) -> None:
         for name in dict.fromkeys(it.proxy for it in balancers):
-            instance = self.resolved.instance(Kind.PROXY, name)
-            if instance is not None:
-                mine = tuple(it for it in balancers if it.proxy == name)
-                lines += self._ask(instance, vips=tuple(vips), balancers=mine)
-        return tuple(lines)
+            own = tuple(it for it in balancers if it.proxy == name)
+            ask(Kind.PROXY, name, evolve(base, vips=tuple(vips), load_balancers=own), group)
 
-    def _ask(
-        self, instance: ResolvedInstance, vips: tuple[VirtualIP, ...] = (), balancers: tuple[LoadBalancer, ...] = ()
-    ) -> tuple[str, ...]:
-        asked = self._asked.setdefault(f"{instance.kind.value} {instance.name}", _Asked(instance))
-        asked.vips += vips
-        asked.balancers += balancers
-        describe = instance.provider.describe
-        if describe is None:
-            return ()
-        outlook = evolve(self.outlook, vips=vips, load_balancers=balancers)
-        try:
-            description: Description = describe(instance.config, outlook)
-        except OSError as error:
-            why = f"this user may not see what it needs, so it is not checked: {error.filename}: {error.strerror}"
-            self.problems.append(instance.places.problem(why, severity=Severity.WARNING))
-            return ()
-        self.firewall += description.firewall
-        self.problems += _placed(description.problems, instance)
-        if instance.kind is Kind.ELECTION and description.holds_nothing:
-            self.voting.add(instance.name)
-        return description.lines
+    vips_of, bound_to = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)
+    group_of = {vip.name: vip.group for vip in resolved.vips}
+    for vip in resolved.vips:
+        vips_of[vip.group].append(vip)
+    for balancer in resolved.load_balancers:
+        for name in {group_of[name] for name in balancer.bind_to}:
+            bound_to[name].append(balancer)
 
-
-def _placed(problems: Iterable[Problem], instance: ResolvedInstance) -> Iterator[Problem]:
-    """Place a provider's problems in its section, to which their paths are relative."""
-    for problem in problems:
-        if problem.place.line or problem.place.file not in ("", "(built in)"):
-            yield problem  # of an item, which knows its place
-        else:
-            yield evolve(problem, place=instance.places.at(*problem.place.path))
+    for source in resolved.of_kind(Kind.SOURCE):
+        ask(Kind.SOURCE, source.name)
+    for election in resolved.of_kind(Kind.ELECTION):
+        groups = {group.name for group in resolved.groups if group.election == election.name}
+        ask(Kind.ELECTION, election.name, evolve(base, vips=tuple(it for it in resolved.vips if it.group in groups)))
+    witnessed = {it.instance.name for it in answers if it.description.holds_nothing}
+    for group in resolved.groups:
+        if group.election in witnessed:
+            continue
+        vips = tuple(vips_of[group.name])
+        ask_proxies(bound_to[group.name], vips, group.name)
+        for check in group.checks:
+            ask(Kind.CHECK, check.check, evolve(base, vips=vips), group.name)
+        for name in dict.fromkeys(name for vip in vips for name in vip.announcers):
+            ask(Kind.ANNOUNCER, name, evolve(base, vips=tuple(it for it in vips if name in it.announcers)), group.name)
+    ask_proxies([it for it in resolved.load_balancers if not it.bind_to], resolved.vips)
+    for agent in resolved.agents:
+        ask(Kind.AGENT, agent.name)
+    for observer in resolved.of_kind(Kind.OBSERVER):
+        ask(Kind.OBSERVER, observer.name)
+    return answers
 
 
-def _where(agent: AgentItem) -> str:
-    return "on every node" if agent.group is None else f"on the node that leads {agent.group}"
+def _describe(instance: ResolvedInstance, outlook: Outlook) -> Description:
+    """Return a provider's description, with a caveat for an election that is not exclusive."""
+    describe = instance.provider.describe
+    try:
+        description: Description = Description() if describe is None else describe(instance.config, outlook)
+    except OSError as error:
+        why = f"this user may not see what it needs, so it is not checked: {error.filename}: {error.strerror}"
+        description = Description(problems=(instance.places.problem(why, severity=Severity.WARNING),))
+    else:
+        description = evolve(description, problems=tuple(_place(it, instance) for it in description.problems))
+    caveat = () if instance.provider.is_exclusive else (NOT_EXCLUSIVE,)
+    return evolve(description, lines=(*description.lines, *caveat))
+
+
+def _place(problem: Problem, instance: ResolvedInstance) -> Problem:
+    """Place a provider's problem in the instance's section, to which its path is relative."""
+    if problem.place.line or problem.place.file not in ("", "(built in)"):
+        return problem  # of an item, which knows its place
+    return evolve(problem, place=instance.places.at(*problem.place.path))
+
+
+def _problems_of(answers: Iterable[Answer]) -> list[Problem]:
+    return [problem for answer in answers for problem in answer.description.problems]

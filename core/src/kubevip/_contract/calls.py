@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 from attrs import field, frozen
 
 from kubevip._contract.drained import DrainedBackends
+from kubevip._contract.machine import Machine
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -21,7 +22,6 @@ if TYPE_CHECKING:
     from kubevip._contract.backend_check import BackendCheck
     from kubevip._contract.desired import Backend, Desired, LoadBalancer, VirtualIP
     from kubevip._contract.handover import Handover
-    from kubevip._contract.machine import Machine
     from kubevip._contract.places import Problem
     from kubevip._contract.scalars import IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
@@ -104,28 +104,6 @@ class Will(Protocol):
         """
 
 
-def _no_digest() -> str:
-    return ""
-
-
-def _no_problems(desired: Desired) -> tuple[Problem, ...]:
-    return ()
-
-
-def _keep_nothing(descriptor: int) -> Callable[[], None]:
-    return lambda: None
-
-
-def _no_marks(group: str) -> Sequence[str]:
-    return ()
-
-
-def _unknown_machine() -> Machine:
-    from kubevip._contract.machine import Machine
-
-    return Machine()
-
-
 async def _no_status() -> Mapping[str, object]:
     return {}
 
@@ -161,11 +139,11 @@ class Host:
     will: Will
     incarnation: int = 0
     allow_insecure: bool = False
-    config_digest: Callable[[], str] = _no_digest
+    config_digest: Callable[[], str] = lambda: ""
     urgent: Callable[[int], AbstractAsyncContextManager[bool]] = _never_urgent
-    keep_open: Callable[[int], Callable[[], None]] = _keep_nothing
-    marks: Callable[[str], Sequence[str]] = _no_marks
-    machine: Callable[[], Machine] = _unknown_machine
+    keep_open: Callable[[int], Callable[[], None]] = lambda descriptor: lambda: None
+    marks: Callable[[str], Sequence[str]] = lambda group: ()
+    machine: Callable[[], Machine] = Machine
     status: Callable[[], Awaitable[Mapping[str, object]]] = _no_status
     handed_over: Handover | None = None
     drained_backends: DrainedBackends = field(factory=DrainedBackends)
@@ -196,7 +174,7 @@ class Feed:
     status: Latest[Snapshot]
     reload: Latest[int]
     known: str = ""
-    judge: Callable[[Desired], tuple[Problem, ...]] = _no_problems
+    judge: Callable[[Desired], tuple[Problem, ...]] = lambda desired: ()
 
 
 @frozen(kw_only=True)

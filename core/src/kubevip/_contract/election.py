@@ -59,10 +59,6 @@ class Following:
 Leadership = Leading | Following
 
 
-def _at_any_time() -> float:
-    return 0.0
-
-
 @frozen(kw_only=True)
 class Candidacy:
     """The core's request that an election stand for one group.
@@ -88,7 +84,7 @@ class Candidacy:
     placement: Placement
     grace_seconds: float
     withdrawn: Callable[[], Awaitable[None]] | None = None
-    soonest_takeover: Callable[[], float] = _at_any_time
+    soonest_takeover: Callable[[], float] = lambda: 0.0
     shares_lease: bool = False
     vips: Callable[[], Collection[VirtualIP]] = tuple
     is_drained: Latest[bool] = field(factory=lambda: Latest(False))

@@ -13,16 +13,13 @@ of them. The new version says which formats it reads before anything is handed o
 
 from __future__ import annotations
 
-import hashlib
 import json
 import logging
 import os
 import signal
 import subprocess
-import sys
 import time
-from contextlib import AsyncExitStack, suppress
-from pathlib import Path
+from contextlib import AsyncExitStack
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from anyio import current_time, fail_after, run_process, sleep
@@ -59,21 +56,6 @@ CORE = ("core", "node")
 
 #: The services without which an address would go, or a connection end.
 _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
-
-
-def installed_software() -> str:
-    """Return a digest of the installed packages, which changes when kubevip, a plugin or a library is installed."""
-    found = set[str]()
-    for folder in map(Path, sys.path):
-        with suppress(OSError):
-            for entry in os.scandir(folder):
-                if entry.name.endswith(".dist-info"):
-                    found.add(entry.name)
-                elif entry.name.startswith("kubevip"):
-                    with suppress(OSError):  # a file, or no package
-                        code = Path(entry.path, "__init__.py")
-                        found.add(f"{code.resolve()} {code.stat().st_mtime_ns}")
-    return hashlib.sha256("\n".join(sorted(found)).encode()).hexdigest()[:16]
 
 
 def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, str], Handover]:
@@ -221,8 +203,3 @@ class Successor:
 def _rank(kind: Kind) -> int:
     """Return when a kind is asked: elections first, as all else lasts as long as they have promised."""
     return _HOLDING.index(kind) if kind in _HOLDING else len(_HOLDING)
-
-
-def rehearsal(version: str) -> Mapping[str, object]:
-    """Return the report of a successful rehearsal, for the previous version."""
-    return {"version": version, "formats": [FORMAT]}

@@ -7,7 +7,6 @@ the log and `kubevip status` say what is missing, and a change of the file is fo
 from __future__ import annotations
 
 import logging
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from anyio import Event, move_on_after
@@ -22,40 +21,14 @@ from kubevip._daemon.status import status_of
 from kubevip.errors import ConfigError, ControlError, UnknownNodeError
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
-
     from kubevip._config.loading import Loaded
     from kubevip._config.options import Options
     from kubevip._daemon.control_socket import Request
-    from kubevip._daemon.keeper import KeeperLink, NoKeeper
     from kubevip._plugins.registry import PluginRegistry
 
 logger = logging.getLogger("kubevip.app")
 
 LOOK_SECONDS = 1.0
-
-
-class SharedLink:
-    """A link to the keeper that is served already: the keeper's commands go to the task that serves this link."""
-
-    def __init__(self, link: KeeperLink | NoKeeper) -> None:
-        self.incarnation = link.incarnation
-        self.ready, self.will, self.keep_open = link.ready, link.will, link.keep_open
-        self.whole = link
-        self._obey: Callable[[Command], None] = lambda command: None
-
-    def obey(self, command: Command) -> None:
-        """Pass a command of the keeper on."""
-        self._obey(command)
-
-    @asynccontextmanager
-    async def serve(self, obey: Callable[[Command], None]) -> AsyncGenerator[None]:
-        """Call `obey` for each command of the keeper while the body runs."""
-        before, self._obey = self._obey, obey
-        try:
-            yield
-        finally:
-            self._obey = before
 
 
 class Identification:
@@ -66,9 +39,9 @@ class Identification:
         self._asked, self._is_stopped, self._missing = Event(), False, ""
         self._seen = self._look_at_file()
 
-    async def wait(self, link: SharedLink) -> tuple[Options, Loaded] | None:
+    async def wait(self) -> tuple[Options, Loaded] | None:
         """Return the options with the name of this node, and the configuration that has it; None when asked to stop."""
-        async with link.serve(self._obey), control.serve(self._options.state_dir / "control.sock", self._answer):
+        async with control.serve(self._options.state_dir / "control.sock", self._answer):
             while not self._is_stopped:
                 resolved = judge((self._loaded.base,), self._loaded.file, self._registry).resolved
                 try:
@@ -82,7 +55,7 @@ class Identification:
                     return self._options._replace(node=name), self._loaded
                 with move_on_after(LOOK_SECONDS):
                     await self._asked.wait()
-                await self._follow_file()
+                self._follow_file()
         return None
 
     def _log_missing_address(self, missing: str) -> None:
@@ -90,7 +63,8 @@ class Identification:
             logger.warning("waiting for the address of a member: %s", missing)
         self._missing = missing
 
-    def _obey(self, command: Command) -> None:
+    def obey(self, command: Command) -> None:
+        """Carry out a command of the keeper."""
         self._is_stopped = self._is_stopped or command is Command.STOP
         if command is Command.RELOAD:
             self._seen = None
@@ -103,14 +77,14 @@ class Identification:
             return None
         return (found.st_ino, found.st_mtime_ns, found.st_size) if found is not None else None
 
-    async def _follow_file(self) -> None:
+    def _follow_file(self) -> None:
         """Read the configuration again where it changed; a refused configuration changes nothing."""
         self._asked = Event()
         if (seen := self._look_at_file()) == self._seen or seen is None:
             return
         self._seen = seen
         try:
-            loaded = await load(self._options, self._registry)
+            loaded = load(self._options, self._registry)
             errors = judge((loaded.base,), loaded.file, self._registry).errors
         except ConfigError as error:
             errors = error.problems

@@ -31,8 +31,8 @@ from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.backend_drain import BackendDrain
-from kubevip._daemon.handover import read_handed_over, rehearsal
-from kubevip._daemon.identity import Identification, SharedLink
+from kubevip._daemon.handover import FORMAT, read_handed_over
+from kubevip._daemon.identity import Identification
 from kubevip._daemon.keeper import Command, KeeperLink, NoKeeper
 from kubevip._daemon.requests import Requests
 from kubevip._daemon.scheduling.garbage import GarbageCollection, without_collection
@@ -86,9 +86,7 @@ def run(options: Options) -> int:
     _raise_descriptor_limit()
     link = KeeperLink.from_environment() or NoKeeper()
     try:
-        return anyio.run(_Node(options, registry, loaded, link).run)
-    except UnknownNodeError:
-        return anyio.run(_run_when_known, options, registry, loaded, link)
+        return anyio.run(_run, options, registry, loaded, link)
     except ExceptionGroup as group:  # the task groups wrap every error
         if len(found := causes(group)) == 1 and isinstance(found[0], KubevipError):
             raise found[0] from None
@@ -109,27 +107,30 @@ def rehearse(options: Options) -> int:
     """
     import_module("kubevip_keeper._keeper")  # which is to become that of this version, too
     registry = load_plugins(options)
-    _Node(options, registry, anyio.run(load, options, registry), NoKeeper())
-    print(json.dumps(rehearsal(__version__)))
+    _Node(options, registry, load(options, registry), NoKeeper())
+    print(json.dumps({"version": __version__, "formats": [FORMAT]}))
     return 0
 
 
-async def _run_when_known(
-    options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper
-) -> int:
+async def _run(options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper) -> int:
     """Run a node as soon as this machine has the address of a member; return the exit status."""
-    shared = SharedLink(link)
-    async with link.serve(shared.obey):
-        found = await Identification(options, registry, loaded).wait(shared)
-        return 0 if found is None else await _Node(found[0], registry, found[1], shared).run()
+    current: _Node | Identification  # obeys the keeper; set before the first checkpoint
+    async with link.serve(lambda command: current.obey(command)):
+        try:
+            current = _Node(options, registry, loaded, link)
+        except UnknownNodeError:
+            current = Identification(options, registry, loaded)
+        if isinstance(current, Identification):
+            if (found := await current.wait()) is None:
+                return 0
+            current = _Node(found[0], registry, found[1], link)
+        return await current.run()
 
 
 class _Node:
     """One running node."""
 
-    def __init__(
-        self, options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper | SharedLink
-    ) -> None:
+    def __init__(self, options: Options, registry: PluginRegistry, loaded: Loaded, link: KeeperLink | NoKeeper) -> None:
         self._options, self._link, self._last_good = options, link, LastGood(options, registry)
         judged = judge((loaded.base,), loaded.file, registry)
         if judged.errors:
@@ -172,8 +173,7 @@ class _Node:
         context = Context(store=self._store, observers=self._observers, rng=rng, handed_over=handed_over)
         self._reconciler = Reconciler(host, context, inside=self._inside, released=self._step_back)
         self._started, self._stopping = Event(), Event()
-        whole = link.whole if isinstance(link, SharedLink) else link
-        self._upgrades = Upgrades(self._reconciler, context, whole, self._stopping, self._real_time.pause)
+        self._upgrades = Upgrades(self._reconciler, context, link, self._stopping, self._real_time.pause)
         self._status_code = 0
         self._is_large = len(first.vips) > MANY
         self._garbage = GarbageCollection(items=self._store.count_items)
@@ -186,7 +186,6 @@ class _Node:
             self._reconciler, self._sources, self._store, self._status_from_thread, self._upgrades, self._backend_drain
         )
         async with (
-            self._link.serve(self._obey),
             control.serve(self._options.state_dir / "control.sock", requests.answer),
             create_task_group() as tg,
         ):
@@ -257,7 +256,8 @@ class _Node:
             return lambda observer: self._observers.follow(name, observer)
         return None
 
-    def _obey(self, command: Command) -> None:
+    def obey(self, command: Command) -> None:
+        """Carry out a command of the keeper."""
         match command:
             case Command.STOP:
                 self._stopping.set()

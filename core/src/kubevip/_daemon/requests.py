@@ -77,9 +77,9 @@ class Requests:
         if not wait:
             self._sources.read_again()
             return "reading the configuration again"
-        if (refusal := await self._sources.read_file_again()) is not None:
+        if (refusal := await self._sources.read_and_wait()) is not None:
             problems = "\n".join(map(str, refusal.problems))
-            raise ControlError(f"the file is refused, and the previous configuration stays in force:\n{problems}")
+            raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in force:\n{problems}")
         return "the configuration was read again"
 
     async def _move(self, group: str, to: str) -> str:

@@ -37,17 +37,19 @@ form, too. An election that says nothing is shown by its groups.
 from __future__ import annotations
 
 import time
-from typing import TYPE_CHECKING, Protocol, cast
+from typing import TYPE_CHECKING, cast
 
 from attrs import asdict
 
 from kubevip._contract.toolbox.latencies import histogram_status
+from kubevip._version import __version__
 from kubevip.status import problems_of
 from kubevip.status._reading import rows
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping, Sequence
 
+    from kubevip._config.sources import Refusal
     from kubevip._contract.health import RequestCounts
     from kubevip._contract.snapshot import GroupStatus, ListenerStatus, ServiceStatus, Snapshot, VipStatus
 
@@ -55,26 +57,12 @@ _STARTED = time.monotonic()  # the control process imports this before it does a
 _ELECTION_KEYS = ("leader", "term", "quorum", "lease_seconds_left", "waiting", "members")
 
 
-class Refused(Protocol):
-    """A configuration that was not taken over."""
-
-    @property
-    def at(self) -> float:
-        """When, in wall-clock seconds."""
-        ...
-
-    @property
-    def problems(self) -> Sequence[object]:
-        """Why; shown by `str`."""
-        ...
-
-
 def status_of(
     snapshot: Snapshot,
     services: Mapping[tuple[str, str], Mapping[str, object]],
     *,
     since: float | None = None,
-    refused: Refused | None = None,
+    refused: Refusal | None = None,
     text_digest: str = "",
     drained: Collection[str] = (),
     now: float | None = None,
@@ -90,8 +78,6 @@ def status_of(
     :param now: the time of now; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
-    from kubevip._version import __version__
-
     unheard, without_spare = _unheard(services), _without_spare(services)
     witnessed = {name for (kind, name), it in services.items() if kind == "election" and _is_witness(snapshot.node, it)}
     fenced = _find_worst_fence(services)

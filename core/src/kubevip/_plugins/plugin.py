@@ -5,8 +5,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Callable, Mapping
-from functools import cache
-from importlib import metadata
+from functools import cache, partial
+from importlib import import_module, metadata
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import attrs
@@ -15,6 +15,7 @@ from attrs import field, frozen
 
 from kubevip import hookspecs
 from kubevip._contract.desired import Kind
+from kubevip._version import __version__
 from kubevip.abc import Command, Provider
 from kubevip.errors import PluginError
 
@@ -76,22 +77,14 @@ def installed() -> list[Origin]:
     """Return every entry point of the group `kubevip`, by name and distribution."""
     found = list[Origin]()
     for point in metadata.entry_points(group=ENTRY_POINT_GROUP):
-        about = (
-            point.dist.metadata if point.dist is not None else {"Name": "unknown", "Version": ""}
-        )  # parsed each time
+        about = point.dist.metadata if point.dist is not None else {"Name": "unknown", "Version": ""}  # read only once
         found.append(Origin(name=point.name, distribution=about["Name"], version=about["Version"], load=point.load))
     return sorted(found, key=lambda origin: (origin.name, origin.distribution))
 
 
 def built_in() -> Origin:
     """Return the core's own plugin, which cannot be left out."""
-    from kubevip._version import __version__
-
-    def load() -> object:
-        from kubevip._plugins import builtin
-
-        return builtin
-
+    load = partial(import_module, "kubevip._plugins.builtin")
     return Origin(name="built-in", distribution=CORE_DISTRIBUTION, version=__version__, load=load)
 
 

@@ -15,24 +15,17 @@ from typing import TYPE_CHECKING, Literal
 
 from attrs import evolve, field, frozen
 
-from kubevip._config.resolved import Resolved
+from kubevip._config.resolved import Resolved, ResolvedInstance
 from kubevip._contract.desired import AgentItem, Backend, Group, Kind, LoadBalancer, NodeCheck, VirtualIP
 from kubevip._contract.toolbox.persistent_map import PersistentMap
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator, Mapping
 
-    from kubevip._config.resolved import PartName, ResolvedInstance
+    from kubevip._config.resolved import PartName
 
 #: ("service", "election", "raft"), ("group", "api"), ("vip", "api4"), ("listener", "shop"), ("agent", "starboard")
 Key = tuple[str, ...]
-
-
-@frozen(kw_only=True)
-class ServiceUnit:
-    """An instance of a provider, open."""
-
-    instance: ResolvedInstance
 
 
 @frozen(kw_only=True)
@@ -63,21 +56,8 @@ class VipUnit:
     balancers: tuple[LoadBalancer, ...] = ()
 
 
-@frozen(kw_only=True)
-class ListenerUnit:
-    """An unbound load balancer."""
-
-    balancer: LoadBalancer
-
-
-@frozen(kw_only=True)
-class AgentUnit:
-    """An agent."""
-
-    agent: AgentItem
-
-
-Unit = ServiceUnit | GroupUnit | CheckUnit | VipUnit | ListenerUnit | AgentUnit
+#: A load balancer is a unit of its own only if it is bound to no virtual IP.
+Unit = ResolvedInstance | GroupUnit | CheckUnit | VipUnit | LoadBalancer | AgentItem
 
 
 @frozen(kw_only=True)
@@ -103,7 +83,7 @@ _STOP_ORDER = {"vip": 0, "listener": 0, "agent": 0, "group": 1, "check": 1, "ser
 def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
     """Yield all units that are to run."""
     for instance in resolved.instances:
-        yield service_key(instance.kind, instance.name), ServiceUnit(instance=instance)
+        yield service_key(instance.kind, instance.name), instance
     announcers: dict[str | None, set[str]] = {agent.group: set() for agent in resolved.agents}
     for vip in resolved.vips:
         announcers.setdefault(vip.group, set()).update(vip.announcers)
@@ -121,9 +101,9 @@ def units(resolved: Resolved) -> Iterator[tuple[Key, Unit]]:
         yield ("vip", vip.name), VipUnit(vip=vip, balancers=tuple(bound.get(vip.name, ())))
     for balancer in resolved.load_balancers:
         if not balancer.bind_to:
-            yield ("listener", balancer.name), ListenerUnit(balancer=balancer)
+            yield ("listener", balancer.name), balancer
     for agent in resolved.agents:
-        yield ("agent", agent.name), AgentUnit(agent=agent)
+        yield ("agent", agent.name), agent
 
 
 def plan(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> Plan:
@@ -153,10 +133,10 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 moves = wanted.vip.address != running.vip.address and wanted.vip.group == running.vip.group
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
-        case ListenerUnit(), ListenerUnit():
+        case LoadBalancer(), LoadBalancer():
             if wanted == running:
                 return "none"
-            same_socket = evolve(wanted.balancer, backends=()) == evolve(running.balancer, backends=())
+            same_socket = evolve(wanted, backends=()) == evolve(running, backends=())
             return "update" if same_socket else "restart"
         case GroupUnit(), GroupUnit() if wanted != running:
             old = running.group
@@ -168,8 +148,8 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
 
 def backends_of(unit: Unit) -> Iterator[Backend]:
     """Yield the backends of a unit's load balancers."""
-    if isinstance(unit, VipUnit | ListenerUnit):
-        for balancer in unit.balancers if isinstance(unit, VipUnit) else (unit.balancer,):
+    if isinstance(unit, VipUnit | LoadBalancer):
+        for balancer in unit.balancers if isinstance(unit, VipUnit) else (unit,):
             yield from balancer.backends
 
 

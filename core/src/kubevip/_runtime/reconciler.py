@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any
 from anyio import CancelScope, Event, create_task_group, move_on_after, sleep
 from attrs import define, evolve, field
 
-from kubevip._contract.desired import Kind
+from kubevip._config.resolved import ResolvedInstance
+from kubevip._contract.desired import AgentItem, Kind, LoadBalancer
 from kubevip._contract.health import Health, Level
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._contract.toolbox.sizes import CHEAP_PER_TURN, MANY, PER_TURN, REST_SECONDS, TASKS_PER_TURN
@@ -25,19 +26,7 @@ from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import ListenerTask
-from kubevip._runtime.plan import (
-    AgentUnit,
-    CheckUnit,
-    GroupUnit,
-    ListenerUnit,
-    ServiceUnit,
-    Units,
-    VipUnit,
-    backends_of,
-    plan,
-    service_key,
-    start_stage,
-)
+from kubevip._runtime.plan import CheckUnit, GroupUnit, Units, VipUnit, backends_of, plan, service_key, start_stage
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.takeovers import Takeovers
@@ -51,7 +40,7 @@ if TYPE_CHECKING:
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.calls import Host
-    from kubevip._contract.desired import Backend, LoadBalancer
+    from kubevip._contract.desired import Backend
     from kubevip._runtime.context import Context
     from kubevip._runtime.plan import Key, Unit
 
@@ -86,11 +75,7 @@ class Running:
 
     def reconfigure(self, unit: Unit | None) -> bool:
         """Hand a changed instance to its open service; return whether that spares it a restart."""
-        if (
-            isinstance(unit, ServiceUnit)
-            and isinstance(self.task, ServiceTask)
-            and self.task.reconfigure(unit.instance)
-        ):
+        if isinstance(unit, ResolvedInstance) and isinstance(self.task, ServiceTask) and self.task.reconfigure(unit):
             self.unit = unit
         return self.unit is unit
 
@@ -211,11 +196,6 @@ class Reconciler:
                         elif isinstance(task, VirtualIPTask) and not task.prepared.is_set():
                             await task.prepared.wait()
 
-    def service(self, kind: Kind, name: str) -> ServiceTask | None:
-        """Return the task of an instance that runs, open or not."""
-        running = self._running.get(service_key(kind, name))
-        return running.task if running is not None and isinstance(running.task, ServiceTask) else None
-
     def services(self) -> Iterable[tuple[Kind, str, ServiceTask]]:
         """Return all instances that run."""
         for key, running in self._running.items():
@@ -306,9 +286,9 @@ class Reconciler:
         match unit:
             case VipUnit():
                 self._bound[unit.vip.name].set(self._listeners_of(unit))
-            case ListenerUnit():
+            case LoadBalancer():
                 assert isinstance(running.task, ListenerTask)
-                running.task.backends.set(self._weigh(unit.balancer).backends)
+                running.task.backends.set(self._weigh(unit).backends)
             case GroupUnit():
                 self._apply_group_drain(unit)
             case _:
@@ -353,7 +333,7 @@ class Reconciler:
 
     def _task(self, unit: Unit) -> Task:
         match unit:
-            case ServiceUnit(instance=instance):
+            case ResolvedInstance() as instance:
                 slot = self._slots[service_key(instance.kind, instance.name)]
                 inside = self._inside(instance.kind, instance.name)
                 return ServiceTask(instance, slot, self._host, self._context, inside=inside)
@@ -373,18 +353,11 @@ class Reconciler:
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in vip.announcers]
                 bound = self._bound.setdefault(vip.name, Latest(()))
                 bound.set(self._listeners_of(unit))
-                return VirtualIPTask(
-                    vip,
-                    group_state.campaign,
-                    announcers,
-                    bound,
-                    group_state.fitness,
-                    self._context,
-                )
-            case ListenerUnit(balancer=balancer):
+                return VirtualIPTask(vip, group_state.campaign, announcers, bound, group_state.fitness, self._context)
+            case LoadBalancer() as balancer:
                 report = partial(self._report_unbound, balancer.name)
                 return ListenerTask(self._weigh(balancer), None, self._proxy(balancer), self._context, report=report)
-            case AgentUnit(agent=agent):
+            case AgentItem() as agent:
                 campaign = self._states[agent.group].campaign if agent.group is not None else None
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)
 

@@ -7,6 +7,7 @@ on the node that leads its group.
 from __future__ import annotations
 
 import logging
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from anyio import CancelScope, Event, create_task_group, sleep, sleep_forever
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from kubevip._config.resolved import ResolvedInstance
     from kubevip._contract.calls import Host
     from kubevip._contract.desired import AgentItem
-    from kubevip._contract.tenure import Tenure
     from kubevip._runtime.context import Context
     from kubevip._runtime.leadership.campaign import Campaign
     from kubevip._runtime.slot import Slot
@@ -159,22 +159,13 @@ class AgentTask:
 
     async def run(self) -> None:
         """Run the agent whenever this node has its turn, until cancelled."""
-        body = self._always if self._campaign is None else self._while_leading
+        work = partial(self._slot.while_filled, self._work)
+        body = work if self._campaign is None else partial(self._campaign.while_leading, lambda tenure: work())
         try:
             await supervise(f"agent {self._agent.name}", body, failed=self._failed, rng=self._rng)
         finally:
             self._store.services.pop(("agent", self._agent.name), None)
             self._store.touch()
-
-    async def _always(self) -> None:
-        await self._slot.while_filled(self._work)
-
-    async def _while_leading(self) -> None:
-        async def lead(_: Tenure) -> None:
-            await self._slot.while_filled(self._work)
-
-        assert self._campaign is not None  # chosen in run()
-        await self._campaign.while_leading(lead)
 
     async def _work(self, agent: Agent) -> None:
         self._report(Health())

@@ -11,8 +11,8 @@ import logging
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from anyio import Event, current_time, move_on_after, sleep
-from attrs import define, field, frozen
+from anyio import Event, current_time, move_on_at, sleep
+from attrs import define, frozen
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
@@ -67,46 +67,55 @@ class Outcome:
     seconds: int | None = None
 
 
-class UnheldGroups:
-    """The groups of this node that have no known holder."""
+class UnheldGroupsLog:
+    """Follows the holder of each group, and logs while `run` runs; `addresses_of` returns each group's addresses."""
 
-    def __init__(self) -> None:
+    def __init__(self, addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]], node: str = "") -> None:
+        self._addresses_of, self._node = addresses_of, node
         self._open: dict[str, _UnheldGroup] = {}
         self._over: defaultdict[Outcome, list[str]] = defaultdict(list)
+        self._changed = Event()
 
     def follow(
-        self, group: str, holder: str | None, now: float, explain: Callable[[], str], *, is_lost: bool, cause: str = ""
-    ) -> bool:
-        """Note the holder of `group`; return whether there is a line to log, now or later.
+        self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
+    ) -> None:
+        """Note the holder of `group`.
 
-        :param explain: says why no holder is known, "" if there is nothing to say; asked when that is told.
-        :param is_lost: whether this node held it until now, and did not mean to give it away.
-        :param cause: why it lost it, if that is known now.
+        :param explain: says why no holder is known, "" if there is nothing to say; called when that is logged.
+        :param is_lost: whether this node held the group until now, and did not mean to give it away.
+        :param cause: why this node lost the group, if that is known now.
         """
-        unheld = self._open.get(group)
-        if holder is None:
-            if unheld is None or is_lost:
-                self._open[group] = _UnheldGroup(since=now, explain=explain, is_lost=is_lost, cause=cause)
-            else:
-                unheld.holder = None
-            return True
-        if is_lost:  # the holder was known at once
-            unheld = self._open[group] = _UnheldGroup(since=now, explain=explain, is_lost=True, cause=cause)
-        if unheld is None:
-            return False
-        if unheld.is_lost and not unheld.is_logged:
+        if is_lost or (holder is None and group not in self._open):
+            self._open[group] = _UnheldGroup(since=current_time(), explain=explain, is_lost=is_lost, cause=cause)
+        if (unheld := self._open.get(group)) is None:
+            return
+        if holder is None or (unheld.is_lost and not unheld.is_logged):
             unheld.holder = holder
-            return True
-        del self._open[group]
-        if unheld.is_logged:
-            self._over[Outcome(holder=holder, seconds=max(1, round(now - unheld.since)))].append(group)
-        return unheld.is_logged
+        else:
+            del self._open[group]
+            if not unheld.is_logged:
+                return
+            self._over[Outcome(holder=holder, seconds=max(1, round(current_time() - unheld.since)))].append(group)
+        self._changed.set()
 
     def forget(self, group: str) -> None:
         """Forget a group that is no longer configured."""
         self._open.pop(group, None)
 
-    def due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
+    async def run(self) -> None:
+        """Write the lines that are due, until cancelled."""
+        while True:
+            with move_on_at(min((it.due_at for it in self._open.values() if not it.is_logged), default=None)):
+                await self._changed.wait()
+            await sleep(GATHER_SECONDS)
+            self._changed = Event()
+            if due := tuple(self._take_due(current_time())):
+                addresses = await self._addresses_of()
+                for outcome, groups in due:
+                    level = logging.INFO if outcome.seconds is not None else logging.WARNING
+                    logger.log(level, "%s", describe(outcome, groups, addresses, self._node))
+
+    def _take_due(self, now: float) -> Iterator[tuple[Outcome, Sequence[str]]]:
         """Yield the outcomes that are due for the log, each with its groups."""
         found: defaultdict[Outcome, list[str]] = defaultdict(list)
         for group, unheld in tuple(self._open.items()):
@@ -119,10 +128,6 @@ class UnheldGroups:
         over, self._over = self._over, defaultdict(list)
         yield from over.items()
         yield from found.items()
-
-    def next_at(self) -> float | None:
-        """Return when the next line is due; None if no line is."""
-        return min((it.due_at for it in self._open.values() if not it.is_logged), default=None)
 
 
 def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
@@ -146,38 +151,3 @@ def _listed(names: Sequence[str], noun: str) -> str:
     if len(names) <= MOST_LISTED:
         return ", ".join(names)
     return f"{len(names)} {noun} ({', '.join(sorted(names)[:MOST_LISTED])} ...)"
-
-
-@define(eq=False)
-class UnheldGroupsLog:
-    """Writes the log of vacancies; `addresses_of` returns the addresses of each group."""
-
-    addresses_of: Callable[[], Awaitable[Mapping[str, Collection[str]]]]
-    node: str = ""
-    _unheld_groups: UnheldGroups = field(factory=UnheldGroups, init=False)
-    _changed: Event = field(factory=Event, init=False)
-
-    def follow(
-        self, group: str, holder: str | None, explain: Callable[[], str], *, is_lost: bool = False, cause: str = ""
-    ) -> None:
-        """Note the holder of `group`; see `UnheldGroups.follow`."""
-        if self._unheld_groups.follow(group, holder, current_time(), explain, is_lost=is_lost, cause=cause):
-            self._changed.set()
-
-    def forget(self, group: str) -> None:
-        """Forget a group that is no longer configured."""
-        self._unheld_groups.forget(group)
-
-    async def run(self) -> None:
-        """Write until cancelled."""
-        while True:
-            next_at = self._unheld_groups.next_at()
-            with move_on_after(None if next_at is None else max(next_at - current_time(), 0.0)):
-                await self._changed.wait()
-            await sleep(GATHER_SECONDS)
-            self._changed = Event()
-            if due := tuple(self._unheld_groups.due(current_time())):
-                addresses = await self.addresses_of()
-                for outcome, groups in due:
-                    level = logging.INFO if outcome.seconds is not None else logging.WARNING
-                    logger.log(level, "%s", describe(outcome, groups, addresses, self.node))

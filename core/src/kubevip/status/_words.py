@@ -1,8 +1,9 @@
-"""Writes texts, times and durations of the status for a terminal."""
+"""Writes texts, tables, times and durations of the status for a terminal."""
 
 from __future__ import annotations
 
 import time
+from collections.abc import Sequence
 
 _UNITS = (("d", 86400), ("h", 3600), ("m", 60), ("s", 1))
 
@@ -14,6 +15,12 @@ def printable(value: object) -> str:
     """Return a value as one line; text from a peer or a backend must not steer the terminal."""
     line = str(value)
     return line if line.isprintable() else "".join(char if char.isprintable() else "?" for char in line)
+
+
+def aligned(table: Sequence[Sequence[str]]) -> list[str]:
+    """Return the rows of a table as lines, with each column as wide as its widest cell."""
+    widths = [max(map(len, column)) for column in zip(*table, strict=True)]
+    return ["  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip() for row in table]
 
 
 def span(seconds: float | None, *, units: int = 2) -> str:

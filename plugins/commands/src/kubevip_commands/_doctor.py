@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import textwrap
 import time
+from collections import defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from kubevip import Outlook
-    from kubevip.cli import Options, ResolvedInstance, Survey
+    from kubevip.cli import Answer, Options, ResolvedInstance, Survey
 
 #: How long the daemon may take to answer, and a provider to examine the machine. Providers work side by side.
 _TIMEOUT_SECONDS, LONGEST_SECONDS = 5.0, 15.0
@@ -112,12 +113,21 @@ async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) ->
     async def examine(name: str, instance: ResolvedInstance, outlook: Outlook) -> None:
         found[name] = await _examine(instance, outlook)
 
+    by_name = defaultdict[str, list["Answer"]](list)
+    for answer in surveyed.answers:
+        by_name[f"{answer.instance.kind.value} {answer.instance.name}"].append(answer)
     async with anyio.create_task_group() as tg:
-        for instance, outlook in surveyed.asked:
-            name = f"{instance.kind.value} {instance.name}"
+        for name, answers in by_name.items():
             found[name] = ()  # keeps its place
-            tg.start_soon(examine, name, instance, evolve(outlook, status=status))
+            tg.start_soon(examine, name, answers[0].instance, evolve(_join_outlooks(answers), status=status))
     return found
+
+
+def _join_outlooks(answers: Sequence[Answer]) -> Outlook:
+    """Return one outlook on all virtual IPs and load balancers that an instance was asked about."""
+    vips = {vip.name: vip for it in answers for vip in it.outlook.vips}
+    balancers = {balancer.name: balancer for it in answers for balancer in it.outlook.load_balancers}
+    return evolve(answers[0].outlook, vips=tuple(vips.values()), load_balancers=tuple(balancers.values()))
 
 
 async def _examine(instance: ResolvedInstance, outlook: Outlook) -> Sequence[Finding]:

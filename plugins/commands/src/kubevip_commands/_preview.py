@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import textwrap
+from collections import defaultdict
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Severity
+from kubevip import Kind, Severity
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
-    from kubevip import Problem
-    from kubevip.cli import Described, Survey
+    from kubevip import Group, Problem
+    from kubevip.cli import Answer, Survey
 
 WIDTH = 130
 _LABEL = 12  # columns of "elections", "firewall", "warning"
@@ -21,14 +22,15 @@ _LABEL = 12  # columns of "elections", "firewall", "warning"
 def render_plan(survey: Survey) -> str:
     """Return the whole text, without a line feed at its end."""
     lines = [f"{summary(survey)} Nothing was changed."]
-    lines += _named("sources", survey.sources)
-    lines += _named("elections", survey.elections)
+    lines += _named("sources", {name: said for name, said in _lines_of(survey.answers, Kind.SOURCE).items() if said})
+    lines += _named("elections", _lines_of(survey.answers, Kind.ELECTION))
     lines += _groups(survey)
-    lines += _labelled("always", survey.always)
-    lines += _named("agents", survey.agents)
-    lines += _named("observers", survey.observers)
-    if survey.firewall:
-        lines += _labelled("firewall", _packed(survey.firewall, WIDTH - _LABEL))
+    lines += _labelled("always", _joined([it for it in survey.answers if it.group is None], Kind.PROXY))
+    lines += _named("agents", _agents(survey))
+    observers = _lines_of(survey.answers, Kind.OBSERVER)
+    lines += _named("observers", {name: said for name, said in observers.items() if said})
+    ports = dict.fromkeys(port for it in survey.answers for port in it.description.firewall)
+    lines += _labelled("firewall", _packed(ports, WIDTH - _LABEL))
     for problem in survey.problems:
         label = "warning" if problem.severity is Severity.WARNING else "error"
         lines.append(f"{label:<{_LABEL}}{problem}")
@@ -63,22 +65,57 @@ def _count(number: int, noun: str) -> str:
     return f"{number or 'no'} {noun}{'' if number == 1 else 's'}"
 
 
-def _named(label: str, descriptions: Sequence[Described]) -> Iterator[str]:
-    width = max((len(it.name) for it in descriptions), default=0) + 2
-    for it in descriptions:
-        for position, line in enumerate(it.lines or ("",)):
-            name = it.name if position == 0 else ""
-            yield f"{label:<{_LABEL}}{name:<{width}}{line}".rstrip()
+def _lines_of(answers: Iterable[Answer], kind: Kind) -> dict[str, Sequence[str]]:
+    """Return the lines of each instance of a kind, by name."""
+    return {it.instance.name: it.description.lines for it in answers if it.instance.kind is kind}
+
+
+def _joined(answers: Iterable[Answer], kind: Kind) -> list[str]:
+    """Return the lines of all instances of a kind."""
+    return [line for lines in _lines_of(answers, kind).values() for line in lines]
+
+
+def _named(label: str, lines_by_name: Mapping[str, Sequence[str]]) -> Iterator[str]:
+    width = max(map(len, lines_by_name), default=0) + 2
+    for name, lines in lines_by_name.items():
+        for position, line in enumerate(lines or ("",)):
+            yield f"{label:<{_LABEL}}{name if position == 0 else '':<{width}}{line}".rstrip()
             label = ""
 
 
+def _agents(survey: Survey) -> dict[str, Sequence[str]]:
+    """Return each agent's own lines; for an agent without any, where it runs."""
+    own = _lines_of(survey.answers, Kind.AGENT)
+    return {
+        it.name: own.get(it.name) or ["on every node" if it.group is None else f"on the node that leads {it.group}"]
+        for it in survey.resolved.agents
+    }
+
+
 def _groups(survey: Survey) -> Iterator[str]:
-    width = max((len(group.group) for group in survey.groups), default=0) + len("while leading ") + 3
-    for group in survey.groups:
-        lines = [*_packed(group.announced, WIDTH - width), *group.served] or ["nothing on this machine"]
+    width = max((len(group.name) for group in survey.resolved.groups), default=0) + len("while leading ") + 3
+    witnessed = {it.instance.name for it in survey.answers if it.description.holds_nothing}
+    by_group = defaultdict[str | None, list["Answer"]](list)
+    for answer in survey.answers:
+        by_group[answer.group].append(answer)
+    for group in survey.resolved.groups:
+        answers = by_group[group.name]
+        announced = _packed(_joined(answers, Kind.ANNOUNCER), WIDTH - width)
+        lines = [*announced, *_joined(answers, Kind.PROXY), *_checks(group, answers)] or ["nothing on this machine"]
+        if group.election in witnessed:
+            lines = ["never here: this node votes, and holds nothing"]
         for position, line in enumerate(lines):
-            label = f"while leading {group.group}" if position == 0 else ""
+            label = f"while leading {group.name}" if position == 0 else ""
             yield f"{label:<{width}}{line}"
+
+
+def _checks(group: Group, answers: Iterable[Answer]) -> Iterator[str]:
+    """Say when a health check makes this node give the group up."""
+    own = _lines_of(answers, Kind.CHECK)
+    for check in group.checks:
+        what = "; ".join(own.get(check.check, ())) or check.check
+        pace = f"every {check.interval_seconds:g} s, {check.timeout_seconds:g} s to answer"
+        yield f"unfit after {check.fall} failures of {what} ({pace}), fit after {check.rise} successes"
 
 
 def _labelled(label: str, lines: Iterable[str]) -> Iterator[str]:

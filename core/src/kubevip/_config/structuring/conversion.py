@@ -14,26 +14,8 @@ import attrs
 from cattrs import BaseValidationError, Converter, cols
 from cattrs.gen import make_dict_structure_fn, override
 
-from kubevip._config.structuring.scalars import (
-    Unexpected,
-    is_class,
-    is_enum,
-    is_list,
-    is_literal,
-    is_union,
-    parse_address,
-    parse_bool,
-    parse_duration,
-    parse_enum,
-    parse_integer,
-    parse_literal,
-    parse_network,
-    parse_number,
-    parse_path,
-    parse_port,
-    parse_string,
-    phrase,
-)
+from kubevip._config.structuring import scalars
+from kubevip._config.structuring.scalars import Unexpected, phrase
 from kubevip._contract.scalars import Duration, Port
 
 _Hook = Callable[[Any, Any], Any]
@@ -92,7 +74,7 @@ def _union_hook(wanted: Any, converter: Converter) -> _Hook:
         if len(fitting) == 1 and (shape or len(members) == 1):
             return converter.structure(value, fitting[0])  # its own message says more
         if isinstance(value, str) and set(members) == {IPv4Address, IPv6Address}:
-            return parse_address(value)
+            return scalars.parse_address(value)
         for member in fitting:
             try:
                 return converter.structure(value, member)
@@ -130,35 +112,35 @@ def new_converter() -> Converter:
     """Return a converter with these rules and no others."""
     converter = Converter(forbid_extra_keys=True, detailed_validation=True)
     # Registered from the general to the special: the last one that fits is taken.
-    converter.register_structure_hook_factory(is_class)(_class_hook)
-    converter.register_structure_hook_factory(is_list)(_list_hook)
+    converter.register_structure_hook_factory(scalars.is_class)(_class_hook)
+    converter.register_structure_hook_factory(scalars.is_list)(_list_hook)
     converter.register_structure_hook_factory(cols.is_mapping)(_mapping_hook)
-    converter.register_structure_hook_factory(is_union)(_union_hook)
-    converter.register_structure_hook_func(is_enum, parse_enum)
-    converter.register_structure_hook_func(is_literal, parse_literal)
+    converter.register_structure_hook_factory(scalars.is_union)(_union_hook)
+    converter.register_structure_hook_func(scalars.is_enum, scalars.parse_enum)
+    converter.register_structure_hook_func(scalars.is_literal, scalars.parse_literal)
     converter.register_structure_hook_func(lambda wanted: wanted is object, lambda value, _: value)
     # cattrs has converting hooks of its own for these classes, which only hooks of the same form replace.
-    for scalar, parse in _SCALARS.items():
-        converter.register_structure_hook(scalar, _scalar_hook(parse))
-    converter.register_structure_hook_func(lambda wanted: wanted is Port, _without_type(parse_port))
-    converter.register_structure_hook_func(lambda wanted: wanted is Duration, _without_type(parse_duration))
-    converter.register_structure_hook_func(lambda wanted: wanted in (IPv4Address, IPv6Address), parse_address)
-    converter.register_structure_hook_func(lambda wanted: wanted in (IPv4Network, IPv6Network), parse_network)
+    for cls, parse in _SCALARS.items():
+        converter.register_structure_hook(cls, _scalar_hook(parse))
+    converter.register_structure_hook_func(lambda wanted: wanted is Port, _without_type(scalars.parse_port))
+    converter.register_structure_hook_func(lambda wanted: wanted is Duration, _without_type(scalars.parse_duration))
+    converter.register_structure_hook_func(lambda wanted: wanted in (IPv4Address, IPv6Address), scalars.parse_address)
+    converter.register_structure_hook_func(lambda wanted: wanted in (IPv4Network, IPv6Network), scalars.parse_network)
     return converter
 
 
 _SCALARS: Mapping[type, Callable[[object], object]] = {
-    str: parse_string,
-    int: parse_integer,
-    float: parse_number,
-    bool: parse_bool,
-    Path: parse_path,
+    str: scalars.parse_string,
+    int: scalars.parse_integer,
+    float: scalars.parse_number,
+    bool: scalars.parse_bool,
+    Path: scalars.parse_path,
 }
 
 
 def _scalar_hook(parse: Callable[[object], object]) -> _Hook:
     """Take `parse` for the class itself; a hook of a class is also asked for its subclasses, StrEnum and IntEnum."""
-    return lambda value, due: parse_enum(value, due) if is_enum(due) else parse(value)
+    return lambda value, due: scalars.parse_enum(value, due) if scalars.is_enum(due) else parse(value)
 
 
 def _without_type(parse: Callable[[object], object]) -> _Hook:

@@ -24,12 +24,12 @@ from kubevip.errors import ConfigError
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
-    from cattrs import Converter
-
     from kubevip._contract.desired import Section
     from kubevip._contract.places import Path, Problem
 
 T = TypeVar("T")
+
+_converter = cache(new_converter)
 
 
 def structure(section: Section, cls: type[T]) -> T:
@@ -51,11 +51,6 @@ def in_file_order(problems: Iterable[Problem]) -> list[Problem]:
     files = {problem.place.file: None for problem in once}
     rank = {file: position for position, file in enumerate(files)}
     return sorted(once, key=lambda problem: (rank[problem.place.file], problem.place.line))
-
-
-@cache
-def _converter() -> Converter:
-    return new_converter()
 
 
 def _walk(error: BaseException, path: Path) -> Iterator[tuple[Path, str]]:

@@ -61,9 +61,7 @@ class Fitness:
         """Changes when a part gets better: `run` has nothing to do before that."""
         self._up: set[str] = set()
         self._well_since: dict[str, float] = {}  # of addresses that are up
-        self._rise_delays: dict[
-            str, float
-        ] = {}  # for how long an address that is not up must have been well to count so
+        self._rise_delays: dict[str, float] = {}  # how long an address that is not up has to be well before it counts
 
     def expect(self, address: str, *, moves_group: bool = True) -> None:
         """Say that the part `address` is an address of the group, and whether its failure is a reason to move."""

@@ -1,4 +1,4 @@
-"""`kubevip reload --upgrade`: has the version of this command take over from the daemon that runs, and waits for it."""
+"""`kubevip reload --upgrade` asks the running daemon to become the version of this command, and waits for that."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, cast
 
-from kubevip._daemon.handover import installed_software
-from kubevip.control import Client, HungUpError
+from kubevip.control import HungUpError, installed_software
 from kubevip.errors import ControlError, NoDaemonError
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kubevip._config.options import Options
+    from kubevip.control import Client
 
 #: How long the new version may take until it holds what the old one held, and the pause between two questions.
 TAKEOVER_SECONDS, LOOK_SECONDS = 85.0, 0.1
@@ -21,12 +20,13 @@ TAKEOVER_SECONDS, LOOK_SECONDS = 85.0, 0.1
 _STOPPED = "the daemon was stopped during the upgrade"
 
 
-def upgrade(options: Options) -> int:
+def upgrade(client: Client) -> str:
     """Ask the daemon to read its configuration again, and to become the installed version if that is another.
+
+    Returns a line for the user.
 
     :raises ControlError: when the file is refused, or the upgrade fails; then the message says which version runs.
     """
-    client = Client(options.state_dir)
     try:
         before = _describe_process(client)
     except ControlError as error:
@@ -43,8 +43,7 @@ def upgrade(options: Options) -> int:
         raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
     else:
         client.request("reload", {"wait": True})
-    print(said)
-    return 0
+    return str(said)
 
 
 def _describe_process(client: Client) -> Mapping[str, Any]:
