@@ -399,3 +399,21 @@ async def test_log_blames_no_lease_for_a_reload(rig: Rig, caplog: pytest.LogCapt
         rig.election.lead("api", 100)
         await sleep(1)
     assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft was closed, to be opened again"]
+
+
+@pytest.mark.parametrize(("error", "fitness"), [(AnnounceError("its worker cannot start"), 0), (None, 100)])
+async def test_node_is_unfit_while_an_announcer_fails(rig: Rig, error: Exception | None, fitness: int) -> None:
+    """An announcer that is merely opened anew moves no group."""
+    rig.election.follows_fitness = True
+    resolved = rig.resolved(API)
+    changed = tuple(evolve(it, config=NoConfig(1)) if it.name == "arp" else it for it in resolved.instances)
+    async with rig.running(resolved):
+        rig.election.lead("api", 1000)
+        await sleep(1)
+        rig.opening["arp"] = error
+        await rig.change(evolve(resolved, instances=changed))
+        assert fitness_of(rig) == [fitness]
+        assert rig.store.vips["api"].health.reason == ("announcer arp: its worker cannot start" if error else "")
+        del rig.opening["arp"]
+        await sleep(30)
+        assert (fitness_of(rig), rig.store.vips["api"].is_held) == ([100], True)

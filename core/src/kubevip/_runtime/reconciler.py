@@ -215,6 +215,14 @@ class Reconciler:
         """An unbound listener serves every address, so a broken one makes the node unfit for all."""
         self.report_failure(f"listener {name}", health.reason if health.level is Level.FAILED else "")
 
+    def _report_failed_service(self, instance: ResolvedInstance, reason: str) -> None:
+        """Count a failed announcer against each of its addresses, so that another node can take them over."""
+        if instance.kind is Kind.ANNOUNCER:
+            tasks = [it.task for it in self._running.values() if isinstance(it.task, VirtualIPTask)]
+            self._context.queue.call_now_or_soon(
+                partial(it.note_failed_announcer, instance.name, reason) for it in tasks
+            )
+
     def _apply_group_drain(self, unit: GroupUnit) -> None:
         fitness = self._states[unit.group.name].fitness
         if unit.group.is_drained:
@@ -336,7 +344,10 @@ class Reconciler:
             case ResolvedInstance() as instance:
                 slot = self._slots[service_key(instance.kind, instance.name)]
                 inside = self._inside(instance.kind, instance.name)
-                return ServiceTask(instance, slot, self._host, self._context, inside=inside)
+                report_failure = partial(self._report_failed_service, instance)
+                return ServiceTask(
+                    instance, slot, self._host, self._context, inside=inside, report_failure=report_failure
+                )
             case GroupUnit(group=group):
                 self._apply_group_drain(unit)
                 election = self._slots[service_key(Kind.ELECTION, group.election)]

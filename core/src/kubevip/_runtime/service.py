@@ -41,6 +41,7 @@ class ServiceTask:
     `settled` is set when it opened, failed for the first time or ended; `refused` is the error if trying again cannot
     help.
     `inside(service)` is what to run while it is open; by default nothing but waiting.
+    `report_failure(reason)` is called after each failure.
     """
 
     def __init__(
@@ -51,10 +52,11 @@ class ServiceTask:
         context: Context,
         *,
         inside: Callable[[Any], Awaitable[None]] | None = None,
+        report_failure: Callable[[str], None] = lambda reason: None,
     ) -> None:
         self.settled = Event()
         self.refused: BaseException | None = None
-        self._instance, self._slot, self._host = instance, slot, host
+        self._instance, self._slot, self._host, self._report_failure = instance, slot, host, report_failure
         self._store, self._rng, self._inside = context.store, context.rng, inside
         self._handed_over, self._adopting = context.handed_over, context.adopting
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
@@ -129,6 +131,7 @@ class ServiceTask:
         if is_permanent(error):
             self.refused = causes(error)[0]
         self._show("failed" if self.refused else "waiting", describe_error(error))
+        self._report_failure(f"{self._what}: {describe_error(error)}")
         self.settled.set()
 
     def _show(self, state: str, problem: str = "") -> None:

@@ -116,6 +116,14 @@ class VirtualIPTask:
         self._store.vips.remove(self._vip.name)
         self._store.touch()
 
+    def note_failed_announcer(self, name: str, reason: str) -> None:
+        """Count the address as down, if it needs that announcer and the announcer is still closed."""
+        slot = dict(zip(self._vip.announcers, self._announcers, strict=False)).get(name)
+        if slot is not None and slot.content.value is None and not self._is_retired:
+            self._is_ready = False
+            self._fitness.refuse(self._part, reason, is_foreseen=True)
+            self._show_health(Health(level=Level.FAILED, reason=reason))
+
     async def _with_announcers(self, closed: tuple[Slot[Announcer], ...], opened: tuple[Announcer, ...]) -> None:
         """Wait until all announcers are open and ready for the address, first to last, then follow the campaign."""
 
