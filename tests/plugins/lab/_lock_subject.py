@@ -1,4 +1,4 @@
-"""A trivial subject: whoever has a lock on a shared file holds the address.
+"""A trivial subject: the node that has a lock on a shared file holds the address.
 
 The parent has the lock together with the control process. When that one is killed it takes the address down, and only
 then lets go; a frozen one keeps the lock. When all are killed at once the kernel frees it and nobody takes the address
@@ -20,12 +20,12 @@ import time
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TextIO
 
-from attrs import define, field
+from attrs import define
 
-from kubevip.errors import KubevipError
 from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import VIP_PORT
+from kubevip_lab._network.subject import Subject
 
 if TYPE_CHECKING:
     from kubevip_lab._network.lab import Plan
@@ -33,25 +33,11 @@ if TYPE_CHECKING:
 
 
 @define
-class LockSubject:
-    daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
+class LockSubject(Subject):
     name: str = "lock"
 
     def control_process(self, node: str) -> int | None:
         return max(self.daemons[node].children(), default=None)  # the other one is the web server
-
-    def move(self, node: str, to: str) -> None:
-        raise KubevipError("a lock cannot be moved")
-
-    def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
-        return ()
-
-    def revive(self) -> None:
-        pass
-
-    def trouble(self) -> str:
-        missing = [name for name, daemon in self.daemons.items() if not daemon.children()]
-        return f"{missing[0]} does not run" if missing else ""
 
 
 def prepare(network: Network, plan: Plan, directory: Path) -> LockSubject:

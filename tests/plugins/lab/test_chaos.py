@@ -14,7 +14,7 @@ from kubevip_lab._chaos.report import ChaosReport
 from kubevip_lab._chaos.schedule import Step, schedule
 from kubevip_lab._network.lab import VIP, open_lab, plan
 from kubevip_lab._network.sandbox import call
-from kubevip_lab._rounds.show import Quiet
+from kubevip_lab._rounds.show import Show
 from kubevip_lab._watch.measure import Overlap, Stretch
 
 if TYPE_CHECKING:
@@ -45,7 +45,7 @@ def outcome(
 
         def body() -> dict[str, Any]:
             with open_lab(plan(3), lambda network, what: prepare_lock_subject(network, what, tmp_path)) as lab:
-                result = run_chaos(lab, Quiet(), [VIP], seed=1, seconds=4.5, timeout=15.0)
+                result = run_chaos(lab, Show(), [VIP], seed=1, seconds=4.5, timeout=15.0)
                 ET.fromstring(result.svg())
                 return result.report()
 

@@ -112,7 +112,7 @@ def test_comparison_is_good_when_the_first_subject_is(
 
 def test_table_shows_each_row_under_its_heading() -> None:
     measured = (figures("cut", "kubevip", 10.0), figures("cut", "keepalived", 20.0, two_holders_ms=530.0))
-    heading, *lines = Comparison(machine=MACHINE, timing="default", figures=measured).table()
+    heading, *lines = Comparison(machine=MACHINE, timing="default", figures=measured).summary()
 
     assert heading.split() == ["CASE", "SUBJECT", "MEDIAN", "WORST", "RATIO", "TWO", "HOLDERS"]
     assert [line.split() for line in lines[:2]] == [

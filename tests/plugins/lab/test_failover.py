@@ -162,7 +162,7 @@ def test_dead_node_keeps_its_address_unless_it_lost_its_power(arena: Arena) -> N
 
 @pytest.mark.netns
 def test_move_is_refused_by_a_subject_that_cannot(arena: Arena) -> None:
-    with pytest.raises(KubevipError, match="a lock cannot be moved"):
+    with pytest.raises(KubevipError, match="cannot be told to hand over"):
         arena.rounds("move")
 
 

@@ -47,7 +47,7 @@ def test_kube_vip_is_started_again_after_its_slow_stop(tmp_path: Path) -> None:
 def test_error_says_that_kube_vip_is_missing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", "/nowhere")
 
-    with pytest.raises(NotPermittedError, match="not on PATH"):
+    with pytest.raises(NotPermittedError, match="put it on PATH"):
         find_kube_vip()
 
 

@@ -1,38 +1,31 @@
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pytest
+from attrs import evolve
 
-from kubevip_lab._commands.load import UnderLoad, breaks, signs
+from kubevip_lab._commands.load import UnderLoad, breaks
+from kubevip_lab._subjects.kubevip import Counters
 from kubevip_lab._watch.measure import Stretch
 
-if TYPE_CHECKING:
-    from pathlib import Path
-
 VIP = "10.77.0.100"
-BEFORE = "2026-11-22T10:15:02.123Z INFO raft leading term=1 members=n1,n2,n3\n"
+BEFORE = Counters(term=1, tenures={("n1", "vip"): 4}, late_renewals={"n1": 1, "n2": 0}, configured_at={})
 
 
 @pytest.mark.parametrize(
-    ("line", "what"),
+    ("changes", "lapses"),
     [
-        ("2026-11-22T10:15:03.123Z INFO raft leading term=2 members=n1,n2,n3", "elections"),
-        ("2026-11-22T10:15:03.123Z INFO leadership leading group=vip term=2", "lapses"),
-        ("2026-11-22T10:15:03.123Z INFO vip withdrawn vip=vip address=10.77.0.100", "lapses"),
-        (
-            "2026-11-22T10:15:03.123Z WARNING address fence: group=vip was silent for a moment, its renewal came late",
-            "lapses",
-        ),
+        ({}, []),
+        ({"tenures": {("n1", "vip"): 4, ("n2", "new"): 1}}, []),
+        ({"tenures": {("n1", "vip"): 5}}, ["n1 lost its term 4 of group vip"]),
+        ({"tenures": {("n2", "vip"): 4}}, ["n1 lost its term 4 of group vip"]),
+        ({"tenures": {}}, ["n1 lost its term 4 of group vip"]),
+        ({"late_renewals": {"n1": 3, "n2": 0}}, ["n1 renewed its fence too late"] * 2),
     ],
 )
-def test_log_lines_tell_elections_and_lapsed_leases(line: str, what: str, tmp_path: Path) -> None:
-    log = tmp_path / "n1.log"
-    log.write_text(BEFORE + line + "\n2026-11-22T10:15:04.123Z INFO raft.transport connected to peer=n2\n")
-
-    found = signs({"n1": log}, {"n1": len(BEFORE)})
-
-    assert found == {"elections": [], "lapses": [], what: [f"n1 {line}"]}
+def test_counters_name_ended_tenures_and_late_renewals(changes: dict[str, Any], lapses: list[str]) -> None:
+    assert evolve(BEFORE, **changes).lapses_since(BEFORE) == lapses
 
 
 def held(host: str, start: float, end: float) -> Stretch:

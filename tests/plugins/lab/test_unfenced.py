@@ -41,7 +41,9 @@ def test_one_node_holds_without_a_fence_while_processes_can_act(tmp_path: Path) 
         with open_lab(plan(), make) as lab, open_watch(lab, 0.01) as watch:
             for fault in ("kill", "cut", "move"):
                 holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
+                before = lab.subject.counters()
                 done[fault] = asdict(run_round(lab, watch, FAULTS[fault], holder, TIMEOUT_SECONDS))
+                assert lab.subject.counters().lapses_since(before), fault
         return done
 
     rounds = {fault: Round(**fields) for fault, fields in call(body).items()}

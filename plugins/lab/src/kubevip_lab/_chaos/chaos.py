@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from kubevip_lab._watch.witness import Witness
 
 _STOPS = ("term", "killall", "poweroff")
-_AGAIN_SECONDS = 0.1  # until it is looked again whether a program that was asked to has stopped
+_AGAIN_SECONDS = 0.1  # between two looks at a daemon that got SIGTERM
 _STOP_SECONDS = 15.0
 
 
@@ -41,8 +41,7 @@ def run_chaos(
     steps = schedule(seed, lab.nodes, seconds, len(vips))
     with open_witness(lab, vips) as witness:
         show.report_progress("waiting until every address is held and all nodes are ready")
-        if not witness.watch_holders(timeout, lambda: not witness.missing()):
-            raise KubevipError(f"the nodes were not ready within {timeout:.0f} s: {witness.missing()}")
+        witness.wait_until_ready(timeout)
         witness.begin()
         start = monotonic()
         with _open_timetable(lab, witness, show.report_progress) as timetable:

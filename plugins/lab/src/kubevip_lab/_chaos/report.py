@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import asdict, frozen
 
 from kubevip_lab._chaos.picture import Bar, Panel, Row, picture
+from kubevip_lab._rounds.show import Result
 from kubevip_lab._watch.measure import longest_gap
 
 if TYPE_CHECKING:
@@ -32,11 +33,11 @@ _RED = "#ff0000"
 
 
 @frozen(kw_only=True)
-class ChaosReport:
+class ChaosReport(Result):
     """The observations between `start` and `end`, readings of one clock in seconds.
 
-    `trouble` is what was still missing at the end, "" when all nodes were ready again, `recovery_seconds` after the
-    last repair; `ended` names daemons that ended by themselves, or did not when told to.
+    `trouble` says why the nodes were not ready at the end, "" when all nodes were ready again, `recovery_seconds` after
+    the last repair; `ended` names daemons that ended by themselves, or did not end on SIGTERM.
     """
 
     subject: str

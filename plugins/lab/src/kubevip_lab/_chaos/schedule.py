@@ -1,8 +1,8 @@
 """A timetable of random faults with their nodes and lengths, the same for the same seed. Pure.
 
 Faults overlap as they will: several nodes at once, a majority too; a node's processes and its link independently of
-each other; a new one while the damage of another is being repaired. Only what cannot be done twice is not: a node whose
-processes are gone or stopped is not stopped again until they are back, a link that is down is not cut.
+each other; a new one while the damage of another is being repaired. Two things never happen: a node whose
+processes are gone or stopped is not stopped again until they are back, and a link that is down is not cut.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _BACK_SECONDS = 0.3  # a node that is back may be hit again so soon: while it is
 class Step:
     """One fault. `until` is when its damage is repaired, None: it repairs itself.
 
-    `others` are whom it is about as well; `number` is the address that is moved.
+    `others` are the other nodes of a move or partition; `number` is the address that is moved.
     """
 
     at: float
@@ -62,7 +62,7 @@ class Step:
 def schedule(seed: int, nodes: Sequence[str], seconds: float, addresses: int = 1) -> list[Step]:
     """Return faults over `seconds`, in order of time."""
     random = Random(seed)
-    # Until when nothing more can be done to these: processes and links of nodes, and the one partition there can be.
+    # Until when each node's processes, each link and the one partition take no further fault.
     busy: dict[str, float] = {}
     steps: list[Step] = []
     at = random.uniform(0.0, _PAUSE_SECONDS)

@@ -6,13 +6,14 @@ import signal
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from attrs import asdict, frozen
+from attrs import frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network.lab import VIP
 from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import START_SECONDS, Round, run_round, wait_until_ready
+from kubevip_lab._rounds.show import Result, Show
 from kubevip_lab._watch.watch import open_watch
 
 if TYPE_CHECKING:
@@ -20,7 +21,6 @@ if TYPE_CHECKING:
     from types import FrameType
 
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._rounds.show import Show
 
 FAULT_NAMES = ("term", "kill", "freeze", "cut")
 INTERVAL_SECONDS = 0.005  # `lab failover` asks every millisecond, which keeps a slow machine of two processors busy
@@ -30,7 +30,7 @@ LIMIT_SECONDS = 100.0
 
 
 @frozen(kw_only=True)
-class Demonstration:
+class Demonstration(Result):
     """The demo's result: the backends that the client reached through the address, and a round for each fault."""
 
     subject: str
@@ -52,9 +52,9 @@ class Demonstration:
         wrong = [f"{it.holder_before} {FAULTS[it.fault].done}: {it.trouble}" for it in self.rounds if it.trouble]
         return f"not every takeover worked: {'; '.join(wrong)}{busy_note()}"
 
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        return {"is_good": self.is_good, **asdict(self)}
+    def summary(self) -> tuple[str]:
+        """Return the verdict."""
+        return (self.verdict,)
 
 
 def demonstrate(lab: Lab, show: Show) -> Demonstration:
@@ -81,9 +81,7 @@ def demonstrate(lab: Lab, show: Show) -> Demonstration:
             holder = wait_until_ready(lab, watch, TIMEOUT_SECONDS)
             rounds.append(run_round(lab, watch, FAULTS[name], holder, TIMEOUT_SECONDS, say=show.report_progress))
             show.add(rounds[-1])
-    result = Demonstration(subject=lab.subject.name, backends=tuple(sorted(backends)), rounds=tuple(rounds))
-    show.report_progress(result.verdict)
-    return result
+    return Demonstration(subject=lab.subject.name, backends=tuple(sorted(backends)), rounds=tuple(rounds))
 
 
 @contextmanager

@@ -6,10 +6,11 @@ import time
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from attrs import asdict, frozen
+from attrs import frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._rounds.round import wait_until_ready
+from kubevip_lab._rounds.show import Result, Show, table_line
 from kubevip_lab._watch.usage import Usage, usage
 from kubevip_lab._watch.watch import open_watch
 
@@ -17,7 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._rounds.show import Show
 
 _SETTLE_SECONDS = 3.0
 #: With Services: the threads that raised their addresses end; and each gets its address, one after the other.
@@ -42,7 +42,7 @@ class ProcessAtRest:
 
 
 @frozen(kw_only=True)
-class AtRest:
+class AtRest(Result):
     """All processes of a subject over `seconds`."""
 
     subject: str
@@ -55,17 +55,14 @@ class AtRest:
         """Whether nothing was written to a disk."""
         return all(each.written_bytes == 0 for each in self.processes)
 
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        return {"is_good": self.is_good, **asdict(self)}
-
-    def table(self) -> Iterator[str]:
+    def summary(self) -> Iterator[str]:
         """Yield a line for each process, after a heading."""
-        yield _line(_HEADINGS)
+        yield table_line(_HEADINGS, _WIDTHS)
         for each in self.processes:
             memory = (f"{size:.1f} MB" for size in (each.resident_mb, each.proportional_mb, each.private_mb))
             rest = (f"{each.switches_per_second:.0f}", f"{each.written_bytes} B")
-            yield _line((each.node, each.role, each.process, f"{each.cpu_percent:.2f} %", *memory, *rest))
+            cells = (each.node, each.role, each.process, f"{each.cpu_percent:.2f} %", *memory, *rest)
+            yield table_line(cells, _WIDTHS)
 
 
 def measure_at_rest(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: str, services: int = 0) -> AtRest:
@@ -121,7 +118,3 @@ def _at_rest(node: str, role: str, process: str, before: Usage, after: Usage, se
         switches_per_second=round((after.switches - before.switches) / seconds, 1),
         written_bytes=after.written_bytes - before.written_bytes,
     )
-
-
-def _line(cells: tuple[str, ...]) -> str:
-    return "  ".join(f"{cell:<{width}}" for cell, width in zip(cells, _WIDTHS, strict=True)).rstrip()

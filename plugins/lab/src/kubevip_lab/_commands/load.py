@@ -2,47 +2,37 @@
 
 from __future__ import annotations
 
-import os
-import re
-import sys
 from contextlib import ExitStack, contextmanager
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from attrs import asdict, frozen
+from attrs import frozen
 
-from kubevip.errors import KubevipError
 from kubevip_lab._network.lab import VIP, VIP_PORT
 from kubevip_lab._programs.record import ANSWERED
+from kubevip_lab._rounds.show import Result, Show
+from kubevip_lab._subjects.kubevip import Kubevip
 from kubevip_lab._watch.measure import longest_gap, without_blind_moments
-from kubevip_lab._watch.watch import Prober
+from kubevip_lab._watch.watch import Prober, Watch
 from kubevip_lab._watch.witness import open_witness
 
 if TYPE_CHECKING:
-    from collections.abc import Generator, Iterable, Iterator, Mapping
-    from pathlib import Path
+    from collections.abc import Generator, Iterable, Iterator
 
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._rounds.show import Show
     from kubevip_lab._watch.measure import Stretch
-    from kubevip_lab._watch.witness import Witness
 
 CONNECTIONS = 50
 _STORMS = 2
 _PROGRESS_SECONDS = 30.0
 _EDGE_SECONDS = 0.05
-SIGNS = {
-    "elections": re.compile(r" INFO raft leading "),
-    "lapses": re.compile(r" INFO leadership leading | INFO vip withdrawn | WARNING address fence: .* was silent "),
-}
-"""The nodes' log lines for an elected leader, and for a lapsed lease (given again, or renewed too late)."""
 
 
 @frozen(kw_only=True)
-class UnderLoad:
+class UnderLoad(Result):
     """The result of `seconds` of load.
 
-    `elections` and `lapses` count what the nodes wrote of; `signs` are these lines. `breaks` counts questions in a row
+    `elections` and `lapses` come from the nodes' status; `signs` name each lapse. `breaks` counts questions in a row
     that no node answered, as asked of the nodes themselves, `longest_break_ms` is the longest such time. None of them
     should be: nothing is wrong with any node. `blind_moments` counts those at which the holder did not answer for its
     own address either: they are the network's or the watcher's, and no breaks. `processors` were each kept busy by a
@@ -67,10 +57,6 @@ class UnderLoad:
         """Whether no node lost an address while the proxy served requests."""
         return not (self.elections or self.lapses or self.breaks) and self.requests_per_second > 0
 
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        return {"is_good": self.is_good, **asdict(self)}
-
     def summary(self) -> Iterator[str]:
         """Yield the lines of a summary for people."""
         yield (
@@ -84,16 +70,15 @@ class UnderLoad:
 def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: str) -> UnderLoad:
     """Put the cluster under load for `seconds`.
 
-    :raises KubevipError: when the nodes are not ready within `timeout` seconds at the beginning.
+    :raises KubevipError: the nodes are not ready within `timeout` seconds, or one does not answer.
     """
+    nodes = lab.subject
+    assert isinstance(nodes, Kubevip)  # no peer is measured so
     with open_witness(lab, [VIP], asks_own=True) as witness:
-        if not witness.watch_holders(timeout, lambda: not witness.missing()):
-            raise KubevipError(f"the nodes were not ready within {timeout:.0f} s: {witness.missing()}")
-        processors = len(os.sched_getaffinity(0))
-        logs = {node: daemon.log for node, daemon in lab.subject.daemons.items()}
-        with _loaded(lab, witness, processors) as storms:
+        witness.wait_until_ready(timeout)
+        with _storming(witness.watch) as storms, lab.client.spinning() as processors:
             witness.watch_holders(1.0)  # the load is there
-            written = {node: log.stat().st_size for node, log in logs.items()}
+            before = nodes.counters()
             witness.begin()
             start, begun = monotonic(), _answered(storms)
             while (left := start + seconds - monotonic()) > 0:
@@ -101,7 +86,8 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
                 rate = (_answered(storms) - begun) / (monotonic() - start)
                 show.report_progress(f"{monotonic() - start:.0f} s, {rate:.0f} requests/s")
             end, total = monotonic(), _answered(storms) - begun
-        found = signs(logs, written)
+        after = nodes.counters()
+        lapses = after.lapses_since(before)
         stretches, blind = without_blind_moments(witness.stretches(), witness.own.stretches())
         count, longest = breaks(stretches, str(VIP), start, end)
         return UnderLoad(
@@ -110,9 +96,9 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
             seconds=round(end - start, 1),
             processors=processors,
             requests_per_second=round(total / (end - start), 1),
-            elections=len(found["elections"]),
-            lapses=len(found["lapses"]),
-            signs=tuple(line for lines in found.values() for line in lines),
+            elections=after.term - before.term,
+            lapses=len(lapses),
+            signs=tuple(lapses),
             breaks=count,
             longest_break_ms=round(longest * 1000, 1),
             blind_moments=blind,
@@ -121,34 +107,17 @@ def run_load(lab: Lab, show: Show, *, seconds: float, timeout: float, timing: st
 
 
 @contextmanager
-def _loaded(lab: Lab, witness: Witness, processors: int) -> Generator[list[Prober]]:
-    """Keep all processors and the proxy busy inside the block; yield the probers that count the requests."""
+def _storming(watch: Watch) -> Generator[list[Prober]]:
+    """Keep the proxy busy inside the block; yield the probers that count the requests."""
     storms = [Prober(interval=1.0) for _ in range(_STORMS)]
     with ExitStack() as stack:
         for number, storm in enumerate(storms):
-            arguments = (VIP, VIP_PORT, CONNECTIONS)
-            stack.enter_context(witness.watch.running("storm", arguments, {f"storm {number}": storm}))
-        for _ in range(processors):
-            busy = lab.client.start([sys.executable, "-I", "-c", "while True: pass"])
-            stack.callback(busy.wait)
-            stack.callback(busy.kill)
+            stack.enter_context(watch.running("storm", (VIP, VIP_PORT, CONNECTIONS), {f"storm {number}": storm}))
         yield storms
 
 
 def _answered(storms: Iterable[Prober]) -> int:
     return sum(each.number for storm in storms for each in storm.records[ANSWERED])
-
-
-def signs(logs: Mapping[str, Path], written: Mapping[str, int]) -> dict[str, list[str]]:
-    """Return the log lines about an election or a lapse that follow the first `written` bytes of each log."""
-    found: dict[str, list[str]] = {what: [] for what in SIGNS}
-    for node, log in logs.items():
-        with log.open("rb") as file:
-            file.seek(written[node])
-            lines = file.read().decode(errors="replace").splitlines()
-        for what, sign in SIGNS.items():
-            found[what] += [f"{node} {line}" for line in lines if sign.search(line)]
-    return found
 
 
 def breaks(stretches: Iterable[Stretch], address: str, start: float, end: float) -> tuple[int, float]:

@@ -88,12 +88,11 @@ def run_command(args: argparse.Namespace) -> int:
         except NotPermittedError:
             raise
         except KubevipError:
-            if getattr(args, "logs", None):
-                _copy_logs(directory, Path(args.logs))
             _show_logs(directory)
             raise
-        if getattr(args, "logs", None):
-            _copy_logs(directory, Path(args.logs))
+        finally:
+            if getattr(args, "logs", None):
+                _copy_logs(directory, Path(args.logs))
         if "report" in outcome and args.json:
             print(json.dumps(outcome["report"], indent=2))
         if not outcome["is_good"]:
@@ -108,6 +107,8 @@ def _in_sandbox(args: argparse.Namespace, directory: Path) -> dict[str, Any]:
         return {"is_good": True}
     with open_show(is_quiet=args.json, is_table=args.lab_command in ("demo", "failover")) as show:
         result = COMMANDS[args.lab_command](args, directory, show)
+        for line in result.summary():
+            show.report_progress(line)
         return {"is_good": result.is_good, "report": result.report()}
 
 

@@ -11,13 +11,14 @@ from statistics import median
 from time import monotonic
 from typing import TYPE_CHECKING, Any
 
-from attrs import asdict, define, field, frozen
+from attrs import define, field, frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._commands.idle import processes_of
 from kubevip_lab._network.lab import VIP
 from kubevip_lab._rounds.faults import FAULTS
 from kubevip_lab._rounds.round import run_round, wait_until_ready
+from kubevip_lab._rounds.show import Result, Show
 from kubevip_lab._watch.usage import usage
 from kubevip_lab._watch.watch import open_watch
 
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._rounds.show import Show
     from kubevip_lab._watch.watch import Watch
 
 #: Faults that move the address and leave all processes running, so that no restart hides a leak. No link is cut, since
@@ -51,9 +51,9 @@ class Samples:
     threads: list[int] = field(factory=list[int])
 
     def sample_process(self, pid: int) -> None:
-        """Look at the process.
+        """Add one sample of a process.
 
-        :raises OSError: when it has ended.
+        :raises OSError: the process has ended.
         """
         self.memory.append(usage(pid).private_bytes / 1e6)
         self.descriptors.append(len(list(Path(f"/proc/{pid}/fd").iterdir())))
@@ -85,10 +85,10 @@ class Grown:
 
 
 @frozen(kw_only=True)
-class Soaked:
+class Soaked(Result):
     """The result of `takeovers` in `seconds`. `answers` were read from pages, of which `wrong` were wrong.
 
-    `troubles` says what was not good about a takeover, which process ended, and what grew.
+    `troubles` names the failed takeovers, the processes that ended, and the resources that grew.
     """
 
     subject: str
@@ -106,10 +106,6 @@ class Soaked:
     def is_good(self) -> bool:
         """Whether nothing grew, every answer was right, and the address always had one holder."""
         return not self.troubles and not self.wrong and self.answers > 0
-
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        return {"is_good": self.is_good, **asdict(self)}
 
     def summary(self) -> Iterator[str]:
         """Yield the lines of a summary for people."""
@@ -211,7 +207,7 @@ def _compare(node: str, kind: str, samples: Samples) -> Grown:
 def _last_totals(path: Path) -> dict[str, Any]:
     """Return the last totals that a reader of pages printed.
 
-    :raises KubevipError: when it said nothing.
+    :raises KubevipError: the reader printed no totals.
     """
     lines = path.read_text().splitlines()
     if not lines or not lines[-1].startswith("{"):

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager, nullcontext
 from functools import partial
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from attrs import evolve
 
@@ -40,9 +40,7 @@ if TYPE_CHECKING:
     from kubevip_lab._network.network import Network
     from kubevip_lab._network.subject import Subject
     from kubevip_lab._rounds.failover import Figures
-    from kubevip_lab._rounds.show import Show
-    from kubevip_lab._subjects.api_server import ApiServer
-    from kubevip_lab._subjects.etcd_server import EtcdServer
+    from kubevip_lab._rounds.show import Result, Show
 
 _DEMO_NODES = {"raft": 3, "vrrp": 2}
 
@@ -63,7 +61,7 @@ def open_shell(lab: Lab, host: str, directory: Path) -> int:
     print(f"This is a shell on {host}; leave it to end the lab. $KUBEVIP_LAB has the nodes' files and logs. Try:")
     print(f"  on {node} ip address show {DEVICE}")
     print(f"  kubevip status --state-dir $KUBEVIP_LAB/{node}", flush=True)
-    # Ctrl-C is for what runs in the shell. A handler, unlike SIG_IGN, does not pass to the shell.
+    # Ctrl-C is for the shell's commands. A handler, unlike SIG_IGN, does not pass to the shell.
     signal.signal(signal.SIGINT, lambda number, frame: None)
     environment = {
         **os.environ,
@@ -85,19 +83,6 @@ def _write_on(path: Path, network: Network) -> None:
     path.chmod(0o755)
 
 
-class Result(Protocol):
-    """The result of a subcommand."""
-
-    @property
-    def is_good(self) -> bool:
-        """Whether the exit status is 0."""
-        ...
-
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        ...
-
-
 def keep_up(args: argparse.Namespace, directory: Path) -> None:
     """Keep the lab running for a person."""
     with _lab(args, plan(args.nodes), directory) as lab:
@@ -105,6 +90,7 @@ def keep_up(args: argparse.Namespace, directory: Path) -> None:
 
 
 def demo(args: argparse.Namespace, directory: Path, show: Show) -> Result:
+    """Let four faults hit the holder, one after another."""
     what = evolve(plan(_DEMO_NODES[args.election]), is_routed=args.announce == "bgp")
     with _lab(args, what, directory, show.report_progress) as lab:
         return demonstrate(lab, show)
@@ -138,11 +124,7 @@ def failover(args: argparse.Namespace, directory: Path, show: Show) -> Result:
                     timelines=place if args.logs else None,
                 )
             )
-    result = Comparison(machine=machine, timing=args.timing, figures=tuple(figures))
-    if len(figures) > 1:
-        for line in result.table():
-            show.report_progress(line)
-    return result
+    return Comparison(machine=machine, timing=args.timing, figures=tuple(figures))
 
 
 def many(args: argparse.Namespace, directory: Path, show: Show) -> Result:
@@ -179,8 +161,6 @@ def chaos(args: argparse.Namespace, directory: Path, show: Show) -> Result:
         )
         result = run_chaos(lab, show, vips, seed=seed, seconds=args.seconds, timeout=args.timeout)
     Path(args.picture).write_text(result.svg())
-    for line in result.summary():
-        show.report_progress(line)
     show.report_progress(f"{args.picture} shows which node held each address when")
     return result
 
@@ -190,32 +170,23 @@ def idle(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     show.report_progress(look_at_machine(directory).describe())
     what = evolve(plan(args.nodes), services=args.services)
     with _lab(args, what, directory, show.report_progress) as lab:
-        result = measure_at_rest(
+        return measure_at_rest(
             lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing, services=args.services
         )
-    for line in result.table():
-        show.report_progress(line)
-    return result
 
 
 def load(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Put the nodes under load and count lost addresses."""
     show.report_progress(look_at_machine(directory).describe())
     with _lab(args, plan(args.nodes, is_load=True), directory, show.report_progress) as lab:
-        result = run_load(lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing)
-    for line in result.summary():
-        show.report_progress(line)
-    return result
+        return run_load(lab, show, seconds=args.seconds, timeout=args.timeout, timing=args.timing)
 
 
 def soak(args: argparse.Namespace, directory: Path, show: Show) -> Result:
     """Move the address again and again, and see that nothing grows."""
     show.report_progress(look_at_machine(directory).describe())
     with _lab(args, evolve(plan(args.nodes), observers=OBSERVERS), directory, show.report_progress) as lab:
-        result = run_soak(lab, show, seconds=60.0 * args.minutes, every=args.every, timeout=args.timeout)
-    for line in result.summary():
-        show.report_progress(line)
-    return result
+        return run_soak(lab, show, seconds=60.0 * args.minutes, every=args.every, timeout=args.timeout)
 
 
 @contextmanager
@@ -224,7 +195,6 @@ def _lab(
 ) -> Generator[Lab]:
     """Build a lab of kubevip or of a peer, and print its description."""
     stack = ExitStack()
-    servers: list[ApiServer | EtcdServer] = []
     election = getattr(args, "election", "raft")
     what = evolve(what, is_filtered=args.br_netfilter, uses_vrrp=election == "vrrp")
     say(f"building a network of {len(what.nodes) + len(what.backends) + 2} hosts, each a network namespace")
@@ -236,11 +206,12 @@ def _lab(
             stack.enter_context(open_router(network, what, directory, [IPv4Network(VIP)]))
             say(f"BIRD runs on the router {ROUTER_ADDRESS}; the client reaches {VIP} only by a route that it learns")
         if election == "k8s" if peer is None else PEERS[peer].needs_api:
-            servers.append(api := stack.enter_context(open_api_server(network, directory, services=what.services)))
+            api = stack.enter_context(open_api_server(network, directory, services=what.services))
             kubeconfig = api.kubeconfig
+            say(api.description)
         elif election == "etcd" and peer is None:
-            servers.append(server := stack.enter_context(open_etcd_server(network, directory)))
-            etcd = server.url
+            etcd = stack.enter_context(open_etcd_server(network, directory))
+            say(f"etcd runs at {etcd}")
         if peer is not None:
             return PEERS[peer].prepare(network, what, directory, kubeconfig)
         file = getattr(args, "config", None)
@@ -259,7 +230,7 @@ def _lab(
         )
 
     with stack, open_lab(what, make) as lab, open_nginx(lab, directory) if what.follows_nginx else nullcontext():
-        for line in (*_description(lab), *(server.description for server in servers)):
+        for line in _description(lab):
             say(line)
         yield lab
 

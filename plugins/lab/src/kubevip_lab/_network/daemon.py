@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import signal
 import subprocess
 import time
@@ -12,6 +13,8 @@ from time import monotonic
 from typing import TYPE_CHECKING
 
 from attrs import define
+
+from kubevip.errors import NotPermittedError
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
@@ -24,12 +27,13 @@ _REAP_SECONDS = 1.0
 
 @define
 class Daemon:
-    """A program on `host` that may have children; its output is appended to `log`."""
+    """A program on `host` that may have children; its output is appended to `log`. It runs in `directory`."""
 
     host: Host
     arguments: Sequence[str]
     log: Path
     environment: Mapping[str, str] | None = None
+    directory: Path | None = None
     _process: subprocess.Popen[bytes] | None = None
 
     @property
@@ -41,21 +45,23 @@ class Daemon:
 
     @property
     def exit_status(self) -> int | None:
-        """The exit status of its first process; None while it runs and before it was started."""
+        """The exit status of the daemon's first process; None while that runs, and before the start."""
         return None if self._process is None else self._process.poll()
 
     def start(self) -> None:
         """Start the daemon, unless it runs."""
         if self.pid is None:
             with self.log.open("ab") as log:
-                self._process = self.host.start(self.arguments, output=log, environment=self.environment)
+                self._process = self.host.start(
+                    self.arguments, output=log, environment=self.environment, directory=self.directory
+                )
 
     def tree(self) -> tuple[int, ...]:
         """Return the daemon's processes, parents before children; empty when it does not run."""
         return () if (pid := self.pid) is None else (pid, *descendants(pid))
 
     def children(self) -> tuple[int, ...]:
-        """Return the children of its first process."""
+        """Return the children of the daemon's first process."""
         return () if (pid := self.pid) is None else _children().get(pid, ())
 
     def wait(self, seconds: float) -> int:
@@ -75,18 +81,29 @@ class Daemon:
         self.reap(tree)
 
     def reap(self, tree: Sequence[int]) -> None:
-        """Wait for the end of all its processes, which were killed."""
+        """Wait for the end of the daemon's killed processes."""
         if self._process is not None:
             self._process.wait()
         for pid in tree[1:]:
             _reap(pid)
 
     def last_lines(self, count: int) -> tuple[str, ...]:
-        """Return the end of its log."""
+        """Return the end of the daemon's log."""
         try:
             return tuple(self.log.read_text(errors="replace").splitlines()[-count:])
         except OSError:
             return ()
+
+
+def find_program(name: str, remedy: str) -> str:
+    """Return the path of a program on PATH or in the system's folders.
+
+    :raises NotPermittedError: the program is not installed.
+    """
+    program = shutil.which(name) or shutil.which(name, path="/usr/sbin:/usr/local/sbin")
+    if program is None:
+        raise NotPermittedError(f"{name} is not installed: {remedy}")
+    return program
 
 
 def descendants(pid: int) -> tuple[int, ...]:
@@ -116,7 +133,7 @@ def send(pids: Iterable[int], number: signal.Signals) -> None:
 
 
 def _reap(pid: int) -> None:
-    """Wait for a process that was killed and whose parent was; some programs take a zombie for a living one."""
+    """Wait for a killed process whose parent was killed; some programs take a zombie for a living one."""
     end = monotonic() + _REAP_SECONDS
     while monotonic() < end and Path("/proc", str(pid)).exists():
         try:

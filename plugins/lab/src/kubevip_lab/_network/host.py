@@ -5,17 +5,20 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
-from contextlib import contextmanager, suppress
+import sys
+from contextlib import ExitStack, contextmanager, suppress
 from ipaddress import IPv6Network
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
+from pyroute2 import IPRoute
 
 from kubevip_lab._network import kernel
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Mapping, Sequence
     from ipaddress import IPv4Address, IPv6Address
+    from pathlib import Path
     from typing import IO
 
 IPV6_SUBNET = IPv6Network("fd77::/64")
@@ -50,6 +53,21 @@ class Host:
         finally:
             os.close(home)
 
+    @contextmanager
+    def netlink(self) -> Generator[Any]:  # Any: pyroute2 is untyped
+        """Be in the host's network namespace inside the block; yield pyroute2's socket for its devices and routes."""
+        with self.entered(), IPRoute() as route:
+            yield route
+
+    @contextmanager
+    def spinning(self) -> Generator[int]:
+        """Keep every processor busy inside the block, with a process of ordinary priority each; yield their number."""
+        processors = len(os.sched_getaffinity(0))
+        with ExitStack() as stack:
+            for _ in range(processors):
+                stack.callback(stack.enter_context(self.start([sys.executable, "-I", "-c", "while True: pass"])).kill)
+            yield processors
+
     def start(
         self,
         arguments: Sequence[str],
@@ -57,6 +75,7 @@ class Host:
         output: int | IO[bytes] = subprocess.DEVNULL,
         errors: int | IO[bytes] = subprocess.STDOUT,
         environment: Mapping[str, str] | None = None,
+        directory: Path | None = None,
     ) -> subprocess.Popen[bytes]:
         """Start a program on this host, in a session of its own (a terminal's Ctrl-C does not reach it)."""
         return subprocess.Popen(
@@ -65,6 +84,7 @@ class Host:
             stdout=output,
             stderr=errors,
             env=environment,
+            cwd=directory,
             preexec_fn=self._enter,
             start_new_session=True,
         )

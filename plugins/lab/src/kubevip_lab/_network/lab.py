@@ -26,7 +26,6 @@ VIP_PORT = 80
 BACKEND_PORT = 8080
 CLIENT, WATCHER = "client", "watch"
 _FIRST_NODE, _FIRST_BACKEND = 11, 21
-MOST_NODES = _FIRST_BACKEND - _FIRST_NODE
 
 
 @define
@@ -100,7 +99,7 @@ class Lab:
 def open_lab(what: Plan, make_subject: Callable[[Network, Plan], Subject]) -> Generator[Lab]:
     """Build the network, start backends, then the subject on every node. Everything is killed when left.
 
-    Only inside a sandbox (`_sandbox.call`).
+    Only inside a sandbox (`sandbox.call`).
     """
     with open_network(is_filtered=what.is_filtered) as network:
         for name, address in what.nodes.items():

@@ -1,7 +1,7 @@
 """The lab's network: hosts on one switch, and the faults of their links.
 
 The switch is a bridge in the namespace of the process that builds it, which must be the first process of a sandbox
-(`_sandbox.call`): there is then no device of the machine in sight. Each host is a namespace without a name, held by
+(`sandbox.call`): there is then no device of the machine in sight. Each host is a namespace without a name, held by
 an open descriptor, and joined to the bridge by a pair of virtual Ethernet devices, `e0` on the host and the host's
 name on the switch.
 """
@@ -74,22 +74,19 @@ class Network:
                 "add", ifname=name, kind="veth", peer={"ifname": DEVICE, "net_ns_fd": host.namespace, "address": mac}
             )
             self._route.link("set", index=self._port(name), master=self._bridge, state="up")
-            with host.entered():
+            with host.netlink() as inside:
                 _apply(_SETTINGS)
-                with IPRoute() as route:
-                    inside: Any = route
-                    device = inside.link_lookup(ifname=DEVICE)[0]
-                    inside.addr("add", index=device, address=str(address), prefixlen=SUBNET.prefixlen)
-                    inside.link("set", index=device, state="up")
-                    inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
+                device = inside.link_lookup(ifname=DEVICE)[0]
+                inside.addr("add", index=device, address=str(address), prefixlen=SUBNET.prefixlen)
+                inside.link("set", index=device, state="up")
+                inside.link("set", index=inside.link_lookup(ifname="lo")[0], state="up")
         self.hosts[name] = host
         return host
 
     def add_ipv6(self, name: str) -> None:
         """Give the host an IPv6 address as well."""
         host = self.hosts[name]
-        with _translated(f"give {name} an IPv6 address"), host.entered(), IPRoute() as route:
-            inside: Any = route
+        with _translated(f"give {name} an IPv6 address"), host.netlink() as inside:
             device = inside.link_lookup(ifname=DEVICE)[0]
             prefix = IPV6_SUBNET.prefixlen
             inside.addr("add", index=device, address=str(host.ipv6_address), prefixlen=prefix, flags=_IFA_F_NODAD)
@@ -97,15 +94,14 @@ class Network:
     def add_spy(self, name: str) -> None:
         """Give the host a second device, which no fault touches.
 
-        It has no address. Linux answers ARP for an address of the host on any device, so that what is asked here
-        (`spy_socket`) is answered exactly when the host would answer it on its link, be that up or not.
+        The device has no address. Linux answers ARP for an address of the host on any device. So the host answers a
+        request from `spy_socket` exactly when it would answer on its link, be that up or not.
         """
         with _translated(f"give {name} a second device"):
             port, host = f"spy-{name}", self.hosts[name]
             self._route.link("add", ifname=port, kind="veth", peer={"ifname": "spy", "net_ns_fd": host.namespace})
             self._route.link("set", index=self._port(port), state="up")
-            with host.entered(), IPRoute() as route:
-                inside: Any = route
+            with host.netlink() as inside:
                 inside.link("set", index=inside.link_lookup(ifname="spy")[0], state="up")
 
     def spy_socket(self, name: str) -> socket.socket:
@@ -127,8 +123,7 @@ class Network:
     def forget_addresses(self, name: str) -> None:
         """Remove every address that the host was not built with, as a reboot would."""
         host = self.hosts[name]
-        with _translated(f"take addresses off {name}"), host.entered(), IPRoute() as route:
-            inside: Any = route
+        with _translated(f"take addresses off {name}"), host.netlink() as inside:
             device = inside.link_lookup(ifname=DEVICE)[0]
             for message in [*inside.get_addr(index=device)]:
                 address = ip_address(message.get_attr("IFA_ADDRESS"))
@@ -138,7 +133,7 @@ class Network:
     def partition(self, name: str, others: Iterable[str], *, is_one_way: bool = False) -> None:
         """Drop every frame between the host and `others`; the remaining hosts still reach both sides.
 
-        With `is_one_way` what they send to it arrives. Replaces an earlier partition.
+        With `is_one_way` the frames from `others` arrive. Replaces an earlier partition.
         """
         self.heal()
         with _translated(f"part {name} from other hosts"), _nft() as nft:
@@ -167,7 +162,7 @@ class Network:
 
 @contextmanager
 def open_network(*, is_filtered: bool = False) -> Generator[Network]:
-    """Build an empty network. It goes when left, the hosts once nothing runs on them.
+    """Build an empty network for the block. Afterwards each host vanishes with its last process.
 
     :param is_filtered: the switch passes frames through the packet filter, as a bridge of virtual machines does on a
         host that also runs Docker or Kubernetes (br_netfilter). It cuts off what follows a packet in its frame.
@@ -202,7 +197,7 @@ def open_network(*, is_filtered: bool = False) -> Generator[Network]:
 def _set_filter(is_on: bool) -> None:
     """Set whether the packet filter of this namespace sees bridged frames (per namespace since Linux 5.3).
 
-    :raises NotPermittedError: it is to be asked, and this kernel cannot do that.
+    :raises NotPermittedError: the filter is wanted, and this kernel has none for bridges.
     """
     settings = {f"bridge/bridge-nf-call-{kind}": str(int(is_on)) for kind in ("arptables", "iptables", "ip6tables")}
     _apply(settings)

@@ -2,49 +2,43 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from collections.abc import Sequence
 
-if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+from attrs import define, field
 
-    from kubevip_lab._network.daemon import Daemon
+from kubevip.errors import KubevipError
+from kubevip_lab._network.daemon import Daemon
 
 
-class Subject(Protocol):
-    """A program under test, one daemon a node. The lab learns from the network which node holds the address."""
+@define
+class Subject:
+    """A program under test, with its daemon on each node. The lab learns from the network which node holds.
 
-    @property
-    def name(self) -> str:
-        """The subject's name in tables."""
-        ...
+    The defaults suit a program of one process that takes no requests.
+    """
 
-    @property
-    def daemons(self) -> Mapping[str, Daemon]:
-        """The product's daemon on each node, by the node's name."""
-        ...
+    name: str
+    daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
 
     def control_process(self, node: str) -> int | None:
-        """Return the process that elects and holds the address on a node; None when there is none.
-
-        Where that is the daemon itself, its own number.
-        """
-        ...
+        """Return the pid of the process that elects and holds the address on a node; None when there is none."""
+        return self.daemons[node].pid
 
     def move(self, node: str, to: str) -> None:
         """Move the address from its holder `node` to the node `to`; return when that is done.
 
-        :raises KubevipError: it cannot be told that, or did not.
+        :raises KubevipError: the program has no such request, or refuses.
         """
-        ...
+        raise KubevipError(f"{self.name} cannot be told to hand over to a certain node")
 
     def move_command(self, node: str, to: str, number: int) -> Sequence[str]:
-        """Return the command that does so for the address `number` from 0, as a user on `node` gives it; () if none."""
-        ...
+        """Return the command by which a user on `node` moves the address `number`, from 0; () if there is none."""
+        return ()
 
     def revive(self) -> None:
         """Start ended daemons again if in real life another program does that; else an ended daemon is an error."""
-        ...
 
     def trouble(self) -> str:
         """Return why the nodes are not ready, in one line; "" when every node takes part again."""
-        ...
+        missing = [node for node in self.daemons if self.control_process(node) is None]
+        return f"{self.name} does not run on {missing[0]}" if missing else ""

@@ -1,7 +1,7 @@
 """Holds connections open: `python -m kubevip_lab._programs.hold ADDRESS PORT COUNT`. Standard library only.
 
-Opens COUNT connections, has one request answered on each so that it is relayed all the way, then leaves them idle and
-puts on record when each hears of its end. Those that end are not opened again.
+Opens COUNT connections, and sends one request on each, so that the proxy connects it to a backend. Then it leaves them
+idle, and records when each ends. It opens no connection again.
 """
 
 from __future__ import annotations

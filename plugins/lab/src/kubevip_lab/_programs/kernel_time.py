@@ -1,6 +1,6 @@
 """When a packet arrived, as the kernel noted it, so that a late reader still has the right time. Standard library.
 
-The kernel stamps what a socket receives with the wall clock; here it becomes a reading of CLOCK_MONOTONIC.
+The kernel stamps each received packet with the wall clock; here it becomes a reading of CLOCK_MONOTONIC.
 """
 
 from __future__ import annotations

@@ -42,7 +42,7 @@ class Asker(Protocol):
         """Send question `number`; never blocks, never raises for a peer that is not there."""
 
     def read_answers(self, ahead: float) -> None:
-        """Put on record the answers that are here; the wall clock is `ahead` seconds before the monotonic one."""
+        """Record the answers that have arrived; the wall clock is `ahead` seconds before the monotonic one."""
 
 
 class IcmpAsker:
@@ -93,7 +93,7 @@ class IcmpAsker:
 
 
 class ArpAsker:
-    """Broadcast requests for the address; every host that answers is put on record.
+    """Broadcast requests for the address; records every host that answers.
 
     ARP has no field that ties an answer to its question but the asker's protocol address, which the answer repeats
     (RFC 826). So questions are asked in turn from 64 addresses of the subnet that no host has.

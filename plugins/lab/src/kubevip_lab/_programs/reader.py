@@ -13,7 +13,7 @@ import urllib.error
 import urllib.request
 
 READ_SECONDS, SAY_SECONDS, ANSWER_SECONDS = 1.0, 5.0, 10.0
-MOST_WRONG = 20  # are told with their reasons
+MOST_WRONG = 20  # are printed with their reasons
 
 
 def find_fault(url: str, word: str) -> str:

@@ -3,7 +3,7 @@
 A record is `kind, asker, number, sent, received, by`: which of the process's askers it is about (0 where there is one),
 the number of the question (questions are counted as they are asked, an interval apart unless the prober was kept from
 asking in time), two readings of CLOCK_MONOTONIC in seconds, which all processes of a machine share, and up to 16 bytes
-that say who or what.
+of detail.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ class Records:
         self._flushed = 0.0
 
     def add(self, kind: bytes, asker: int, number: int, sent: float, received: float, by: bytes = b"") -> None:
-        """Put one record down."""
+        """Add one record."""
         self._waiting += RECORD.pack(kind, asker, number, sent, received, by)
 
     def flush(self, now: float) -> None:

@@ -1,7 +1,7 @@
 """As many requests as can be: `python -m kubevip_lab._programs.storm ADDRESS PORT CONNECTIONS`. Standard library only.
 
 Keeps CONNECTIONS connections busy: each asks again as soon as it is answered, and every hundredth time on a new
-connection. Puts on record each second how many were answered (`ANSWERED`, the count in `number`). At ordinary priority:
+connection. Records each second how many were answered (`ANSWERED`, the count in `number`). At ordinary priority:
 it is the load, not the measurement.
 """
 
@@ -21,7 +21,7 @@ _GRACE_SECONDS = 2.0
 
 
 class Storm:
-    """The connections."""
+    """The connections that send requests, and the count of their answers."""
 
     def __init__(self, address: str, port: int) -> None:
         self._target = (address, port)
@@ -32,7 +32,7 @@ class Storm:
         self.answered = 0
 
     def connect(self) -> None:
-        """Open one more; one that cannot be opened is left to `serve`."""
+        """Open one more connection; after a failure `serve` tries again."""
         try:
             connection = socket.create_connection(self._target, _GRACE_SECONDS)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -7,8 +7,10 @@ from typing import TYPE_CHECKING
 
 from attrs import asdict, frozen
 
+from kubevip_lab._rounds.show import Result, table_line
+
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from kubevip_lab._commands.machine import Machine
     from kubevip_lab._rounds.failover import Figures
@@ -22,7 +24,7 @@ class Row:
     """One figure: the median and worst of a subject's rounds of one case, beside a peer's median.
 
     `ratio` is the subject's median divided by the peer's: below 1 the subject is quicker. None without a peer.
-    `two_holders` is the worst time with two that answered, in the same unit.
+    `two_holders` is the longest time for which two hosts answered, in the same unit.
     """
 
     case: str
@@ -74,7 +76,7 @@ def _outages(rounds: Sequence[Round], asked: str) -> list[float]:
 
 
 @frozen(kw_only=True)
-class Comparison:
+class Comparison(Result):
     """Several faults, perhaps of two subjects; only the first subject decides the verdict."""
 
     machine: Machine
@@ -94,15 +96,12 @@ class Comparison:
         rows = [asdict(row) for row in compare(self.figures)]
         return {**about, "rows": rows, "measurements": [each.report() for each in self.figures]}
 
-    def table(self) -> list[str]:
-        """Return the rows as lines for people, with a heading."""
-        lines = [_line(("CASE", "SUBJECT", "MEDIAN", "WORST", "RATIO", "TWO HOLDERS"))]
+    def summary(self) -> Iterator[str]:
+        """Yield the rows as a table with a heading; nothing for one measurement, which has shown its rounds."""
+        if len(self.figures) == 1:
+            return
+        yield table_line(("CASE", "SUBJECT", "MEDIAN", "WORST", "RATIO", "TWO HOLDERS"), _WIDTHS)
         for row in compare(self.figures):
             ratio = "" if row.ratio is None else f"{row.ratio:.2f}"
             cells = (f"{row.median:.1f} ms", f"{row.worst:.1f} ms", ratio, f"{row.two_holders:.0f} ms")
-            lines.append(_line((row.case, row.subject, *cells)))
-        return lines
-
-
-def _line(cells: tuple[str, ...]) -> str:
-    return "  ".join(f"{cell:<{width}}" for cell, width in zip(cells, _WIDTHS, strict=True)).rstrip()
+            yield table_line((row.case, row.subject, *cells), _WIDTHS)

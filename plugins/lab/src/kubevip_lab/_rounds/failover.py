@@ -40,12 +40,12 @@ class Figures:
 
     @property
     def is_good(self) -> bool:
-        """Whether every round was."""
+        """Whether every round was good."""
         return all(each.is_good for each in self.rounds)
 
     @property
     def two_holders_ms(self) -> float:
-        """The longest time for which two answered ARP in a round."""
+        """The longest time for which two hosts answered ARP in a round."""
         return max(each.two_holders_ms for each in self.rounds)
 
     def report(self) -> dict[str, object]:

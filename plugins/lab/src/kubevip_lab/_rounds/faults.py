@@ -48,7 +48,7 @@ def _kill(lab: Lab, node: str) -> None:
 
 def _kill_all(lab: Lab, node: str) -> None:
     # Stopped first: else a process that outlives another by a moment might act on its death.
-    _stop_tree(lab, node)
+    _freeze(lab, node)
     lab.subject.daemons[node].kill()
 
 
@@ -59,19 +59,12 @@ def _terminate(lab: Lab, node: str) -> None:
     os.kill(pid, signal.SIGTERM)
 
 
-def _stop_tree(lab: Lab, node: str) -> tuple[int, ...]:
+def _freeze(lab: Lab, node: str) -> None:
     daemon = lab.subject.daemons[node]
-    tree = daemon.tree()
-    if not tree:
+    if not (tree := daemon.tree()):
         raise KubevipError(f"{lab.subject.name} does not run on {node}")
     send(tree, signal.SIGSTOP)
-    late = tuple(pid for pid in daemon.tree() if pid not in tree)  # forked before their parent was stopped
-    send(late, signal.SIGSTOP)
-    return (*tree, *late)
-
-
-def _freeze(lab: Lab, node: str) -> None:
-    _stop_tree(lab, node)
+    send(set(daemon.tree()) - set(tree), signal.SIGSTOP)  # forked before their parent was stopped
 
 
 def _resume(lab: Lab, node: str) -> None:
@@ -79,23 +72,19 @@ def _resume(lab: Lab, node: str) -> None:
 
 
 def _restart(lab: Lab, node: str) -> None:
-    daemon = lab.subject.daemons[node]
-    if daemon.pid is not None:
-        daemon.wait(_STOP_SECONDS)
-    daemon.start()
+    lab.subject.daemons[node].wait(_STOP_SECONDS)
+    lab.subject.daemons[node].start()
 
 
 def _start_anew(lab: Lab, node: str) -> None:
     # A keeper would start its control process by itself, but later each time that it dies within seconds.
-    daemon = lab.subject.daemons[node]
-    if daemon.pid is not None:
-        os.kill(daemon.pid, signal.SIGTERM)
-        daemon.wait(_STOP_SECONDS)
-    daemon.start()
+    if lab.subject.daemons[node].pid is not None:
+        _terminate(lab, node)
+    _restart(lab, node)
 
 
 def _power_off(lab: Lab, node: str) -> None:
-    _stop_tree(lab, node)  # nothing of it sees the link go
+    _freeze(lab, node)  # so that no process sees the link go
     lab.network.cut(node)
     lab.subject.daemons[node].kill()
 

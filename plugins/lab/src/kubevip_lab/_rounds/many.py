@@ -10,13 +10,14 @@ from statistics import median
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from attrs import asdict, evolve, frozen
+from attrs import evolve, frozen
 
 from kubevip.errors import KubevipError
 from kubevip_lab._network.daemon import send
 from kubevip_lab._programs.priority import become_punctual
 from kubevip_lab._rounds.busyness import busy_note
 from kubevip_lab._rounds.faults import FAULTS
+from kubevip_lab._rounds.show import Result, Show
 from kubevip_lab._rounds.stress import Stress, run_stress
 from kubevip_lab._subjects.kubevip import Kubevip
 from kubevip_lab._watch.pinger import WIDE_SAMPLE, Pinger, open_pinger
@@ -27,7 +28,6 @@ if TYPE_CHECKING:
     from ipaddress import IPv4Address, IPv6Address
 
     from kubevip_lab._network.lab import Lab
-    from kubevip_lab._rounds.show import Show
 
 DONE = {"kill": "control process killed", "crash": "all processes killed, link cut", "term": "stopped (SIGTERM)"}
 """The description of each fault of `plugin.MANY_FAULTS`."""
@@ -47,8 +47,8 @@ class Move:
 
     `median_ms` and `worst_ms` are their silences. `missing` counts those that no other node answered for within half a
     minute. `two_holders_ms`: from the first to the last question that two nodes answered, 0 for none. `terms` counts
-    the elections until all nodes took part again, `log_lines` what the nodes wrote until all addresses had moved.
-    `client_late_ms`: by how much the client was itself late at worst.
+    the elections until all nodes took part again, `log_lines` the lines that the nodes logged until all addresses had
+    moved. `client_late_ms`: by how much the client was itself late at worst.
     """
 
     fault: str
@@ -66,7 +66,7 @@ class Move:
 class Case:
     """One product. `held` addresses were held `held_seconds` after the start.
 
-    `terms` and `log_lines` are until all nodes took part. `cpu_percent`: of one processor, what all processes of all
+    `terms` and `log_lines` are until all nodes took part. `cpu_percent`: the part of one processor that all
     nodes used at rest. `problem`: why the measurement ended early, or "".
     """
 
@@ -82,7 +82,7 @@ class Case:
 
 
 @frozen(kw_only=True)
-class Many:
+class Many(Result):
     """The results for so many addresses. Of `groups`, "one" or "own", only kubevip has a choice."""
 
     addresses: int
@@ -96,10 +96,6 @@ class Many:
         if ours.stress is not None and not ours.stress.is_good:
             return False
         return not ours.problem and not any(move.missing or move.two_holders_ms for move in ours.moves)
-
-    def report(self) -> dict[str, object]:
-        """Return the object that `--json` prints."""
-        return {"is_good": self.is_good, **asdict(self)}
 
 
 def measure_many(
@@ -146,15 +142,16 @@ def measure_many(
 
 
 def move_addresses(lab: Lab, show: Show, pinger: Pinger, fault: str, timeout: float) -> Move:
-    """Let the node go that holds most addresses, wait until others hold them, bring it back."""
+    """Hit the node that holds most addresses, wait until other nodes hold them, and repair the damage."""
     (mac, _), *_ = Counter(pinger.holders).most_common(1)
     node = lab.node_of(mac.hex())
     if node is None:
         raise KubevipError(f"{mac.hex(':')} answers for most addresses, and is not a node")
     daemon, terms, log_lines = lab.subject.daemons[node], _terms(lab), _log_lines(lab)
     tree, control = daemon.tree(), lab.subject.control_process(node)
-    is_relieved = fault == "term" and isinstance(lab.subject, Kubevip) and lab.subject.count_led(node) > WIDE_SAMPLE
-    pinger.watch_over(mac, may_be_in_parts=is_relieved)
+    tenures = lab.subject.counters().tenures if isinstance(lab.subject, Kubevip) else {}
+    has_many_groups = sum(holder == node for holder, _ in tenures) > WIDE_SAMPLE
+    pinger.watch_over(mac, may_be_in_parts=fault == "term" and has_many_groups)
     pinger.pump(_BEFORE_SECONDS)
     pinger.begin(monotonic())
     if fault == "crash":
@@ -248,7 +245,7 @@ def _ended(lab: Lab) -> str:
 
 def _terms(lab: Lab) -> int:
     """Return how many elections there have been; other products have none."""
-    return lab.subject.term() if isinstance(lab.subject, Kubevip) else 0
+    return lab.subject.counters().term if isinstance(lab.subject, Kubevip) else 0
 
 
 def _log_lines(lab: Lab) -> int:

@@ -1,16 +1,19 @@
-"""Shows progress while rounds run: lines in a pipe, a live table on a terminal, nothing with `--json`."""
+"""Shows progress and results: lines in a pipe, a live table on a terminal, nothing with `--json`."""
 
 from __future__ import annotations
 
 import sys
+from abc import ABC, abstractmethod
 from contextlib import contextmanager
 from time import monotonic
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
+
+from attrs import asdict, frozen
 
 from kubevip_lab._rounds.faults import FAULTS
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Iterable
 
     from kubevip_lab._rounds.round import Round
 
@@ -18,8 +21,26 @@ _HEADINGS = ("FAULT", "NEXT", "PING OUTAGE", "HTTP OUTAGE", "TWO HOLDERS")
 _WIDTHS = (33, 6, 11, 11, 11)
 
 
-class Show(Protocol):
-    """Where progress goes."""
+@frozen
+class Result(ABC):
+    """The result of a subcommand."""
+
+    @property
+    @abstractmethod
+    def is_good(self) -> bool:
+        """Whether the exit status is 0."""
+
+    def report(self) -> dict[str, object]:
+        """Return the object that `--json` prints."""
+        return {"is_good": self.is_good, **asdict(self)}
+
+    def summary(self) -> Iterable[str]:
+        """Return the last lines of the output for people."""
+        return ()
+
+
+class Show:
+    """Receives the progress of a run. This class itself shows nothing."""
 
     def report_progress(self, text: str) -> None:
         """Show one line of progress."""
@@ -28,17 +49,7 @@ class Show(Protocol):
         """Show the figures of a round that is over."""
 
 
-class Quiet:
-    """Shows nothing."""
-
-    def report_progress(self, text: str) -> None:
-        """Ignore the line."""
-
-    def add(self, result: Round) -> None:
-        """Ignore the result."""
-
-
-class Lines:
+class Lines(Show):
     """Writes a line for each event, with the seconds since the start."""
 
     def __init__(self) -> None:
@@ -52,12 +63,12 @@ class Lines:
     def add(self, result: Round) -> None:
         """Write one row of the table."""
         if not self._has_heading:
-            print(_line(_HEADINGS), flush=True)
+            print(table_line(_HEADINGS, _WIDTHS), flush=True)
             self._has_heading = True
-        print(_line(_row(result)), flush=True)
+        print(table_line(_row(result), _WIDTHS), flush=True)
 
 
-class Live:
+class Live(Show):
     """A table that grows on a terminal, with a line of progress below."""
 
     def __init__(self) -> None:
@@ -83,7 +94,7 @@ class Live:
 
     @contextmanager
     def shown(self) -> Generator[Live]:
-        """Be on the terminal inside the block."""
+        """Show the table inside the block."""
         with self._live:
             yield self
 
@@ -92,7 +103,7 @@ class Live:
 def open_show(is_quiet: bool, is_table: bool = True) -> Generator[Show]:
     """Choose: nothing when `is_quiet`, a live table when there is one and standard output a terminal, else lines."""
     if is_quiet:
-        yield Quiet()
+        yield Show()
     elif is_table and sys.stdout.isatty():
         with Live().shown() as live:
             yield live
@@ -110,5 +121,6 @@ def _row(result: Round) -> tuple[str, ...]:
     )
 
 
-def _line(cells: tuple[str, ...]) -> str:
-    return "  ".join(f"{cell:<{width}}" for cell, width in zip(cells, _WIDTHS, strict=True)).rstrip()
+def table_line(cells: Iterable[str], widths: Iterable[int]) -> str:
+    """Return one line of a table whose columns have these widths."""
+    return "  ".join(f"{cell:<{width}}" for cell, width in zip(cells, widths, strict=True)).rstrip()

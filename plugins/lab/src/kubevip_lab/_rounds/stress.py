@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import os
-import re
 import sys
-from contextlib import ExitStack
 from itertools import cycle
 from time import monotonic
 from typing import TYPE_CHECKING
@@ -30,8 +27,6 @@ CHANGE_SECONDS, STATUS_SECONDS = 15.0, 2.0
 _SAY_SECONDS = 60.0
 _ANSWER_SECONDS = 30.0
 _SPARE = f"- {{name: spare, address: {VIP - 1}, interface: {DEVICE}, group: {group_name(0)}}}\n"
-_CHANGE = re.compile(r" configuration in force ")
-_LAPSE = re.compile(r": gave up | silenced \d+ addresses| fence: .* silent")
 
 
 @frozen(kw_only=True)
@@ -39,7 +34,7 @@ class Stress:
     """The outcome of `seconds` of stress.
 
     `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the questions
-    without one. `terms` counts elections, `lapses` the lines of log about addresses that fell silent, `moved` the
+    without one. `terms` counts elections, `lapses` the ended tenures and late renewals, `moved` the
     addresses that have another holder at the end, and `doubles` the questions that two nodes answered.
     `lost_pings` are of about a thousand a second.
     """
@@ -70,36 +65,33 @@ class Stress:
 def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds: float) -> Stress:
     """Put nodes that hold all their addresses under stress for `seconds`.
 
-    :raises KubevipError: a daemon does not answer before or afterwards.
+    :raises KubevipError: a daemon does not answer when the lab reads its counts.
     """
-    term, holders = nodes.term(), list(pinger.holders)
-    changes, lapses = _count_lines(nodes, _CHANGE), _count_lines(nodes, _LAPSE)
+    first = newest = nodes.counters()
+    holders, changes, lapses = list(pinger.holders), 0, 0
     asked, answers = cycle(nodes.state.values()), list[bool]()
-    change_at = said_at = began = monotonic()
+    said_at = began = monotonic()
     pinger.begin(began)
-    with ExitStack() as stack:
-        for _ in os.sched_getaffinity(0):
-            busy = stack.enter_context(client.start([sys.executable, "-I", "-c", "while True: pass"]))
-            stack.callback(busy.kill)
-        while (now := monotonic()) < began + seconds:
-            if now >= change_at:
-                change_at += CHANGE_SECONDS
-                for file in nodes.files:
-                    _toggle_spare_address(file)
-            answers.append(_read_status(client, pinger, next(asked)))
-            pinger.pump(now + STATUS_SECONDS - monotonic())
+    with client.spinning():
+        while (changed_at := monotonic()) < began + seconds:
+            for file in nodes.files:
+                _toggle_spare_address(file)
+            while (now := monotonic()) < min(changed_at + CHANGE_SECONDS, began + seconds):
+                answers.append(_read_status(client, pinger, next(asked)))
+                pinger.pump(now + STATUS_SECONDS - monotonic())
+            before, newest = newest, nodes.counters()
+            changes += sum(before.configured_at[node] != at for node, at in newest.configured_at.items())
+            lapses += len(newest.lapses_since(before))
             if now >= said_at + _SAY_SECONDS:
                 said_at = now
-                show.report_progress(
-                    f"{nodes.name}: {now - began:.0f} s, {_count_lines(nodes, _LAPSE) - lapses} lapsed leases"
-                )
+                show.report_progress(f"{nodes.name}: {now - began:.0f} s, {lapses} lapsed leases")
     return Stress(
         seconds=round(monotonic() - began, 1),
-        changes=_count_lines(nodes, _CHANGE) - changes,
+        changes=changes,
         statuses=answers.count(True),
         failed_statuses=answers.count(False),
-        terms=nodes.term() - term,
-        lapses=_count_lines(nodes, _LAPSE) - lapses,
+        terms=newest.term - first.term,
+        lapses=lapses,
         moved=sum(before != after for before, after in zip(holders, pinger.holders, strict=True)),
         doubles=len(pinger.doubles),
         lost_pings=max(pinger.open_questions, 0),
@@ -119,7 +111,3 @@ def _read_status(client: Host, pinger: Pinger, state: Path) -> bool:
         pinger.pump(_ANSWER_SECONDS, lambda: reader.poll() is not None)
         reader.kill()
     return reader.returncode == 0
-
-
-def _count_lines(nodes: Kubevip, sign: re.Pattern[str]) -> int:
-    return sum(len(sign.findall(daemon.log.read_text(errors="replace"))) for daemon in nodes.daemons.values())

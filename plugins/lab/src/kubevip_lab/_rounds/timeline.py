@@ -11,13 +11,13 @@ from typing import TYPE_CHECKING
 from attrs import define, field
 
 from kubevip_lab._network.lab import BACKEND_PORT
+from kubevip_lab._programs.kernel_time import ANCILLARY_BYTES, ask_for_stamps, received_at
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
     from pathlib import Path
 
 _ETH_P_ALL, _ETH_P_IP, _ETH_P_ARP = 0x0003, 0x0800, 0x0806
-_SO_TIMESTAMPNS = 35  # socket(7); not in the socket module
 _SO_RCVBUFFORCE = 33
 _BUFFER_BYTES = 64 << 20
 _OUTGOING = 4  # PACKET_OUTGOING: a frame that the switch sends; each was incoming somewhere before
@@ -38,7 +38,7 @@ class Wire:
 
     def __attrs_post_init__(self) -> None:
         self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.htons(_ETH_P_ALL))
-        self._socket.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+        ask_for_stamps(self._socket)
         try:
             self._socket.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, _BUFFER_BYTES)
         except PermissionError:
@@ -52,14 +52,13 @@ class Wire:
         """Read the frames that have arrived."""
         while True:
             try:
-                frame, ancillary, _, address = self._socket.recvmsg(2048, 64)
+                frame, ancillary, _, address = self._socket.recvmsg(2048, ANCILLARY_BYTES)
             except BlockingIOError:
                 return
             except OSError:
                 continue  # a port went down
             if address[2] != _OUTGOING and ancillary and (text := describe(frame, self.vip)):
-                seconds, nanoseconds = struct.unpack("qq", ancillary[0][2])
-                self.frames.append((seconds + nanoseconds / 1e9, address[0], text))
+                self.frames.append((received_at(ancillary, ahead=0.0), address[0], text))
 
     def close(self) -> None:
         """Close the socket."""

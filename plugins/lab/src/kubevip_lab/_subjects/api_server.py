@@ -1,6 +1,6 @@
 """The Kubernetes API server of a lab whose nodes elect by a Lease: a process on a host of its own.
 
-It is on the lab's switch like everybody else, so a node whose link is cut does not reach it.
+That host is on the lab's switch, so a node whose link is cut does not reach it.
 """
 
 from __future__ import annotations
@@ -48,24 +48,14 @@ def open_api_server(
 ) -> Generator[ApiServer]:
     """Run an API server on a new host of the network until left. Its files and its log are below `directory`.
 
-    It begins with so many `services` of type LoadBalancer.
+    The server begins with so many `services` of type LoadBalancer. It is kube-apiserver with etcd if
+    `kubevip_k8s.testing` finds them; otherwise, or with `is_fake`, it is the fake one, which starts at once.
 
-    It is kube-apiserver with etcd where `kubevip_k8s.testing` finds them, else its own, all of it in memory; with
-    `is_fake` in any case that one, which starts at once.
-
-    :raises KubevipError: it does not start; says why.
+    :raises KubevipError: the server does not start.
     """
     host = network.add_host(HOST, ADDRESS)
-    arguments = [sys.executable, "-P", "-m", "kubevip_k8s.testing"]
-    arguments += [
-        "--server",
-        "fake" if is_fake else "auto",
-        "--listen",
-        f"{ADDRESS}:{PORT}",
-        "--directory",
-        str(directory / HOST),
-    ]
-    arguments += ["--services", str(services)]
+    arguments = [sys.executable, "-P", "-m", "kubevip_k8s.testing", "--server", "fake" if is_fake else "auto"]
+    arguments += ["--listen", f"{ADDRESS}:{PORT}", "--directory", str(directory / HOST), "--services", str(services)]
     log = directory / f"{HOST}.log"
     with log.open("ab") as errors:
         process = host.start(arguments, output=subprocess.PIPE, errors=errors)

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import contextmanager
 from ipaddress import IPv4Network
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from pyroute2 import IPRoute
-
-from kubevip.errors import NotPermittedError
-from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.daemon import Daemon, find_program
 from kubevip_lab._network.lab import CLIENT
 from kubevip_lab._network.network import SUBNET
 
@@ -30,14 +26,8 @@ _BLACKHOLE_METRIC = 1000  # higher than that of BIRD's routes
 
 
 def find_bird() -> str:
-    """Return the program's path.
-
-    :raises NotPermittedError: it is not installed.
-    """
-    program = shutil.which("bird") or shutil.which("bird", path="/usr/sbin:/usr/local/sbin")
-    if program is None:
-        raise NotPermittedError("the router BIRD is not installed: try apt-get install bird2")
-    return program
+    """Return the program's path, or raise `NotPermittedError`."""
+    return find_program("bird", "try apt-get install bird2")
 
 
 def make_bird(host: Host, directory: Path, protocols: str) -> Daemon:
@@ -47,8 +37,8 @@ def make_bird(host: Host, directory: Path, protocols: str) -> Daemon:
         f"router id {host.address}; log stderr all;\nprotocol device {{}}\n"
         f'protocol bfd {{ interface "*" {{ interval 100 ms; multiplier 3; }}; }}\n{protocols}'
     )
-    arguments = [find_bird(), "-f", "-c", str(file), "-s", str(file.with_suffix(".ctl"))]
-    return Daemon(host=host, arguments=arguments, log=file.with_suffix(".log"))
+    arguments = [find_bird(), "-f", "-c", str(file), "-s", f"{file.stem}.ctl"]  # a socket's path has 107 bytes at most
+    return Daemon(host=host, arguments=arguments, log=file.with_suffix(".log"), directory=directory)
 
 
 @contextmanager
@@ -57,14 +47,14 @@ def open_router(
 ) -> Generator[Daemon]:
     """Run the router while the body runs. The client and the nodes reach the networks `routed` through it alone."""
     router, client = network.add_host(ROUTER, ROUTER_ADDRESS), network.hosts[CLIENT]
-    with _inside(router) as route:
+    with router.netlink() as route:
         route.link(
             "add", ifname=CLIENT_DEVICE, kind="veth", peer={"ifname": CLIENT_DEVICE, "net_ns_fd": client.namespace}
         )
         for name in ("ip_forward", "fib_multipath_hash_policy"):  # the second: by ports, too
             Path("/proc/sys/net/ipv4", name).write_text("1")
     for host, address in ((router, CLIENT_SUBNET[1]), (client, CLIENT_SUBNET[2])):
-        with _inside(host) as route:
+        with host.netlink() as route:
             device = route.link_lookup(ifname=CLIENT_DEVICE)[0]
             route.addr("add", index=device, address=str(address), prefixlen=CLIENT_SUBNET.prefixlen)
             route.link("set", index=device, state="up")
@@ -87,12 +77,6 @@ def open_router(
 
 
 def _add_routes(host: Host, networks: Iterable[str], **fields: object) -> None:
-    with _inside(host) as route:
+    with host.netlink() as route:
         for network in networks:
             route.route("add", dst=network, **fields)
-
-
-@contextmanager
-def _inside(host: Host) -> Generator[Any]:  # Any: pyroute2 is untyped
-    with host.entered(), IPRoute() as route:
-        yield route

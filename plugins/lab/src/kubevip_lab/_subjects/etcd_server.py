@@ -1,6 +1,6 @@
 """The etcd of a lab whose nodes elect by one: a process on a host of its own.
 
-It is on the lab's switch like everybody else, so a node whose link is cut does not reach it.
+That host is on the lab's switch, so a node whose link is cut does not reach it.
 """
 
 from __future__ import annotations
@@ -13,16 +13,13 @@ from pathlib import Path
 from time import monotonic, sleep  # noqa: TID251 -- no event loop runs here
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
 from kubevip.errors import KubevipError
+from kubevip_lab._network.daemon import Daemon
 from kubevip_lab._network.network import SUBNET
 
 if TYPE_CHECKING:
-    import subprocess
     from collections.abc import Generator
 
-    from kubevip_lab._network.host import Host
     from kubevip_lab._network.network import Network
 
 HOST = "etcd"
@@ -31,33 +28,22 @@ ADDRESS, PORT = SUBNET[6], 2379
 _START_SECONDS, _LOOK_SECONDS = 30.0, 0.05
 
 
-@frozen(kw_only=True)
-class EtcdServer:
-    """A running etcd: its `url`, and a description for people."""
-
-    url: str
-    description: str
-
-
 @contextmanager
-def open_etcd_server(network: Network, directory: Path) -> Generator[EtcdServer]:
-    """Run an etcd on a new host of the network until left. Its files and its log are below `directory`.
+def open_etcd_server(network: Network, directory: Path) -> Generator[str]:
+    """Run an etcd on a new host inside the block, and yield its URL. Its files and its log are below `directory`.
 
-    :raises KubevipError: there is none on this machine, or it does not start.
+    :raises KubevipError: there is no etcd on this machine, or it does not start.
     """
-    program = _find_program()
-    host = network.add_host(HOST, ADDRESS)
-    url, log = f"http://{ADDRESS}:{PORT}", directory / f"{HOST}.log"
-    arguments = [program, f"--data-dir={directory / HOST}", "--log-level=warn"]
+    url = f"http://{ADDRESS}:{PORT}"
+    arguments = [_find_program(), f"--data-dir={directory / HOST}", "--log-level=warn"]
     arguments += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}", "--listen-peer-urls="]
-    with log.open("ab") as errors:
-        process = host.start(arguments, output=errors)
+    etcd = Daemon(host=network.add_host(HOST, ADDRESS), arguments=arguments, log=directory / f"{HOST}.log")
+    etcd.start()
     try:
-        _wait_until_ready(host, url, process, log)
-        yield EtcdServer(url=url, description=f"etcd runs on {HOST} {ADDRESS}:{PORT}")
+        _wait_until_ready(etcd, url)
+        yield url
     finally:
-        process.kill()
-        process.wait()
+        etcd.kill()
 
 
 def _find_program() -> str:
@@ -70,14 +56,13 @@ def _find_program() -> str:
     return found
 
 
-def _wait_until_ready(host: Host, url: str, process: subprocess.Popen[bytes], log: Path) -> None:
+def _wait_until_ready(etcd: Daemon, url: str) -> None:
     deadline = monotonic() + _START_SECONDS
     while True:
         try:
-            with host.entered(), urllib.request.urlopen(f"{url}/health", timeout=1):
+            with etcd.host.entered(), urllib.request.urlopen(f"{url}/health", timeout=1):
                 return
         except OSError:
-            if process.poll() is not None or monotonic() > deadline:
-                words = log.read_text(errors="replace").strip().splitlines()[-1:] or ["it says nothing"]
-                raise KubevipError(f"etcd does not start: {words[0]}") from None
+            if etcd.pid is None or monotonic() > deadline:
+                raise KubevipError(f"etcd does not start: {''.join(etcd.last_lines(1)) or 'it says nothing'}") from None
             sleep(_LOOK_SECONDS)

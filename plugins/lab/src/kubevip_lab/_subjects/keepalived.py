@@ -5,14 +5,13 @@ It balances nothing here; a small web server on every node (`Plan.serves_on_node
 
 from __future__ import annotations
 
-import shutil
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define
 
-from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.daemon import Daemon, find_program
 from kubevip_lab._network.host import DEVICE
+from kubevip_lab._network.subject import Subject
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -29,45 +28,19 @@ _FIRST_PRIORITY = 254  # the higher, the less a backup waits beyond three advert
 
 
 @define
-class Keepalived:
+class Keepalived(Subject):
     """One keepalived a node; its file and log are `keepalived-NODE.conf` and `keepalived-NODE.log`."""
 
-    daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
     name: str = "keepalived"
 
     def control_process(self, node: str) -> int | None:
         """Return the child that speaks VRRP; its parent starts it again."""
         return next(iter(self.daemons[node].children()), None)
 
-    def move(self, node: str, to: str) -> None:
-        """Refuse: VRRP has no such request.
-
-        :raises KubevipError: always.
-        """
-        raise KubevipError("keepalived cannot be told to hand over to a certain node")
-
-    def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
-        """Return (): as above."""
-        return ()
-
-    def revive(self) -> None:
-        """Do nothing: its first process never ends by itself."""
-
-    def trouble(self) -> str:
-        """Return which node runs no VRRP, or ""."""
-        missing = [node for node in self.daemons if self.control_process(node) is None]
-        return f"{missing[0]} runs no VRRP process" if missing else ""
-
 
 def find_keepalived() -> str:
-    """Return the program's path.
-
-    :raises NotPermittedError: it is not installed.
-    """
-    program = shutil.which("keepalived") or shutil.which("keepalived", path="/usr/sbin:/usr/local/sbin")
-    if program is None:
-        raise NotPermittedError("keepalived is not installed: try apt-get install keepalived")
-    return program
+    """Return the program's path, or raise `NotPermittedError`."""
+    return find_program("keepalived", "try apt-get install keepalived")
 
 
 def prepare_keepalived(

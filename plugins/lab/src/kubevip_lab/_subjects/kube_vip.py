@@ -6,14 +6,13 @@ It balances nothing here; a small web server on every node (`Plan.serves_on_node
 from __future__ import annotations
 
 import os
-import shutil
 from typing import TYPE_CHECKING
 
-from attrs import define, field
+from attrs import define
 
-from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.daemon import Daemon, find_program
 from kubevip_lab._network.host import DEVICE
+from kubevip_lab._network.subject import Subject
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,47 +22,20 @@ if TYPE_CHECKING:
 
 
 @define
-class KubeVip:
+class KubeVip(Subject):
     """One `kube-vip manager` a node; its log is `NODE.log`."""
 
-    daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
     name: str = "kube-vip"
-
-    def control_process(self, node: str) -> int | None:
-        """Return the pid of kube-vip's only process."""
-        return self.daemons[node].pid
-
-    def move(self, node: str, to: str) -> None:
-        """Refuse: there is no such request.
-
-        :raises KubevipError: always.
-        """
-        raise KubevipError("kube-vip cannot be told to hand over to a certain node")
-
-    def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
-        """Return (): as above."""
-        return ()
 
     def revive(self) -> None:
         """Restart the daemons that ended, as the kubelet does: kube-vip ends when it finds that it leads no more."""
         for daemon in self.daemons.values():
             daemon.start()
 
-    def trouble(self) -> str:
-        """Return which node runs none, or ""; it cannot be asked for more."""
-        missing = [node for node in self.daemons if self.control_process(node) is None]
-        return f"kube-vip does not run on {missing[0]}" if missing else ""
-
 
 def find_kube_vip() -> str:
-    """Return the program's path.
-
-    :raises NotPermittedError: it is not installed.
-    """
-    program = shutil.which("kube-vip")
-    if program is None:
-        raise NotPermittedError("kube-vip is not on PATH: build it from its source with `go build`")
-    return program
+    """Return the program's path, or raise `NotPermittedError`."""
+    return find_program("kube-vip", "build it from its source with `go build`, and put it on PATH")
 
 
 def prepare_kube_vip(network: Network, plan: Plan, directory: Path, kubeconfig: Path | None) -> KubeVip:

@@ -7,13 +7,14 @@ import subprocess
 import sys
 from typing import TYPE_CHECKING, Any, Literal
 
-from attrs import define, field
+from attrs import define, field, frozen
 
 from kubevip.control import Client
 from kubevip.errors import ControlError, KubevipError, NoDaemonError
 from kubevip_lab._network.daemon import Daemon, command_line
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
+from kubevip_lab._network.subject import Subject
 from kubevip_lab._subjects.bird import NODE_AS, ROUTER_ADDRESS, ROUTER_AS
 from kubevip_lab._subjects.nginx import pid_file
 
@@ -30,16 +31,42 @@ LEASE = "kube-system/plndr-svcs-lock"
 _STATUS_SECONDS = 2.0
 
 
+@frozen(kw_only=True)
+class Counters:
+    """The nodes' counts at one moment, from their status.
+
+    `term` is the newest term of an election. `tenures` has the term of each held group, by holder and group.
+    `late_renewals` of the fence, and `configured_at`, since when the configuration is in force, are by node.
+    """
+
+    term: int
+    tenures: dict[tuple[str, str], int]
+    late_renewals: dict[str, int]
+    configured_at: dict[str, float]
+
+    def lapses_since(self, before: Counters) -> list[str]:
+        """Return a line for each tenure that has ended since an earlier reading, and for each late renewal."""
+        ended = [
+            f"{node} lost its term {term} of group {group}"
+            for (node, group), term in before.tenures.items()
+            if self.tenures.get((node, group)) != term
+        ]
+        return ended + [
+            f"{node} renewed its fence too late"
+            for node, count in self.late_renewals.items()
+            for _ in range(before.late_renewals[node], count)
+        ]
+
+
 @define
-class Kubevip:
+class Kubevip(Subject):
     """One `kubevip run` a node; its file, log and state directory are `NODE.yaml`, `NODE.log` and `NODE/`."""
 
-    daemons: dict[str, Daemon] = field(factory=dict[str, Daemon])
+    name: str = "kubevip"
     state: dict[str, Path] = field(factory=dict[str, "Path"])
     files: list[Path] = field(factory=list["Path"])
     services: int = 0
     listeners: int = 0
-    name: str = "kubevip"
 
     def control_process(self, node: str) -> int | None:
         """Return the keeper's child that runs kubevip; others are orphans that it adopted."""
@@ -48,7 +75,7 @@ class Kubevip:
     def move(self, node: str, to: str) -> None:
         """Ask the node's daemon to move the first group to another node, as `kubevip move` does.
 
-        :raises KubevipError: it does not answer, or refuses.
+        :raises KubevipError: the daemon does not answer, or refuses.
         """
         client = Client(self.state[node])
         answer: Any = client.request("status")  # JSON
@@ -60,27 +87,26 @@ class Kubevip:
         place = str(self.state[node])
         return (sys.executable, "-P", "-m", "kubevip", "move", group_name(number), to, "--state-dir", place)
 
-    def revive(self) -> None:
-        """Do nothing: its first process never ends by itself."""
-
-    def term(self) -> int:
-        """Return the number of elections that there have been; the newest that a node knows.
+    def counters(self) -> Counters:
+        """Ask every node for its counts.
 
         :raises KubevipError: a daemon does not answer.
         """
-        newest = 0
-        for place in self.state.values():
-            answer: Any = Client(place).request("status")  # JSON
-            newest = max(newest, *(election["term"] or 0 for election in answer["elections"]))
-        return newest
-
-    def count_led(self, node: str) -> int:
-        """Return how many groups a node leads.
-
-        :raises KubevipError: its daemon does not answer.
-        """
-        answer: Any = Client(self.state[node]).request("status")  # JSON
-        return sum(group["is_leading"] for group in answer["groups"])
+        answers: dict[str, Any] = {node: Client(place).request("status") for node, place in self.state.items()}  # JSON
+        return Counters(
+            term=max(election["term"] or 0 for it in answers.values() for election in it["elections"]),
+            tenures={
+                (node, group["name"]): group["term"]
+                for node, it in answers.items()
+                for group in it["groups"]
+                if group["is_leading"]
+            },
+            late_renewals={
+                node: sum(service["detail"].get("late_renewals", 0) for service in it["services"])
+                for node, it in answers.items()
+            },
+            configured_at={node: it["config"]["since"] for node, it in answers.items()},
+        )
 
     def trouble(self) -> str:
         """Return which node does not follow or lead, or "" when all do and agree on who holds each group."""
@@ -159,7 +185,7 @@ def prepare_kubevip(
         place.mkdir(mode=0o700, exist_ok=True)
         arguments = [sys.executable, "-m", "kubevip_keeper", "run", "--config", str(file)]
         arguments += ["--state-dir", str(place), "--node", node]
-        if config is None:  # a file of somebody else may name any plugin
+        if config is None:  # a user's file may name any plugin
             arguments += ["--plugins", plugins]
         if keys is None and election == "raft":
             arguments.append("--insecure")

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import shutil
 from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
-from kubevip.errors import NotPermittedError
-from kubevip_lab._network.daemon import Daemon
+from kubevip_lab._network.daemon import Daemon, find_program
 from kubevip_lab._network.lab import VIP_PORT
 
 if TYPE_CHECKING:
@@ -20,14 +18,8 @@ _TEMPORARY = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
 
 
 def find_nginx() -> str:
-    """Return the program's path.
-
-    :raises NotPermittedError: it is not installed.
-    """
-    program = shutil.which("nginx") or shutil.which("nginx", path="/usr/sbin:/usr/local/sbin")
-    if program is None:
-        raise NotPermittedError("nginx is not installed: try apt-get install nginx")
-    return program
+    """Return the program's path, or raise `NotPermittedError`."""
+    return find_program("nginx", "try apt-get install nginx")
 
 
 def pid_file(directory: Path, node: str) -> Path:

@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 class Peer:
     """A product beside kubevip.
 
-    `find` returns its program, or raises what is missing. `prepare` is given the network, its plan, a directory and,
-    when it `needs_api`, the kubeconfig of an API server that runs. `cannot` names the faults that mean nothing to it.
-    `least_timeout_seconds`: it may take so long to take over.
+    `find` returns its program, or raises `NotPermittedError`. `prepare` is given the network, its plan, a directory
+    and, when it `needs_api`, the kubeconfig of an API server that runs. `cannot` names the faults that mean nothing to
+    it. `least_timeout_seconds`: it may take so long to take over.
     """
 
     find: Callable[[], str]

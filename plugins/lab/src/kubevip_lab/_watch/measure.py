@@ -115,11 +115,11 @@ def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overl
 
 
 def without_blind_moments(stretches: Iterable[Stretch], references: Iterable[Stretch]) -> tuple[list[Stretch], int]:
-    """Join two stretches of a host between which it did not answer for an address that it surely had, either.
+    """Join two stretches of a host if it did not answer for its own address in between, either.
 
-    Then the network or the asker lost the questions or the answers. Returns how often that was so, too.
+    Then the network or the asker lost the questions or the answers. Also returns the number of joins.
 
-    :param references: when each host answered for such an address.
+    :param references: when each host answered for its own address.
     """
     answered, found = sorted(references, key=lambda it: it.start), list(stretches)
     silences = [
@@ -164,8 +164,8 @@ def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Sile
     """Return the longest time between two consecutive receipts that overlaps `start`..`end`.
 
     This is the silence as the asker saw it, with nothing subtracted: with questions every millisecond an undisturbed
-    run gives about a millisecond. So it is never less than the time in which no question was answered, and more than it
-    by at most what the asker leaves between two questions. A silence that had begun before `start` counts from its
+    run gives about a millisecond. So it is never less than the time in which no question was answered, and longer
+    by one interval between questions at most. A silence that had begun before `start` counts from its
     beginning. Without an answer before, it counts from `start`; without one after, to `end`: so ask only when the
     answers of some time after `end` are in.
     """
@@ -176,7 +176,7 @@ def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Sile
 
 
 def two_holders_seconds(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> float:
-    """Return for how long two or more askers' counterparts said to have the address.
+    """Return for how long two or more hosts answered for the address.
 
     `answers` are answers to a broadcast "who has it", `by` the hardware address, `number` the question's place in a
     row of questions that are `interval` apart. A host is taken to hold the address from the first question it

@@ -59,7 +59,10 @@ _SURVEY = 1  # the identifier of a question to all nodes; others have 0
 
 
 class Pinger:
-    """Made by `open_pinger`. Addresses go by their place in the list; a holder is known by its hardware address."""
+    """Pings many addresses, and records their silences. Made by `open_pinger`.
+
+    An address is known by its place in the list, and a holder by its hardware address.
+    """
 
     def __init__(self, host: Host, addresses: Sequence[IPv4Address | IPv6Address]) -> None:
         count = len(addresses)
@@ -85,10 +88,10 @@ class Pinger:
         self.watch_over(_NOWHERE)
 
     def watch_over(self, holder: bytes, *, may_be_in_parts: bool = False) -> None:
-        """Pay attention to the addresses of one holder from now on: they are expected to move."""
+        """Watch the addresses of one holder from now on: they are expected to move."""
         self.home, self._may_be_in_parts = holder, may_be_in_parts
         self.places = [place for place, each in enumerate(self.holders) if each == holder]
-        """The addresses that this is about."""
+        """The addresses of that holder."""
         count = min(len(self.places), WIDE_SAMPLE if may_be_in_parts else SAMPLE)
         self.sample = [self.places[number * len(self.places) // count] for number in range(count)]
         """The watched addresses that are pinged all the time."""
@@ -219,7 +222,7 @@ class Pinger:
             self._send(place)
 
     def _record_answer(self, place: int, holder: bytes, at: float) -> None:
-        """Put down an answer that a client gets: from where it believes the address to be."""
+        """Record an answer from the holder that the client's neighbour table names."""
         self.gaps[place] = max(self.gaps[place], at - max(self.last[place], self.since))
         self.last[place] = at
         self.awaited.discard(place)

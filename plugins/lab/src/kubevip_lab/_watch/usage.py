@@ -14,8 +14,8 @@ class Usage:
     """The resources that all threads of a process have used since they began, and the memory that it has now.
 
     `switches` are context switches, voluntary or not. `written_bytes` were given to file systems that a disk is behind.
-    Of memory, `resident_bytes` are all pages that it sees, `proportional_bytes` a page that n processes share by 1/n,
-    `private_bytes` only what no other shares.
+    Of memory, `resident_bytes` counts all pages, `proportional_bytes` a page that n processes share by 1/n,
+    and `private_bytes` the pages that no other process shares.
     """
 
     cpu_seconds: float
@@ -29,7 +29,7 @@ class Usage:
 def usage(pid: int) -> Usage:
     """Read the resources that a process has used.
 
-    :raises OSError: when it has ended.
+    :raises OSError: the process has ended.
     """
     process = Path("/proc", str(pid))
     memory = _fields((process / "smaps_rollup").read_text())

@@ -95,8 +95,8 @@ class Watch:
     """The probers by name. Made by `open_watch`.
 
     "icmp" and "http" ask from the client, "arp" from the watcher, "icmp n1" and so on from the nodes: a node that does
-    not hold the address is a client like others. `interval` is what they leave between two questions, in seconds; the
-    nodes' leave 10 ms at least.
+    not hold the address is a client like others. `interval` is the time between two questions, in seconds; from the
+    nodes it is 10 ms at least.
     """
 
     client: Host

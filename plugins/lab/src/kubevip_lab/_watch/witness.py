@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from attrs import define, field
 
+from kubevip.errors import KubevipError
 from kubevip_lab._programs.record import ANSWERED, LATE
 from kubevip_lab._watch.measure import Overlap, Stretch, Tracker, overlaps
 from kubevip_lab._watch.watch import Asking, Watch, arp_socket, start_askers
@@ -27,10 +28,10 @@ _WIRE_TOLERANCE_SECONDS = 0.005  # so long an answer may wait in the switch; one
 
 @define
 class Witness:
-    """Made by `open_witness`.
+    """Collects the nodes' answers about each address. Made by `open_witness`.
 
-    `held` is what the nodes themselves answered, `own` what they answered for an address of their own, which no fence
-    guards; `wire` what arrived on the wire; `late_seconds` the longest time for which this watcher was kept from
+    `held` has the answers on the nodes' second devices, `own` those for a node's own address, which no fence guards,
+    and `wire` those on the wire. `late_seconds` is the longest time for which this watcher was kept from
     asking. `askers` gives the kind ("wire", "spy", "own"), node and address of each prober, by its name.
     """
 
@@ -53,6 +54,14 @@ class Witness:
             if (is_done := until()) or monotonic() >= end:
                 return is_done
 
+    def wait_until_ready(self, seconds: float) -> None:
+        """Watch until each address has one holder and all nodes take part.
+
+        :raises KubevipError: that takes longer than `seconds`.
+        """
+        if not self.watch_holders(seconds, lambda: not self.missing()):
+            raise KubevipError(f"the nodes were not ready within {seconds:.0f} s: {self.missing()}")
+
     def begin(self) -> None:
         """Forget all answers so far."""
         self._collect()
@@ -68,7 +77,7 @@ class Witness:
         return self.lab.subject.trouble()
 
     def overlaps(self) -> list[Overlap]:
-        """Return all instants at which two held an address."""
+        """Return all instants at which two nodes held an address."""
         return [*overlaps(self.held.stretches()), *overlaps(self.wire.stretches(), _WIRE_TOLERANCE_SECONDS)]
 
     def stretches(self) -> list[Stretch]:
@@ -91,7 +100,7 @@ class Witness:
 
 @contextmanager
 def open_witness(lab: Lab, vips: Sequence[IPv4Address], *, asks_own: bool = False) -> Generator[Witness]:
-    """Give every node a device for it and ask until left.
+    """Give every node a second device, and ask for the addresses inside the block.
 
     :param asks_own: ask each node for its own address as well, on the same way at the same time.
     """
