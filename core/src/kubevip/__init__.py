@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from kubevip._contract.calls import Event as Event
     from kubevip._contract.calls import Feed as Feed
     from kubevip._contract.calls import Finding as Finding
+    from kubevip._contract.calls import Handover as Handover
     from kubevip._contract.calls import Host as Host
     from kubevip._contract.calls import Listener as Listener
     from kubevip._contract.calls import Outlook as Outlook
@@ -43,7 +44,6 @@ if TYPE_CHECKING:
     from kubevip._contract.election import Following as Following
     from kubevip._contract.election import Leadership as Leadership
     from kubevip._contract.election import Leading as Leading
-    from kubevip._contract.handover import Handover as Handover
     from kubevip._contract.health import BackendHealth as BackendHealth
     from kubevip._contract.health import Health as Health
     from kubevip._contract.health import Level as Level
@@ -89,7 +89,8 @@ _HOMES = {
     for module, names in {
         "kubevip._config.structuring.structure": "structure",
         "kubevip._contract.calls": (
-            "CheckResult Description Event Feed Finding Host Listener Outlook Serving Socket Standby Target Will"
+            "CheckResult Description Event Feed Finding Handover Host Listener Outlook Serving Socket Standby Target"
+            " Will"
         ),
         "kubevip._contract.backend_check": "BackendCheck",
         "kubevip._contract.scalars": "Duration IPAddress Port",
@@ -98,7 +99,6 @@ _HOMES = {
         ),
         "kubevip._contract.drained": "DrainedBackends",
         "kubevip._contract.election": "Candidacy Following Leadership Leading",
-        "kubevip._contract.handover": "Handover",
         "kubevip._contract.health": "BackendHealth Health Level ListenerHealth RequestCounts",
         "kubevip._contract.toolbox.latencies": "Latencies",
         "kubevip._contract.toolbox.latest": "Latest",

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         Event,
         Feed,
         Finding,
+        Handover,
         Host,
         Listener,
         Outlook,
@@ -34,7 +35,6 @@ if TYPE_CHECKING:
     )
     from kubevip._contract.desired import Desired, Section, VirtualIP
     from kubevip._contract.election import Candidacy
-    from kubevip._contract.handover import Handover
     from kubevip._contract.health import Health, ListenerHealth
     from kubevip._contract.places import Problem
     from kubevip._contract.tenure import Tenure

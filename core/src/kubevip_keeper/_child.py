@@ -161,7 +161,7 @@ class Child:
             if self._has_unsent():
                 self._log.error("%s: it had not sent all its clean-up orders pid=%d", _UNTOLD, self.pid)
                 self.wills.miss()
-            elif self._lines.has_partial:  # it may have been a will
+            elif self._lines.partial:  # it may have been a will
                 self._log.error("%s: its last clean-up order is cut short pid=%d", _UNTOLD, self.pid)
                 self.wills.miss()
             self._stop_hearing()

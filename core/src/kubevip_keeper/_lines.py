@@ -28,11 +28,6 @@ class LineBuffer:
         """The bytes of the line that is still incomplete."""
         return bytes(self._partial)
 
-    @property
-    def has_partial(self) -> bool:
-        """Whether a line has begun that is not complete."""
-        return bool(self._partial)
-
     def feed(self, data: bytes) -> list[bytes]:
         """Return the lines that `data` completes, in order, without their line feeds.
 

@@ -16,8 +16,7 @@ from pathlib import Path
 
 import anyio
 
-from kubevip import VirtualIP
-from kubevip._runtime.leadership.campaign import MovableTenure
+from kubevip import Tenure, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host
 from kubevip_announce_arp._config import AddressConfig, FencePolicy
@@ -43,7 +42,7 @@ async def main(log: str, state_dir: str) -> None:
                 loop_now, now = read_clocks()
                 until = now + LEASE
                 file.write(f"lead {now} {until}\n")
-                tenure = MovableTenure("api", 1, loop_now + LEASE)
+                tenure = Tenure("api", 1, loop_now + LEASE)
                 async with anyio.create_task_group() as tg:
                     for vip in VIPS:
                         tg.start_soon(hold, announcer, vip, tenure)
@@ -54,8 +53,8 @@ async def main(log: str, state_dir: str) -> None:
                             break
                         until = now + LEASE
                         file.write(f"until {until}\n")
-                        tenure.move(loop_now + LEASE)
-                    tenure.move(-math.inf)
+                        tenure._move(loop_now + LEASE)
+                    tenure._move(-math.inf)
                     tg.cancel_scope.cancel()
                 await anyio.sleep(PAUSE)
 

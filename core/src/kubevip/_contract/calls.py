@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from kubevip._contract.backend_check import BackendCheck
     from kubevip._contract.desired import Backend, Desired, LoadBalancer, VirtualIP
-    from kubevip._contract.handover import Handover
     from kubevip._contract.places import Problem
     from kubevip._contract.scalars import IPAddress, Port
     from kubevip._contract.snapshot import Snapshot
@@ -283,3 +282,15 @@ class Description:
     firewall: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = ()
     holds_nothing: bool = False
+
+
+@frozen(kw_only=True)
+class Handover:
+    """The state that the next version of a service needs to go on where this version stopped.
+
+    `state` is JSON-compatible. It may name open files by their numbers: those in `descriptors` stay open. The next
+    version closes them, or uses them.
+    """
+
+    state: Mapping[str, object] = field(factory=dict[str, object])
+    descriptors: tuple[int, ...] = ()

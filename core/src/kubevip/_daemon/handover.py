@@ -24,8 +24,8 @@ from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from anyio import current_time, fail_after, run_process, sleep
 
+from kubevip._contract.calls import Handover
 from kubevip._contract.desired import Kind
-from kubevip._contract.handover import Handover
 from kubevip.abc import SupportsHandover
 from kubevip.errors import ControlError
 from kubevip_keeper._protocol import HANDOVER_VARIABLE

@@ -43,10 +43,10 @@ class Identification:
         """Return the options with the name of this node, and the configuration that has it; None when asked to stop."""
         async with control.serve(self._options.state_dir / "control.sock", self._answer):
             while not self._is_stopped:
-                resolved = judge((self._loaded.base,), self._loaded.file, self._registry).resolved
+                file = self._loaded.file
                 try:
                     name = node_name(
-                        self._options, node_name=resolved.node_name, members=resolved.members, machine=read_machine()
+                        self._options, node_name=file.node_name, members=file.members, machine=read_machine()
                     )
                 except UnknownNodeError as error:
                     self._log_missing_address(error.problems[0].message)

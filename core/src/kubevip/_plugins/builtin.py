@@ -12,10 +12,9 @@ from typing import TYPE_CHECKING
 from anyio import current_time, sleep
 from attrs import field, frozen
 
-from kubevip._contract.calls import Description
+from kubevip._contract.calls import Description, Handover
 from kubevip._contract.desired import Desired
 from kubevip._contract.election import Leading
-from kubevip._contract.handover import Handover
 from kubevip.abc import Provider
 from kubevip.hookspecs import hookimpl
 

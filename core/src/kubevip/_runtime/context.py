@@ -14,7 +14,7 @@ from kubevip._runtime.unheld_groups import UnheldGroupsLog
 from kubevip._runtime.work_queue import WorkQueue
 
 if TYPE_CHECKING:
-    from kubevip._contract.handover import Handover
+    from kubevip._contract.calls import Handover
     from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches
 

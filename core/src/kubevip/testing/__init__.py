@@ -16,12 +16,13 @@ from kubevip.testing._fakes import (
     FakeProxy,
     FakeStandbyProxy,
     ManualElection,
+    ManualTenure,
     Recorder,
     make_host,
+    make_tenure,
 )
 from kubevip.testing._ports import free_port
 from kubevip.testing._running import RunningApp, running_app
-from kubevip.testing._tenures import ManualTenure, make_tenure
 
 __all__ = [
     "Edits",

@@ -1,4 +1,4 @@
-"""Fake services, which a test controls and which record their calls."""
+"""Fakes that a test controls: a host, tenures, and services that record their calls."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from anyio.lowlevel import checkpoint
 
 from kubevip._contract.calls import Host
 from kubevip._contract.election import Following, Leading
+from kubevip._contract.tenure import Tenure
 from kubevip.errors import AnnounceError
 
 if TYPE_CHECKING:
@@ -22,7 +23,6 @@ if TYPE_CHECKING:
     from kubevip._contract.desired import Backend, VirtualIP
     from kubevip._contract.election import Candidacy
     from kubevip._contract.health import Health, ListenerHealth
-    from kubevip._contract.tenure import Tenure
     from kubevip.errors import ProxyError
 
 
@@ -46,10 +46,6 @@ class Recorder:
         self.entries.clear()
 
 
-def _no_will(order: int, function: str, payload: bytes | None) -> None:
-    """Leave nothing."""
-
-
 def make_host(state_dir: Path, *, node_name: str = "n1", seed: int = 1, incarnation: int = 1) -> Host:
     """Return a `Host` for tests, to open a provider with; `state_dir` must exist."""
     return Host(
@@ -57,7 +53,7 @@ def make_host(state_dir: Path, *, node_name: str = "n1", seed: int = 1, incarnat
         instance="test",
         state_dir=state_dir,
         rng=Random(seed),
-        will=_no_will,
+        will=lambda order, function, payload: None,
         incarnation=incarnation,
         allow_insecure=True,
     )
@@ -213,3 +209,31 @@ async def _spend_time(seconds: float) -> None:
             await sleep(seconds)
         else:
             await checkpoint()
+
+
+class ManualTenure(Tenure):
+    """A leadership that lasts for as long as the test says; announcers and proxies cannot tell it from a real one."""
+
+    def __init__(
+        self, *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
+    ) -> None:
+        super().__init__(group, term, current_time() + seconds, needs_probes=needs_probes)
+
+    def renew(self, seconds: float) -> None:
+        """Move the end to `seconds` from now, as a renewal does."""
+        self._move(current_time() + seconds)
+
+    def set_rank(self, rank: int | None, *, is_draining: bool = False) -> None:
+        """Change the rank, as a report of the election does."""
+        self._set_rank(rank, is_draining)
+
+    def end(self) -> None:
+        """End the tenure now, for good, and cancel no task: a frozen process finds its tenure so when it thaws."""
+        self._move(-math.inf)
+
+
+def make_tenure(
+    *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False
+) -> ManualTenure:
+    """Return a tenure of `group` that lasts `seconds` from now unless it is moved; call it while a loop runs."""
+    return ManualTenure(group=group, term=term, seconds=seconds, needs_probes=needs_probes)

@@ -1,4 +1,4 @@
-"""Runs a command: without a shell, without privileges, and without ever making the event loop wait."""
+"""Runs a command, also as a health check: without a shell or privileges, and without blocking the event loop."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from typing import TYPE_CHECKING
 
 from anyio import move_on_after, sleep, to_thread
 
+from kubevip import CheckResult
 from kubevip_exec._programs import PATH, CommandError, find_program
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-    from kubevip import Host
+    from kubevip import Host, Target
+    from kubevip_exec._config import CheckConfig
 
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher.py")))
 
@@ -29,6 +31,21 @@ KEPT_BYTES = 200
 
 #: How long a killed command is waited for. One that hangs in the kernel is left behind.
 KILL_SECONDS = 1.0
+
+
+class CommandCheck:
+    """Passes while a command exits with status 0."""
+
+    def __init__(self, config: CheckConfig, host: Host) -> None:
+        self._words, self._environment = config.command, make_environment(host, config.environment)
+
+    async def probe(self, target: Target) -> CheckResult:
+        """Run the command; the core cancels it when its time is over."""
+        try:
+            await run_command(self._words, self._environment, None)
+        except CommandError as error:
+            return CheckResult(is_good=False, reason=str(error))
+        return CheckResult(is_good=True)
 
 
 def make_environment(host: Host, configured: Mapping[str, str], **facts: str) -> dict[str, str]:

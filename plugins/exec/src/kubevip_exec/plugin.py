@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 @asynccontextmanager
 async def open_check(config: CheckConfig, host: Host) -> AsyncGenerator[Check]:
     """Open the check."""
-    from kubevip_exec._check import CommandCheck
+    from kubevip_exec._commands import CommandCheck
 
     yield CommandCheck(config, host)
 

@@ -8,7 +8,7 @@ import stat
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, cast
 
-from attrs import evolve, frozen
+from attrs import evolve
 
 from kubevip import Desired, Place, Problem, Severity
 from kubevip.errors import ConfigError
@@ -24,25 +24,18 @@ if TYPE_CHECKING:
     from kubevip import Places
 
 
-@frozen(kw_only=True)
-class Identity:
-    """Distinguishes the states of a file; a path that is a symbolic link is followed first."""
+#: Tells the states of a file apart: device, inode, time of the last change, and size. Symbolic links are followed.
+Identity = tuple[int, int, int, int]
 
-    device: int
-    inode: int
-    modified_ns: int
-    size: int
 
-    @classmethod
-    def of(cls, status: os.stat_result) -> Identity:
-        """Make the identity from a stat result."""
-        return cls(device=status.st_dev, inode=status.st_ino, modified_ns=status.st_mtime_ns, size=status.st_size)
+def _identity(status: os.stat_result) -> Identity:
+    return status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size
 
 
 def look_at(path: Path) -> Identity | None:
     """Return the identity of the file now; None when there is none that can be looked at."""
     try:
-        return Identity.of(os.stat(path))
+        return _identity(os.stat(path))
     except OSError:
         return None
 
@@ -63,7 +56,7 @@ def read_file(path: Path) -> tuple[bytes, Identity]:
                 parts.append(part)
     except OSError as error:
         raise _refusal(path, f"cannot be read: {error.strerror}") from None
-    return b"".join(parts), Identity.of(status)
+    return b"".join(parts), _identity(status)
 
 
 def digest_of_text(data: bytes) -> str:

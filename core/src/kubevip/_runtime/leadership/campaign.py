@@ -32,18 +32,6 @@ if TYPE_CHECKING:
     from kubevip._contract.election import Leadership
 
 
-class MovableTenure(Tenure):
-    """A tenure as its campaign has it."""
-
-    def move(self, valid_until: float) -> None:
-        """Move the end."""
-        self._move(valid_until)
-
-    def copy_rank(self, now: Leading) -> None:
-        """Take the rank of a report."""
-        self._set_rank(now.rank, now.is_draining)
-
-
 class Campaign:
     """The standing of this node in one group; outlives restarts of the work that it guards and of the election.
 
@@ -57,13 +45,13 @@ class Campaign:
         self._group, self.takeovers = group, takeovers or Takeovers(WorkQueue())
         self.flush_reports: Callable[[], None] = lambda: None
         """Reports the queued changes of leadership now: people hear of a leadership before its addresses."""
-        self._tenures: Slot[MovableTenure] = Slot()
+        self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node stands
         self.leadership: Latest[Leadership] = Latest(Following())
 
     @property
-    def tenure(self) -> Latest[MovableTenure | None]:
+    def tenure(self) -> Latest[Tenure | None]:
         """The tenure of now, if this node leads."""
         return self._tenures.content
 
@@ -142,18 +130,18 @@ class Campaign:
     def _report(self, now: Leadership) -> None:
         held = self.tenure.value
         if isinstance(now, Leading) and held is not None and held.term == now.term and held.remaining_seconds > 0:
-            held.copy_rank(now)
+            held._set_rank(now.rank, now.is_draining)
             if now.lease is not held.lease:
-                held.move(now.valid_until)  # renewed, shortened, or (in the past) ended
+                held._move(now.valid_until)  # renewed, shortened, or (in the past) ended
                 if held.shares_lease:
                     self._set_timer(held)
             return  # an expired tenure is over even before its timer rings: its users have given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
-            begun = MovableTenure(
+            begun = Tenure(
                 self._group, now.term, now.valid_until, now.cause, lease=now.lease, needs_probes=now.needs_probes
             )
-            begun.copy_rank(now)
+            begun._set_rank(now.rank, now.is_draining)
             self._put(begun)
             self.takeovers.begin(begun)
         self.leadership.set(now)
@@ -162,11 +150,11 @@ class Campaign:
         """End the tenure for good: a late renewal makes a new one. Guarded work unwinds, by `valid_until` at best."""
         if (held := self.tenure.value) is not None:
             # first: a kernel lease need not wait for thousands to be told
-            held.move(min(held.valid_until, valid_until))
+            held._move(min(held.valid_until, valid_until))
             self._put(None)
             self.takeovers.end(held)
 
-    def _put(self, tenure: MovableTenure | None) -> None:
+    def _put(self, tenure: Tenure | None) -> None:
         self._tenures.put(tenure)
         self._set_timer(tenure)
 

@@ -12,7 +12,7 @@ from attrs import frozen
 from kubevip._contract.health import Health
 from kubevip.errors import AnnounceError
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
-from kubevip.testing._tenures import make_tenure
+from kubevip.testing._fakes import make_tenure
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
     from kubevip._contract.desired import VirtualIP
     from kubevip.abc import Announcer
-    from kubevip.testing._tenures import ManualTenure
+    from kubevip.testing._fakes import ManualTenure
 
 IN_AND_OUT = "Announcer duty 1 (enters announced, leaves withdrawn, also when cancelled, within its grace)"
 REPAIR = "Announcer duty 2 (repairs what others break, and reports how it does)"

@@ -41,10 +41,6 @@ class _Limits:
     renewals: int
 
 
-def _leads(now: Leadership | None) -> bool:
-    return isinstance(now, Leading)
-
-
 class _Stand:
     """One candidacy, observed. `terms` are those of the group on this node so far; new ones are added."""
 
@@ -121,7 +117,7 @@ class _Stand:
     async def leads(self) -> Leading:
         """Wait until the candidate leads."""
         with move_on_after(self._limits.lead_within_seconds):
-            await self.last.wait_until(_leads)
+            await self.last.wait_until(lambda now: isinstance(now, Leading))
         self.check()
         now = self.last.value
         seen = f"{self.name} did not lead {self.group!r} within {self._limits.lead_within_seconds:g} s"
@@ -163,7 +159,7 @@ class _Stand:
 
 
 @asynccontextmanager
-async def _state(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Stand]:
+async def _standing(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Stand]:
     stand = _Stand("this node", group, terms, limits)
     async with create_task_group() as tg:
         tg.start_soon(stand.run, election)
@@ -202,12 +198,12 @@ async def check_election(
         for _ in range(2):
             async with make() as election:
                 for _ in range(2):
-                    async with _state(election, groups[0], terms[groups[0]], limits) as stand:
+                    async with _standing(election, groups[0], terms[groups[0]], limits) as stand:
                         await stand.keeps_leading()
         async with make() as election:
-            async with _state(election, groups[0], terms[groups[0]], limits) as first:
+            async with _standing(election, groups[0], terms[groups[0]], limits) as first:
                 held = await first.leads()
-                async with _state(election, groups[1], terms[groups[1]], limits) as second:
+                async with _standing(election, groups[1], terms[groups[1]], limits) as second:
                     await second.keeps_leading()
                 now = await first.leads()
                 seen = f"{held} of {groups[0]!r} became {now} when {groups[1]!r} came and went"

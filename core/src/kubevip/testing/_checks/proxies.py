@@ -15,8 +15,8 @@ from kubevip.abc import SupportsStandby
 from kubevip.errors import ProxyError
 from kubevip.testing._checks.exchange import ask, connected, echo_backend, slow_request
 from kubevip.testing._duty import plain_failures, require
+from kubevip.testing._fakes import make_tenure
 from kubevip.testing._ports import free_port
-from kubevip.testing._tenures import make_tenure
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable

@@ -233,13 +233,11 @@ class _Reader:
         """Return the readable part of an entry with mistakes, so that its references are checked, too."""
         name = text_at(data, "name") or f"virtualIPs[{index}]"
         self.incomplete.add(("virtual IP", name))
-        listed = data.get("announce")
-        announcers = [it for it in cast("list[object]", listed) if isinstance(it, str)] if is_list(listed) else []
         return VirtualIP(
             name=name,
             address=NOWHERE,
             group=text_at(data, "group") or name,
-            announcers=tuple(announcers),
+            announcers=tuple(it for it in _list_at(data, "announce") if isinstance(it, str)),
             places=self.places.below("virtualIPs", index),
         )
 
@@ -297,12 +295,10 @@ class _Reader:
         """Return the readable part of an entry with mistakes, so that its references are checked, too."""
         name = text_at(data, "name") or f"loadBalancers[{index}]"
         self.incomplete.add(("load balancer", name))
-        bound = data.get("bindTo")
-        names = [it for it in cast("list[object]", bound) if isinstance(it, str)] if is_list(bound) else []
+        names = [it for it in _list_at(data, "bindTo") if isinstance(it, str)]
         protocol = text_at(data, "type").lower()
-        listed = cast("list[object]", data["backends"]) if is_list(data.get("backends")) else []
         backends: list[Backend] = []
-        for at, entry in enumerate(listed):
+        for at, entry in enumerate(_list_at(data, "backends")):
             section = Section(provider="file", data=cast("Mapping[str, object]", entry))
             with suppress(ConfigError):  # it is reported with the whole entry
                 backends += self._backends_of(structure(section, NativeBackend), "loadBalancers", index, "backends", at)
@@ -393,14 +389,14 @@ def text_at(data: Mapping[str, object], key: str) -> str:
     return value if isinstance(value, str) else ""
 
 
-def is_list(value: object) -> bool:
-    """Return whether a value is a list of YAML."""
-    return isinstance(value, list)
+def _list_at(data: Mapping[str, object], key: str) -> list[object]:
+    """Return the list at `key`; an empty one where there is none."""
+    value = data.get(key)
+    return cast("list[object]", value) if isinstance(value, list) else []
 
 
 def _has_priorities(file: NativeFile, election: str) -> bool:
     """Return whether an election ranks its nodes itself: its section, or one of its members, has a `priority`."""
     section = file.elections.get(election or next(iter(file.elections), "")) or {}
-    members = section.get("members")
-    entries = [section, *(cast("list[object]", members) if isinstance(members, list) else ())]
+    entries = [section, *_list_at(section, "members")]
     return any(isinstance(entry, Mapping) and "priority" in entry for entry in entries)

@@ -13,8 +13,7 @@ from kubevip import Place, Places, Problem, Severity
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-#: Where a value stands: keys and indices.
-Path = tuple[str | int, ...]
+    from kubevip_source_file._text.yaml import Path
 
 #: strconv.ParseBool, which read them.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
@@ -30,11 +29,16 @@ def _integer(text: str) -> object:
     return int(text) if text.isascii() and text.isdigit() and len(text) < 10 else text
 
 
+def _endpoint(text: str) -> dict[str, object]:
+    """Read ADDRESS:PORT; an IPv6 address may stand in brackets."""
+    address, _, port = text.rpartition(":")
+    return {"address": address.removeprefix("[").removesuffix("]"), "port": _integer(port)}
+
+
 def _peer(text: str) -> object:
-    """Read ID:ADDRESS:PORT; an IPv6 address may stand in brackets."""
+    """Read ID:ADDRESS:PORT."""
     name, _, rest = text.partition(":")
-    address, _, port = rest.rpartition(":")
-    return {"id": name, "address": address.removeprefix("[").removesuffix("]"), "port": _integer(port)}
+    return {"id": name, **_endpoint(rest)}
 
 
 def _peers(text: str) -> object:
@@ -42,12 +46,7 @@ def _peers(text: str) -> object:
 
 
 def _backends(text: str) -> object:
-    backends: list[object] = []
-    for part in text.split(","):
-        if part.strip():
-            address, _, port = part.strip().rpartition(":")
-            backends.append({"address": address.removeprefix("[").removesuffix("]"), "port": _integer(port)})
-    return backends
+    return [_endpoint(part.strip()) for part in text.split(",") if part.strip()]
 
 
 #: Variable -> where its value goes in the data, and how to read it.

@@ -74,10 +74,9 @@ class _Reader:
         for key in PACKET_KEYS:
             if spelt.pop(key, None):
                 self._problem("Packet (Equinix Metal) ended its service; remove the key", key)
-        if spelt.get("interface") == "":
-            del spelt["interface"]
-        if spelt.get("vip") == "":
-            del spelt["vip"]
+        for key in ("interface", "vip"):
+            if spelt.get(key) == "":
+                del spelt[key]
         self.has_vip = "vip" in spelt
         alone, self.prefix = split_prefix(spelt, "vip")
         self.incomplete: set[tuple[str, str]] = set()

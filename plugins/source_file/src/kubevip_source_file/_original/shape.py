@@ -13,9 +13,7 @@ from kubevip_source_file._values.checks import host_address, interface_name, obj
 
 if TYPE_CHECKING:
     from kubevip import Problem
-
-#: Where a value stands: keys and indices.
-Path = tuple[str | int, ...]
+    from kubevip_source_file._text.yaml import Path
 
 
 @frozen(kw_only=True)
