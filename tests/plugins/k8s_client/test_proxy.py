@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kubevip_k8s._login.proxy import proxy_for
+from kubevip_k8s._login.credentials import proxy_for
 
 PROXY = {"HTTPS_PROXY": "http://proxy:3128"}
 

@@ -8,7 +8,7 @@ import pytest
 
 from kubevip_k8s import BadAnswer, ChangeKind, Gone, JsonObject
 from kubevip_k8s._copies.reflection import Reflection
-from kubevip_k8s._http.lines import Lines
+from kubevip_k8s._http.client import Lines
 
 
 def thing(name: str, version: int, **more: object) -> dict[str, Any]:

@@ -9,7 +9,7 @@ import pytest
 from kubevip import Interface, Machine, Outlook
 from kubevip_k8s import SERVICES
 from kubevip_k8s.testing import FakeCluster
-from kubevip_source_k8s._examination import IPVS_DEVICE, examine
+from kubevip_source_k8s._description import IPVS_DEVICE, examine
 
 pytestmark = pytest.mark.anyio
 
@@ -19,7 +19,7 @@ async def test_doctor_reads_services_and_knows_the_mode_of_kube_proxy(
     is_strict: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "arp_ignore").write_text(f"{is_strict:d}\n")
-    monkeypatch.setattr("kubevip_source_k8s._examination.ARP_IGNORE", tmp_path / "arp_ignore")
+    monkeypatch.setattr("kubevip_source_k8s._description.ARP_IGNORE", tmp_path / "arp_ignore")
     cluster = FakeCluster()
     machine = Machine(interfaces=(Interface(name=IPVS_DEVICE),))
     mode, services = await examine(cluster.api(), Outlook(node_name="n1", instance="test", machine=machine))

@@ -82,7 +82,6 @@ def test_nothing_is_kept_of_nonsense() -> None:
 def test_equal_texts_are_kept_once() -> None:
     one = kept_slice(endpoint_slice("web", "10.0.0.1", node="".join(("n", "1")))).endpoints[0]
     other = kept_slice(endpoint_slice("tls", "10.0.0.2", node="".join(("n", "1")))).endpoints[0]
-    assert one.ports is other.ports
     assert one.node is other.node
 
 

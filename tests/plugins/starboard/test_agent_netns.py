@@ -25,7 +25,7 @@ from kubevip_starboard._agent import Starboard
 from kubevip_starboard._backends.choice import make_backend
 from kubevip_starboard._backends.nftables import NftablesBackend
 from kubevip_starboard._config import BackendKind, StarboardConfig
-from kubevip_starboard._rules.served import without_own
+from kubevip_starboard._rules.ranges import without_own
 from kubevip_starboard.plugin import STARBOARD
 
 pytestmark = pytest.mark.netns

@@ -8,7 +8,16 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from kubevip_k8s._access import Access, Credentials, SupportsCredentials
-    from kubevip_k8s._api import JSON, JSON_PATCH, MERGE_PATCH, STRATEGIC_MERGE_PATCH, Api, CountsAnswers, JsonObject
+    from kubevip_k8s._api import (
+        JSON,
+        JSON_PATCH,
+        MERGE_PATCH,
+        STRATEGIC_MERGE_PATCH,
+        Api,
+        CountsAnswers,
+        JsonObject,
+        SupportsRecovery,
+    )
     from kubevip_k8s._control_plane import open_control_plane_api, own_server
     from kubevip_k8s._copies.pool_maps import PoolMaps
     from kubevip_k8s._copies.reflection import Change, ChangeKind
@@ -34,7 +43,6 @@ if TYPE_CHECKING:
     )
     from kubevip_k8s._events import EVENT_BURST, EventWriter, Notice
     from kubevip_k8s._http.client import HttpApi, open_api
-    from kubevip_k8s._reachability import SupportsRecovery
     from kubevip_k8s._resources import (
         CONFIG_MAPS,
         ENDPOINT_SLICES,
@@ -114,7 +122,7 @@ __all__ = [
 
 #: The modules that have these names; the light ones come first.
 _MODULES = (
-    *("fields", "_resources", "_errors", "_api", "_access", "_events", "_reachability", "_retries"),
+    *("fields", "_resources", "_errors", "_api", "_access", "_events", "_retries"),
     *("_copies.reflection", "_copies.reflector", "_copies.pool_maps", "_stand_in", "_http.client", "_control_plane"),
 )
 

@@ -29,6 +29,15 @@ class CountsAnswers(Protocol):
     answers: Counter[str]
 
 
+@runtime_checkable
+class SupportsRecovery(Protocol):
+    """An `Api` that knows when its server answers again."""
+
+    async def recovered(self) -> None:
+        """Return when the server next answers any request after it had failed to answer one."""
+        ...
+
+
 class Api(Protocol):
     """A connection to the API with credentials. Any number of requests at a time."""
 

@@ -15,10 +15,9 @@ from pathlib import Path
 from anyio import current_time, sleep_forever
 
 from kubevip_k8s._access import KUBECONFIG, Access, Credentials, SupportsCredentials
-from kubevip_k8s._api import JSON, NO_QUERY, Api, CountsAnswers, JsonObject
+from kubevip_k8s._api import JSON, NO_QUERY, Api, CountsAnswers, JsonObject, SupportsRecovery
 from kubevip_k8s._errors import ApiError, Forbidden, NoAccess
 from kubevip_k8s._http.client import open_api
-from kubevip_k8s._reachability import SupportsRecovery
 
 SERVER, SERVER_NAME = "https://127.0.0.1:6443", "kubernetes"
 

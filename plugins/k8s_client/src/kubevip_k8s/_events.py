@@ -18,7 +18,8 @@ from attrs import define, frozen
 
 from kubevip_k8s._errors import AlreadyExists, ApiError, NotFound
 from kubevip_k8s._resources import EVENTS
-from kubevip_k8s.fields import as_mapping, as_text
+from kubevip_k8s.fields import as_text, key_of, text
+from kubevip_k8s.leases import micro_time
 
 if TYPE_CHECKING:
     from kubevip_k8s._api import Api, JsonObject
@@ -73,9 +74,7 @@ class EventWriter:
 
     async def _create(self, notice: Notice) -> None:
         namespace, name, _ = identity_of(notice.about)
-        # wall-clock time, shown to people
-        now = datetime.now(UTC).isoformat(timespec="microseconds").replace("+00:00", "Z")
-        body = event_of(notice, controller=self._controller, node=self._node, now=now)
+        body = event_of(notice, controller=self._controller, node=self._node, now=micro_time(datetime.now(UTC)))
         try:
             await self._api.request("POST", EVENTS.path(namespace), body=body, timeout_seconds=REQUEST_SECONDS)
         except (AlreadyExists, NotFound):  # another node was faster; or the namespace has gone
@@ -130,9 +129,7 @@ def event_of(notice: Notice, *, controller: str, node: str, now: str) -> JsonObj
 
 def identity_of(found: JsonObject) -> tuple[str, str, str]:
     """Return namespace, name and uid of an object, "" for a missing field."""
-    metadata = as_mapping(found.get("metadata"))
-    namespace, name, uid = (as_text(metadata.get(key)) for key in ("namespace", "name", "uid"))
-    return namespace, name, uid
+    return *key_of(found), text(found, "metadata", "uid")
 
 
 @define
@@ -153,7 +150,7 @@ class EventLimit:
     """Remembers which Events were sent, and limits how many more may be."""
 
     def __init__(self) -> None:
-        self._said: OrderedDict[tuple[str, str, str, str], float] = OrderedDict()
+        self._sent: OrderedDict[tuple[str, str, str, str], float] = OrderedDict()
         self._all = _Bucket(SHARES)
         self._namespaces: dict[str, _Bucket] = {}
         self.dropped = 0
@@ -163,7 +160,7 @@ class EventLimit:
         """Record a notice at `now` (seconds); return whether it is to be sent."""
         namespace, name, uid = identity_of(notice.about)
         key = (uid or f"{namespace}/{name}", notice.reason, notice.note, notice.when)
-        if now - self._said.get(key, -math.inf) < REMEMBERED_SECONDS:
+        if now - self._sent.get(key, -math.inf) < REMEMBERED_SECONDS:
             return False
         own = self._namespaces.pop(namespace, None) or _Bucket()
         self._namespaces[namespace] = own
@@ -174,8 +171,8 @@ class EventLimit:
             return False
         own.tokens -= 1
         self._all.tokens -= 1
-        self._said[key] = now
-        self._said.move_to_end(key)
-        if len(self._said) > MOST_REMEMBERED:
-            self._said.popitem(last=False)
+        self._sent[key] = now
+        self._sent.move_to_end(key)
+        if len(self._sent) > MOST_REMEMBERED:
+            self._sent.popitem(last=False)
         return True

@@ -57,6 +57,11 @@ def key_of(value: object) -> Key:
     return text(value, "metadata", "namespace"), text(value, "metadata", "name")
 
 
+def version_of(value: object) -> str:
+    """Return the resourceVersion of an object or a list; "" if it has none."""
+    return text(value, "metadata", "resourceVersion")
+
+
 def _at(value: object, path: Sequence[str]) -> object:
     for step in path:
         value = as_mapping(value).get(step)

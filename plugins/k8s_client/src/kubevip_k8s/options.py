@@ -16,6 +16,8 @@ if TYPE_CHECKING:
 #: RFC 1123, as the API server checks names: of a namespace a label, of other objects a subdomain.
 LABEL = r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?"
 SUBDOMAIN = rf"(?=.{{1,253}}$){LABEL}(\.{LABEL})*"
+#: The name of a network device: the kernel takes 15 bytes without "/" and white space.
+INTERFACE_NAME = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}"
 #: The parts of a Lease's name may be longer than a label.
 LEASE_NAME, LONGEST_NAME = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*", 253
 

@@ -15,8 +15,7 @@ import anyio
 from kubevip_k8s import SERVICES, Access, open_api
 from kubevip_k8s_testing._cluster import FakeCluster
 from kubevip_k8s_testing._server import served
-from kubevip_k8s_testing._serving.certificates import Authority
-from kubevip_k8s_testing._serving.kubeconfig import write_kubeconfig
+from kubevip_k8s_testing._serving.certificates import Authority, write_kubeconfig
 from kubevip_k8s_testing.real import missing_programs, run_real_server
 
 #: Of the Services that are made.

@@ -37,11 +37,6 @@ _WATCH_SECONDS = 1800.0
 _LAST_REQUESTS = 100_000
 
 
-def _any(request: Request) -> bool:
-    del request
-    return True
-
-
 class FakeCluster:
     """The state of a cluster and its API machinery. Tests set the scene with its methods, clients ask `answer`.
 
@@ -50,7 +45,7 @@ class FakeCluster:
 
     def __init__(self, *, now: Callable[[], datetime] = lambda: datetime.now(UTC)) -> None:
         self.store = Store()
-        self.objects = Objects(self.store, now)
+        self.objects = Objects(self.store, now, self._notify_watches)
         #: All requests, the oldest first, refused ones too.
         self.requests: deque[Request] = deque(maxlen=_LAST_REQUESTS)
         #: How long a watch without other events waits for a bookmark, if it wants them.
@@ -63,7 +58,6 @@ class FakeCluster:
         self._watches: list[Watch] = []
         self._users: dict[str, User] = {}
         self._listeners: list[Callable[[], None]] = []
-        self.objects.on_change = self._notify_watches
         self.admin_token = self.add_token(ADMIN)
         for name in ("default", "kube-node-lease", "kube-public", "kube-system"):
             self.put(NAMESPACES, {"metadata": {"name": name}})
@@ -121,7 +115,9 @@ class FakeCluster:
 
     # -- faults
 
-    def fail(self, fault: Fault, *, when: Callable[[Request], bool] = _any, times: int | None = None) -> Rule:
+    def fail(
+        self, fault: Fault, *, when: Callable[[Request], bool] = lambda request: True, times: int | None = None
+    ) -> Rule:
         """Let a fault strike the requests that `when` is true of; the first rule that strikes decides."""
         self._rules.append(rule := Rule(fault=fault, when=when, times=times))
         return rule
@@ -171,7 +167,7 @@ class FakeCluster:
         :raises Refusal: as any other request is refused.
         """
         target, user = target_of(request.path), self._user(request)
-        self._authorize(user, self._deed(request, target))
+        self._authorize(user, self._attempt_of(request, target))
         query = request.query
         selection = Selection.of(target.kind.resource, target.namespace, _with_name(query, target.name))
         version = _version(query.get("resourceVersion", ""))
@@ -225,12 +221,12 @@ class FakeCluster:
             raise Refusal(401, "Unauthorized", "Unauthorized")
         return user
 
-    def _authorize(self, user: User, deed: Attempt) -> None:
-        if not is_permitted(self.store, user, deed):
-            raise forbidden(user, deed)
+    def _authorize(self, user: User, attempt: Attempt) -> None:
+        if not is_permitted(self.store, user, attempt):
+            raise forbidden(user, attempt)
 
     @staticmethod
-    def _deed(request: Request, target: Target) -> Attempt:
+    def _attempt_of(request: Request, target: Target) -> Attempt:
         match request.method, bool(target.name):
             case "GET", _ if request.is_watch:
                 verb = "watch"
@@ -260,7 +256,7 @@ class FakeCluster:
         except Refusal:
             self._authorize(user, Attempt(verb=request.method.lower(), path=request.path))
             raise
-        self._authorize(user, self._deed(request, target))
+        self._authorize(user, self._attempt_of(request, target))
         if target.part == "token" and target.kind.resource.plural == "serviceaccounts":
             return self._token(target)
         if target.part and not (target.part == "status" and target.kind.has_status):
@@ -275,7 +271,7 @@ class FakeCluster:
             case "PUT", True:
                 key = Key(resource=target.kind.resource, namespace=target.namespace, name=target.name)
                 if target.kind.is_made_by_put and self.store.get(key) is None:
-                    self._authorize(user, evolve(self._deed(request, target), verb="create"))
+                    self._authorize(user, evolve(self._attempt_of(request, target), verb="create"))
                 document, is_new = self.objects.replace(target, request)
                 return Answer(status=201 if is_new else 200, body=document)
             case "PATCH", True:
@@ -325,7 +321,7 @@ class FakeCluster:
         asked = mapping(at(review, "spec", "resourceAttributes"))
         other = mapping(at(review, "spec", "nonResourceAttributes"))
         part = f"/{asked['subresource']}" if asked.get("subresource") else ""
-        deed = Attempt(
+        attempt = Attempt(
             verb=asked.get("verb") or other.get("verb", ""),
             group=asked.get("group", ""),
             resource=asked.get("resource", "") + part,
@@ -333,7 +329,7 @@ class FakeCluster:
             name=asked.get("name", ""),
             path=other.get("path", ""),
         )
-        return review | {"status": {"allowed": is_permitted(self.store, user, deed)}}
+        return review | {"status": {"allowed": is_permitted(self.store, user, attempt)}}
 
 
 _ACCESS_REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"

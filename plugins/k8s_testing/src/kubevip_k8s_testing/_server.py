@@ -16,8 +16,6 @@ from anyio import (
     create_task_group,
     create_tcp_listener,
     move_on_after,
-    sleep,
-    sleep_forever,
 )
 from anyio.abc import SocketAttribute
 from anyio.streams.tls import TLSListener
@@ -26,8 +24,8 @@ from attrs import frozen
 from kubevip_k8s import Unreachable
 from kubevip_k8s_testing._objects.requests import Answer, Request
 from kubevip_k8s_testing._objects.status import Refusal, bad_request
-from kubevip_k8s_testing._serving.faults import Delay, Drop, Fail, Fault, Raw, Stall
-from kubevip_k8s_testing._serving.memory import Stream, Waker, thawed
+from kubevip_k8s_testing._serving.faults import Fail, Raw
+from kubevip_k8s_testing._serving.memory import Stream, Waker, delay_or_drop, thawed
 
 if TYPE_CHECKING:
     import ssl
@@ -43,10 +41,6 @@ _LARGEST_BODY = 3 << 20  # the server's own bound of a request
 _LARGEST_HEAD = 64 << 10
 _GRACE_SECONDS = 1.0
 _GONE = (EndOfStream, BrokenResourceError, ClosedResourceError, ConnectionError)
-
-
-class _Broken(Exception):
-    """The connection is to be broken: a fault says so."""
 
 
 @frozen(kw_only=True)
@@ -96,7 +90,7 @@ class _Connection:
                 if self._wire.our_state is not h11.DONE or self._wire.their_state is not h11.DONE:
                     break
                 self._wire.start_next_cycle()
-        except (*_GONE, _Broken, h11.RemoteProtocolError) as error:
+        except (*_GONE, Unreachable, h11.RemoteProtocolError) as error:
             _log.debug("connection ends: %r", error)
         finally:
             with move_on_after(_GRACE_SECONDS, shield=True):
@@ -117,15 +111,14 @@ class _Connection:
         while isinstance(part := await self._event(), h11.Data):
             body += part.data
             if len(body) > _LARGEST_BODY:
-                refusal = Refusal(413, "RequestEntityTooLarge", f"limit is {_LARGEST_BODY}")
-                await self._answer(Answer(status=413, body=refusal.document))
+                await self._refuse(Refusal(413, "RequestEntityTooLarge", f"limit is {_LARGEST_BODY}"))
                 return None
         return head, bytes(body)
 
     async def _while_connected(self, head: h11.Request, body: bytes) -> None:
         """Serve one request, and stop as soon as the client has gone.
 
-        :raises _Broken: the connection is of no more use.
+        :raises Unreachable: the connection is of no more use.
         """
         is_broken = False
         async with create_task_group() as group:
@@ -140,23 +133,28 @@ class _Connection:
             try:
                 request = self._request(head, body)
                 if isinstance(request, Refusal):
-                    await self._answer(Answer(status=request.status, body=request.document))
+                    await self._refuse(request)
                 else:
                     await self._serve(request, lambda: group.start_soon(notice_the_end))
-            except (_Broken, *_GONE):  # raised behind the group, which would wrap it
+            except (Unreachable, *_GONE):  # raised behind the group, which would wrap it
                 is_broken = True
             group.cancel_scope.cancel()
         if is_broken:
-            raise _Broken
+            raise Unreachable("the connection was reset")
 
     async def _serve(self, request: Request, notice_the_end: Callable[[], object]) -> None:
         fault = self._cluster.fault_of(request)
         if request.is_watch or fault is not None or self._cluster.is_frozen:
             notice_the_end()
-        if fault is not None and await self._suffer(fault, request):
-            return
-        await thawed(self._cluster)
-        await (self._watch(request) if request.is_watch else self._answer(self._cluster.answer(request)))
+        match fault := await delay_or_drop(self._cluster, fault, request):
+            case Fail(retry_after_seconds=seconds):
+                more = [] if seconds is None else [("Retry-After", str(seconds))]
+                await self._refuse(Refusal(fault.status, fault.reason, fault.message), more)
+            case Raw():
+                await self._whole(fault.status, fault.body, fault.content_type)
+            case None:
+                await thawed(self._cluster)
+                await (self._watch(request) if request.is_watch else self._answer(self._cluster.answer(request)))
 
     @staticmethod
     def _request(head: h11.Request, body: bytes) -> Request | Refusal:
@@ -179,33 +177,14 @@ class _Connection:
             token=token if scheme.lower() == "bearer" else None,
         )
 
-    async def _suffer(self, fault: Fault, request: Request) -> bool:
-        """Let a fault strike; return whether there is nothing more to do."""
-        match fault:
-            case Delay(seconds=seconds):
-                await sleep(seconds)
-                return False
-            case Stall(is_carried_out=is_carried_out):
-                if is_carried_out:
-                    self._cluster.answer(request)
-                await sleep_forever()
-            case Drop(is_carried_out=is_carried_out):
-                if is_carried_out:
-                    self._cluster.answer(request)
-                raise _Broken
-            case Fail(status=status, retry_after_seconds=seconds):
-                refusal = Refusal(status, fault.reason, fault.message)
-                more = [] if seconds is None else [("Retry-After", str(seconds))]
-                await self._answer(Answer(status=status, body=refusal.document), more)
-            case Raw(status=status, body=body, content_type=content_type):
-                await self._whole(status, body, content_type)
-        return True
+    async def _refuse(self, refusal: Refusal, more: list[tuple[str, str]] | None = None) -> None:
+        await self._whole(refusal.status, json.dumps(refusal.document).encode(), "application/json", more)
 
-    async def _answer(self, answer: Answer, more: list[tuple[str, str]] | None = None) -> None:
+    async def _answer(self, answer: Answer) -> None:
         if isinstance(answer.body, str):
-            await self._whole(answer.status, answer.body.encode(), "text/plain; charset=utf-8", more)
+            await self._whole(answer.status, answer.body.encode(), "text/plain; charset=utf-8")
         else:
-            await self._whole(answer.status, json.dumps(answer.body).encode(), "application/json", more)
+            await self._whole(answer.status, json.dumps(answer.body).encode(), "application/json")
 
     async def _whole(
         self, status: int, body: bytes, content_type: str, more: list[tuple[str, str]] | None = None
@@ -220,18 +199,16 @@ class _Connection:
         try:
             watch = self._cluster.open_watch(request)
         except Refusal as refusal:
-            await self._answer(Answer(status=refusal.status, body=refusal.document))
+            await self._refuse(refusal)
             return
-        bell = Waker(self._cluster)
+        waker = Waker(self._cluster)
         try:
             headers = [("Content-Type", "application/json"), ("Transfer-Encoding", "chunked")]
             await self._send(h11.Response(status_code=200, headers=headers))
-            stream = Stream(self._cluster, watch, bell)
+            stream = Stream(self._cluster, watch, waker)
             while (events := await stream.next(float("inf"))) is not None:
                 await self._send(h11.Data(data=b"".join(json.dumps(event).encode() + b"\n" for event in events)))
             await self._send(h11.EndOfMessage())
-        except Unreachable:
-            raise _Broken from None
         finally:
-            bell.stop()
+            waker.stop()
             self._cluster.close_watch(watch)

@@ -6,7 +6,6 @@ async with served(FakeCluster(), tls=context) as place:
 """
 
 from kubevip_k8s_testing._server import Served, served
-from kubevip_k8s_testing._serving.certificates import SERVER_NAMES, Authority
-from kubevip_k8s_testing._serving.kubeconfig import kubeconfig, write_kubeconfig
+from kubevip_k8s_testing._serving.certificates import SERVER_NAMES, Authority, kubeconfig, write_kubeconfig
 
 __all__ = ["SERVER_NAMES", "Authority", "Served", "kubeconfig", "served", "write_kubeconfig"]

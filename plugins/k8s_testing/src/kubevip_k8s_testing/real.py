@@ -22,8 +22,7 @@ from typing import TYPE_CHECKING, Any
 
 from attrs import frozen
 
-from kubevip_k8s_testing._serving.certificates import Authority
-from kubevip_k8s_testing._serving.kubeconfig import write_kubeconfig
+from kubevip_k8s_testing._serving.certificates import Authority, write_kubeconfig
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Sequence

@@ -10,9 +10,9 @@ from pathlib import Path
 
 from attrs import field, frozen
 
-from kubevip_k8s.options import LABEL, SUBDOMAIN, ApiOptions, PoolPlaces
+from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, PoolPlaces
 
-_SECRET = re.compile(rf"{LABEL}/{SUBDOMAIN}")
+_NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
 
 #: Where Kubernetes tells a Pod which namespace it is in.
 NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
@@ -25,7 +25,7 @@ KUBE_VIP_CLASS = "kube-vip.io/kube-vip-class"
 
 
 def _check_secret(_: object, __: object, name: str) -> None:
-    if not _SECRET.fullmatch(name):
+    if not _NAMESPACED.fullmatch(name):
         raise ValueError(f'expected "NAMESPACE/NAME", such as kube-system/kubevip-services, got "{name[:80]}"')
 
 
@@ -95,13 +95,12 @@ def _check_config_map(_: object, __: object, name: str) -> None:
 
 
 def _check_lease(_: object, __: object, lease: str | None) -> None:
-    if lease is not None and not re.fullmatch(rf"{LABEL}/{SUBDOMAIN}", lease):
+    if lease is not None and not _NAMESPACED.fullmatch(lease):
         raise ValueError(f'expected "NAMESPACE/NAME", such as {SERVICES_LEASE}, got "{lease[:80]}"')
 
 
 def _check_interface(_: object, __: object, name: str) -> None:
-    # the kernel takes 15 bytes without "/" and white space
-    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}", name):
+    if not re.fullmatch(INTERFACE_NAME, name):
         raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{name[:40]}"')
 
 

@@ -1,19 +1,31 @@
-"""Describes the source for `kubevip check` and `kubevip plan`."""
+"""Describes the source for `kubevip check` and `plan`, and examines the cluster for `kubevip doctor`."""
 
 from __future__ import annotations
 
 from ipaddress import ip_address
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Desired, LoadBalancer, Place, Problem, Severity, VirtualIP
+from kubevip import Description, Desired, Finding, LoadBalancer, Place, Problem, Severity, VirtualIP
+from kubevip_k8s import SERVICES, ApiError
 from kubevip_source_k8s._config import Mode
 from kubevip_source_k8s._objects.peers import make_announcer
 from kubevip_source_k8s._objects.terms import PLACES, terms_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
+    from kubevip import Outlook
+    from kubevip_k8s import Api
     from kubevip_source_k8s._config import K8sSourceConfig
+
+#: The device on which kube-proxy has the address of every Service, in its mode "ipvs".
+IPVS_DEVICE = "kube-ipvs0"
+
+#: With `strictARP` kube-proxy sets this to 1.
+ARP_IGNORE = Path("/proc/sys/net/ipv4/conf/all/arp_ignore")
+
+ANSWER_SECONDS = 5.0
 
 
 def describe(config: K8sSourceConfig) -> Description:
@@ -71,3 +83,34 @@ def _lines(config: K8sSourceConfig) -> Iterator[str]:
     else:
         holder = f"Lease {config.own_lease}"
     yield f"held by {holder}; announced by {' and '.join(config.announce)}; balanced by {who}"
+
+
+def _judge_ipvs() -> Finding:
+    """Judge whether kube-proxy keeps this node from answering ARP for the addresses on its device."""
+    if ARP_IGNORE.read_text().strip() in ("1", "2", "8"):  # ip-sysctl.rst: no answer for another device's address
+        return Finding(fact="kube-proxy runs in the mode ipvs, with strictARP")
+    return Finding(
+        fact="kube-proxy runs in the mode ipvs, without strictARP",
+        consequence="nodes without kubevip, or without its fence, answer ARP for the address of every Service",
+        remedy="set `strictARP: true` in kube-proxy's configuration, and restart kube-proxy",
+    )
+
+
+async def examine(api: Api, outlook: Outlook) -> Sequence[Finding]:
+    """Read one Service, and look for the device of kube-proxy's mode "ipvs"."""
+    findings: list[Finding] = []
+    if outlook.machine.interface(IPVS_DEVICE) is not None:
+        findings.append(_judge_ipvs())
+    try:
+        await api.request("GET", SERVICES.path(), query={"limit": "1"}, timeout_seconds=ANSWER_SECONDS)
+    except ApiError as error:
+        findings.append(
+            Finding(
+                fact=str(error),
+                consequence="Services that are new or changed are not followed; held addresses stay",
+                remedy="see whether the API server runs, and whether these credentials may read services",
+            )
+        )
+    else:
+        findings.append(Finding(fact="the API answers, and Services can be read"))
+    return findings

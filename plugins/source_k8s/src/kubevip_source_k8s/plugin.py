@@ -42,7 +42,7 @@ def describe_k8s(config: K8sSourceConfig, outlook: Outlook) -> Description:
 async def examine_k8s(config: K8sSourceConfig, outlook: Outlook) -> Sequence[Finding]:
     """Look whether Services can be read, and at kube-proxy."""
     from kubevip_k8s import open_api
-    from kubevip_source_k8s._examination import examine
+    from kubevip_source_k8s._description import examine
 
     async with open_api(config.access) as api:
         return await examine(api, outlook)

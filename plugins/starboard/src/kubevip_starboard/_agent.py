@@ -10,7 +10,7 @@ from anyio import CancelScope, CapacityLimiter, create_task_group, current_time,
 
 from kubevip import Health, Latest, Level, Severity
 from kubevip.errors import AgentError
-from kubevip_starboard._rules.served import held_in, without_own
+from kubevip_starboard._rules.ranges import held_in, without_own
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -22,7 +22,6 @@ from attrs import frozen
 
 from kubevip import why_unusable
 from kubevip_cloud_provider._allocation.holdings import Holdings
-from kubevip_cloud_provider._allocation.space import Space
 from kubevip_cloud_provider._allocation.waiting import Waiting
 from kubevip_k8s.pools import Pools
 
@@ -67,7 +66,8 @@ class Allocator:
         """The reason for each Service that lacks a requested address."""
         self.has_new_reservations = False
         """Whether new addresses have to be reserved first; the caller resets it once it has reserved them."""
-        self._claims: dict[Key, Claim] = {}
+        self.claims: dict[Key, Claim] = {}
+        """The claim of each Service."""
         self._early = dict(reserved or {})
         self._reserved: dict[Key, tuple[IPAddress, ...]] = {}
         self._nodes: dict[str, frozenset[IPAddress]] = {}
@@ -77,23 +77,18 @@ class Allocator:
         self._is_any_free = False
 
     @property
-    def claims(self) -> Mapping[Key, Claim]:
-        """The claim of each Service."""
-        return self._claims
-
-    @property
     def reserved(self) -> dict[str, tuple[IPAddress, ...]]:
         """The addresses that were given and are not seen in the status of the Services yet, by their uid."""
-        return {self._claims[key].uid: addresses for key, addresses in self._reserved.items()}
+        return {self.claims[key].uid: addresses for key, addresses in self._reserved.items()}
 
     def addresses_of(self, key: Key) -> tuple[IPAddress, ...]:
         """Return the addresses that the last decision gave to a Service."""
-        return self._reserved.get(key) or self._claims[key].current
+        return self._reserved.get(key) or self.claims[key].current
 
     def given_in(self, namespace: str) -> list[tuple[Claim, tuple[IPAddress, ...]]]:
         """Return the Services of a namespace that want and have addresses, the oldest first."""
         keys = {key for address in self.holdings.addresses_in(namespace) for key in self.holdings.services(address)}
-        claims = sorted((self._claims[key] for key in keys if key[0] == namespace), key=lambda claim: claim.rank)
+        claims = sorted((self.claims[key] for key in keys if key[0] == namespace), key=lambda claim: claim.rank)
         return [(claim, self.addresses_of(claim.key)) for claim in claims if claim.is_served]
 
     # Changes in the cluster
@@ -103,9 +98,9 @@ class Allocator:
         if pools == self.pools:
             return
         self.pools = pools
-        used = [pool.usable for pool in pools.pools.values()]
-        self.holdings.set_space(Space(used, is_descending=pools.is_descending))
-        self._mark_all()
+        self.holdings.space.set_order(is_descending=pools.is_descending)
+        for key in self.claims:
+            self._mark(key)
 
     def set_node(self, name: str, addresses: Iterable[IPAddress]) -> None:
         """Set the addresses that a node has itself; none: it is gone. No Service gets one of them."""
@@ -134,16 +129,16 @@ class Allocator:
 
     def set_claim(self, key: Key, claim: Claim | None) -> None:
         """Set the current claim of a Service; None: it is gone."""
-        before, had = self._claims.get(key), self._has(key)
+        before, had = self.claims.get(key), self._has(key)
         if before is not None and (claim is None or before.uid != claim.uid):
             self._reserved.pop(key, None)
         self.waiting.forget(key)  # until it is decided on again, if it wants anything
         if claim is None or not claim.is_served:
             self.problems.pop(key, None)
         if claim is None:
-            self._claims.pop(key, None)
+            self.claims.pop(key, None)
         else:
-            self._claims[key] = claim
+            self.claims[key] = claim
             if early := self._early.pop(claim.uid, None):
                 self._reserved[key] = early
             if self._reserved.get(key) == claim.given:
@@ -156,12 +151,12 @@ class Allocator:
 
     def _has(self, key: Key) -> set[IPAddress]:
         """Return the addresses that are a Service's: given and seen, or given and on the way."""
-        claim = self._claims.get(key)
+        claim = self.claims.get(key)
         return {*claim.current, *self._reserved.get(key, ())} if claim is not None else set()
 
     def _update_holdings(self, key: Key, had: set[IPAddress], has: set[IPAddress]) -> None:
         for address in has:
-            self.holdings.add(address, self._claims[key])
+            self.holdings.add(address, self.claims[key])
         for address in had - has:
             self.holdings.remove(address, key)
             self._note_free(address)
@@ -184,18 +179,14 @@ class Allocator:
 
     def reconsider(self, key: Key) -> None:
         """Decide on a Service once more: the last decision could not be written."""
-        if key in self._claims:
+        if key in self.claims:
             self._mark(key)
 
     def _mark(self, key: Key) -> None:
-        claim = self._claims[key]
+        claim = self.claims[key]
         if key not in self._marked and (claim.is_ours or claim.condition):
             self._marked.add(key)
             heappush(self._due, (not (self._has(key) or claim.asked or claim.before), claim.rank, key))
-
-    def _mark_all(self) -> None:
-        for key in self._claims:
-            self._mark(key)
 
     def _note_free(self, address: IPAddress) -> None:
         self._is_any_free = True
@@ -220,7 +211,7 @@ class Allocator:
             while self._due:
                 _, _, key = heappop(self._due)
                 self._marked.discard(key)
-                if (claim := self._claims.get(key)) is not None:
+                if (claim := self.claims.get(key)) is not None:
                     return claim
             if not self._is_any_free:
                 return None

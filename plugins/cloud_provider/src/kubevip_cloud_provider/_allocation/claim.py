@@ -8,12 +8,12 @@ given. The server records who wrote each field (`managedFields`), which tells a 
 from __future__ import annotations
 
 from ipaddress import ip_address
-from types import MappingProxyType
 from typing import TYPE_CHECKING
 
 from attrs import field, frozen
 
 from kubevip_k8s import as_mapping, as_sequence, as_text
+from kubevip_k8s.fields import inner, key_of, objects, texts, version_of
 from kubevip_k8s.pools import (
     ALLOCATED,
     ASKED_ADDRESSES,
@@ -25,6 +25,7 @@ from kubevip_k8s.pools import (
     condition_of,
     find_annotation,
     ingress_addresses,
+    is_for_class,
     labels_of,
 )
 
@@ -35,7 +36,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import JsonObject, Key
 
 PREFIX = "kube-vip.io/"
-ADDRESSES, INTERFACE, IGNORE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInterface", f"{PREFIX}ignore"
+ADDRESSES, INTERFACE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInterface"
 #: Kubernetes' own name for what a cloud provider has to do before a Service is gone; kube-vip's writes it, too.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
@@ -45,7 +46,6 @@ MANAGER = "kubevip"
 #: No more addresses are read of a field that users write.
 MOST_ADDRESSES = 16
 
-_NOTHING: Mapping[str, object] = MappingProxyType({})
 
 #: Protocol and number: ("TCP", 80).
 Port = tuple[str, int]
@@ -129,7 +129,7 @@ class Claim:
     @property
     def condition(self) -> Mapping[str, object]:
         """Our own condition; empty where there is none."""
-        return next((it for it in self.conditions if it.get("type") == ALLOCATED), _NOTHING)
+        return next((it for it in self.conditions if it.get("type") == ALLOCATED), as_mapping(None))
 
 
 def read_claim(service: JsonObject, rules: Rules) -> Claim:
@@ -139,7 +139,7 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
     is_deleted = bool(metadata.get("deletionTimestamp"))
     annotation, specified = as_text(annotations.get(ADDRESSES)).strip(), as_text(spec.get("loadBalancerIP")).strip()
     written = tuple(name for name in (ADDRESSES, INTERFACE) if _is_written(metadata, "metadata", "annotations", name))
-    conditions = tuple(as_mapping(it) for it in as_sequence(status.get("conditions")))
+    conditions = tuple(objects(status, "conditions"))
     given, shown = tuple(read_addresses(allocated_addresses(service).split(","))), ingress_addresses(service)
     where, request = f"annotation {ADDRESSES}", "" if ADDRESSES in written else annotation
     if not request:
@@ -147,21 +147,22 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         where = f"annotation {name}"
     if not request and not _is_written(metadata, "spec", "loadBalancerIP"):  # earlier releases wrote it
         where, request = "spec.loadBalancerIP", specified
-    is_ours = _is_ours(spec, annotations, rules) and BY_DHCP not in map(str.strip, request.split(","))
+    is_ours = is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
+    is_ours = is_ours and BY_DHCP not in map(str.strip, request.split(","))
     inherited = shown if is_ours and not given else ()
     asked, asked_badly = _asked(where, request, given or inherited) if is_ours else ((), "")
     in_use = read_addresses(as_text(condition_of(service, IN_USE).get("message")).split(","))
     return Claim(
-        key=(as_text(metadata.get("namespace")), as_text(metadata.get("name"))),
+        key=key_of(service),
         uid=as_text(metadata.get("uid")),
         created=as_text(metadata.get("creationTimestamp")),
-        version=as_text(metadata.get("resourceVersion")),
+        version=version_of(service),
         is_ours=is_ours,
         is_deleted=is_deleted,
         versions=tuple({"IPv4": 4, "IPv6": 6}.get(as_text(it), 4) for it in as_sequence(spec.get("ipFamilies"))),
         needs_all=spec.get("ipFamilyPolicy") == "RequireDualStack",
         is_local=spec.get("externalTrafficPolicy") == "Local",
-        selector=frozenset((name, as_text(value)) for name, value in as_mapping(spec.get("selector")).items()),
+        selector=frozenset(labels_of(spec, "selector").items()),
         labels=labels_of(metadata, "labels") if is_ours else {},
         ports=tuple(_ports(spec)),
         pool=find_annotation(service, ASKED_POOL)[1],
@@ -173,11 +174,11 @@ def read_claim(service: JsonObject, rules: Rules) -> Claim:
         inherited=inherited,
         in_use=tuple(address for address in in_use if address in given and address not in shown),
         elsewhere=() if is_ours or given else shown,
-        external=tuple(read_addresses(map(as_text, as_sequence(spec.get("externalIPs"))[:MOST_ADDRESSES]))),
+        external=tuple(read_addresses(texts(spec, "externalIPs")[:MOST_ADDRESSES])),
         annotation=annotation,
         interface=as_text(annotations.get(INTERFACE)).strip(),
         written=written,
-        finalizers=tuple(as_text(it) for it in as_sequence(metadata.get("finalizers"))),
+        finalizers=tuple(texts(metadata, "finalizers")),
         conditions=conditions,
     )
 
@@ -187,29 +188,17 @@ def show_addresses(addresses: tuple[IPAddress, ...]) -> str:
     return ",".join(map(str, addresses))
 
 
-def _is_ours(spec: JsonObject, annotations: JsonObject, rules: Rules) -> bool:
-    if spec.get("type") != "LoadBalancer" or as_text(annotations.get(IGNORE)).strip().lower() == "true":
-        return False
-    wanted = as_text(spec.get("loadBalancerClass"))
-    return wanted == rules.load_balancer_class if wanted else not rules.only_class
-
-
 def _ports(spec: JsonObject) -> Iterator[Port]:
-    for port in map(as_mapping, as_sequence(spec.get("ports"))):
+    for port in objects(spec, "ports"):
         if isinstance(number := port.get("port"), int):
             yield as_text(port.get("protocol")) or "TCP", number
 
 
 def _is_written(metadata: JsonObject, *path: str) -> bool:
     """Return whether kubevip wrote the field at `path`, and no other manager has set it since."""
-    managers: set[object] = set()
-    for entry in map(as_mapping, as_sequence(metadata.get("managedFields"))):
-        fields = as_mapping(entry.get("fieldsV1"))
-        for step in path[:-1]:
-            fields = as_mapping(fields.get(f"f:{step}"))
-        if f"f:{path[-1]}" in fields:
-            managers.add(entry.get("manager"))
-    return managers == {MANAGER}
+    *outer, name = (f"f:{step}" for step in path)
+    entries = objects(metadata, "managedFields")
+    return {it.get("manager") for it in entries if name in inner(it, "fieldsV1", *outer)} == {MANAGER}
 
 
 def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple[IPAddress, ...], str]:
@@ -231,9 +220,9 @@ def _asked(where: str, text: str, current: tuple[IPAddress, ...]) -> tuple[tuple
     return tuple(asked), ""
 
 
-def read_addresses(texts: Iterable[str]) -> Iterator[IPAddress]:
+def read_addresses(written: Iterable[str]) -> Iterator[IPAddress]:
     """Yield the addresses among texts that others wrote; skip any text that is no address."""
-    for text in texts:
+    for text in written:
         try:
             yield ip_address(text.strip())
         except ValueError:

@@ -37,12 +37,6 @@ class Holdings:
         self._of_namespace: dict[tuple[str, int], dict[IPAddress, None]] = {}
         self._of_sharing_key: dict[tuple[str, str], dict[tuple[IPAddress, Key], None]] = {}  # by namespace and key
 
-    def set_space(self, space: Space) -> None:
-        """Set other pools; taken addresses stay taken."""
-        self.space = space
-        for address in {*self.taken(), *self._external}:
-            space.take_address(address)
-
     def taken(self) -> Iterable[IPAddress]:
         """Return every address in use."""
         return self._services.keys() | self._others.keys()
@@ -63,8 +57,7 @@ class Holdings:
 
     def add(self, address: IPAddress, claim: Claim) -> None:
         """Note that a Service has an address, or has it with other ports than before."""
-        if not self._is_taken(address):
-            self.space.take_address(address)
+        self.space.take_address(address)
         if (before := self.services(address).get(claim.key)) is not None:
             self._forget_sharing_key(address, before)
         if claim.sharing_key:
@@ -94,8 +87,7 @@ class Holdings:
 
     def add_other(self, address: IPAddress, user: str) -> None:
         """Note another user of an address than our Services: "node n1"."""
-        if not self._is_taken(address):
-            self.space.take_address(address)
+        self.space.take_address(address)
         self._others.setdefault(address, {})[user] = None
 
     def remove_other(self, address: IPAddress, user: str) -> None:
@@ -108,8 +100,7 @@ class Holdings:
 
     def add_external(self, address: IPAddress) -> None:
         """Note that a Service has an address among its `externalIPs`."""
-        if not self._is_taken(address):
-            self.space.take_address(address)
+        self.space.take_address(address)
         self._external[address] += 1
 
     def remove_external(self, address: IPAddress) -> None:
@@ -130,11 +121,8 @@ class Holdings:
         """Return a user of an address besides our Services, such as "node n1"; "" if there is none."""
         return next(iter(self._others.get(address, ())), "")
 
-    def _is_taken(self, address: IPAddress) -> bool:
-        return address in self._services or address in self._others or address in self._external
-
     def _release(self, address: IPAddress) -> None:
-        if not self._is_taken(address):
+        if address not in self._services and address not in self._others and address not in self._external:
             self.space.give_back(address)
 
     def why_not(self, claim: Claim, address: IPAddress, pools: Pools) -> str:

@@ -18,9 +18,8 @@ from kubevip_k8s import (
     Gone,
     Invalid,
     NotFound,
-    as_mapping,
-    as_text,
 )
+from kubevip_k8s.fields import version_of
 
 if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.allocator import Allocator
@@ -60,11 +59,11 @@ class Lists:
 
     async def _write(self, namespace: str) -> None:
         config_map: JsonObject | None = self._view.lists.get((namespace, NAME))
-        if self._written.get(namespace) == _version(config_map):
+        if self._written.get(namespace) == version_of(config_map):
             del self._written[namespace]
         elif namespace in self._written:
             config_map = await self._read(namespace)
-            self._written[namespace] = _version(config_map)
+            self._written[namespace] = version_of(config_map)
         given = self._allocator.given_in(namespace)
         is_long = sum(len(addresses) * len(claim.ports) for claim, addresses in given) > MOST_ENTRIES
         warning = f"it has room for {MOST_ENTRIES} ports, and the oldest Services come first" if is_long else ""
@@ -73,7 +72,7 @@ class Lists:
             if text is None:
                 break
             try:
-                self._written[namespace] = _version(await self._send(namespace, config_map, text))
+                self._written[namespace] = version_of(await self._send(namespace, config_map, text))
             except (AlreadyExists, Conflict, NotFound):
                 config_map = await self._read(namespace)
                 if config_map is None and not given:
@@ -109,12 +108,8 @@ class Lists:
             return await self._api.request(
                 "POST", CONFIG_MAPS.path(namespace), body=body, timeout_seconds=REQUEST_SECONDS
             )
-        patch = {"metadata": {"resourceVersion": _version(before), "annotations": PROVIDER}, "data": {KEY: text}}
+        patch = {"metadata": {"resourceVersion": version_of(before), "annotations": PROVIDER}, "data": {KEY: text}}
         path = CONFIG_MAPS.path(namespace, NAME)
         return await self._api.request(
             "PATCH", path, body=patch, content_type=MERGE_PATCH, timeout_seconds=REQUEST_SECONDS
         )
-
-
-def _version(config_map: JsonObject | None) -> str:
-    return as_text(as_mapping((config_map or {}).get("metadata")).get("resourceVersion"))

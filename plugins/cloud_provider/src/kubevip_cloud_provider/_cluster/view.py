@@ -51,7 +51,9 @@ class View:
         self.changed = Event()
         self.dirty: set[str] = set()
         self._config, self._allocator = config, allocator
-        self._is_loading = self._is_loaded = False
+        self.is_loaded = False
+        """Whether the allocator has all objects."""
+        self._is_loading = False
         self._listed_before: dict[str, tuple[IPAddress, ...]] = {}
         self._services = Reflector(api, SERVICES, keep=partial(read_claim, rules=config.rules), rng=rng)
         self._nodes = Reflector(api, NODES, keep=_addresses_of_node, rng=rng)
@@ -103,14 +105,9 @@ class View:
                 self._set_claim(key, claim)
             if at % SLICE == SLICE - 1:
                 await checkpoint()
-        self._is_loaded = True
+        self.is_loaded = True
         self.dirty.update(namespace for namespace, _ in self.lists)
         self.changed.set()
-
-    @property
-    def is_loaded(self) -> bool:
-        """Whether the allocator has all objects."""
-        return self._is_loaded
 
     def _set_claim(self, key: Key, claim: Claim) -> None:
         """Pass on a Service's claim, with the addresses that an earlier cloud provider wrote only into the list."""

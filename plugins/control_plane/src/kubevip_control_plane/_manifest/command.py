@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 from collections.abc import Callable, Mapping
 from importlib import metadata
 from ipaddress import ip_address, ip_interface, ip_network
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from kubevip_control_plane._installers import INSTALLERS, TALOS
-from kubevip_control_plane._manifest.kube_vip import KindParser, pass_on
 from kubevip_control_plane._manifest.parts import NAMESPACE_LEASE
 from kubevip_control_plane._manifest.pools import Network, read_pool
 from kubevip_control_plane._manifest.routing import add_options, read_routing
@@ -25,6 +25,8 @@ from kubevip_control_plane._manifest.wanted import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
     from kubevip import IPAddress
     from kubevip.control import Client
 
@@ -48,6 +50,8 @@ _WAYS: Mapping[str, ElectionKind] = {
     "deployment": ElectionKind.K8S,
     "rbac": ElectionKind.K8S,
 }
+#: Every manifest of kube-vip needs one of these, and none is an option here.
+_FLAGS = ("--controlplane", "--arp", "--bgp", "--table", "--wireguard", "--inCluster", "--leaderElection")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -335,3 +339,21 @@ def _address(option: str, text: str) -> IPAddress:
         return ip_address(text)
     except ValueError:
         raise ValueError(f"{option}: expected an IPv4 or IPv6 address, got {text!r}") from None
+
+
+class KindParser(argparse.ArgumentParser):
+    """The parser of one kind of manifest. It keeps kube-vip's arguments whole, as `kube_vip_arguments`."""
+
+    def parse_known_args(  # pyright: ignore[reportIncompatibleMethodOverride]
+        self, args: Iterable[str] | None = None, namespace: Any = None
+    ) -> Any:  # Any: argparse has several overloads
+        """Parse the arguments, unless they have a flag of kube-vip or the program was called by that name."""
+        given = list(sys.argv[1:] if args is None else args)
+        if os.path.basename(sys.argv[0]) == "kube-vip" or any(it.partition("=")[0] in _FLAGS for it in given):
+            return argparse.Namespace(kube_vip_arguments=given), list[str]()
+        return super().parse_known_args(given, namespace)
+
+
+def pass_on(kind: str, arguments: Sequence[str]) -> NoReturn:
+    """Become the command that prints manifests in kube-vip's shape."""
+    os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip", "manager", "--manifest", kind, *arguments])

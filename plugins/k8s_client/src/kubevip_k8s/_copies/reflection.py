@@ -77,7 +77,7 @@ class Reflection(Generic[KeptT]):
         """
         found = _object(item)
         key = key_of(found)
-        self._listed[key], self._listed_versions[key] = self._keep(found), version_of(found)
+        self._listed[key], self._listed_versions[key] = self._keep(found), fields.version_of(found)
 
     def end_page(self, page: JsonObject) -> str | None:
         """Read a page's metadata; return the token of the next page, None when this was the last.
@@ -94,7 +94,7 @@ class Reflection(Generic[KeptT]):
 
     def is_ahead_of(self, page: JsonObject) -> bool:
         """Return whether a page of a newer list is of an older version than the copy: the server has gone back."""
-        now, then = fields.text(page, "metadata", "resourceVersion"), self.version or ""
+        now, then = fields.version_of(page), self.version or ""
         return now.isdecimal() and then.isdecimal() and int(now) < int(then)
 
     def end_list(self) -> list[Change[KeptT]]:
@@ -124,7 +124,7 @@ class Reflection(Generic[KeptT]):
         if kind == "ERROR":
             raise error_of_event(found)
         new = _object(found)
-        version = version_of(new)
+        version = fields.version_of(new)
         if kind == "BOOKMARK":
             self.version = version
             return None
@@ -148,15 +148,9 @@ def key_of(found: JsonObject) -> Key:
 
     :raises BadAnswer: it has no name.
     """
-    metadata = as_mapping(found.get("metadata"))
-    if not (name := as_text(metadata.get("name"))):
+    if not (key := fields.key_of(found))[1]:
         raise BadAnswer("an object without a name")
-    return (as_text(metadata.get("namespace")), name)
-
-
-def version_of(found: JsonObject) -> str:
-    """Return an object's resourceVersion, "" if it has none."""
-    return fields.text(found, "metadata", "resourceVersion")
+    return key
 
 
 def _object(value: object) -> JsonObject:

@@ -10,6 +10,7 @@ from anyio import current_time, move_on_at, sleep
 from anyio.lowlevel import checkpoint
 
 from kubevip import Backoff, Latest
+from kubevip_k8s._api import SupportsRecovery
 from kubevip_k8s._copies.reflection import Change, KeptT, Reflection
 from kubevip_k8s._errors import (
     ApiError,
@@ -23,7 +24,6 @@ from kubevip_k8s._errors import (
     TooManyRequests,
     Unreachable,
 )
-from kubevip_k8s._reachability import SupportsRecovery
 from kubevip_k8s.fields import Key
 
 if TYPE_CHECKING:

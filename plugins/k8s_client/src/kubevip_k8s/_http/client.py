@@ -13,7 +13,6 @@ from anyio.lowlevel import checkpoint
 
 from kubevip_k8s._api import JSON, NO_QUERY, JsonObject
 from kubevip_k8s._errors import BadAnswer, TimedOut, TooLarge, Unauthorized, Unreachable, error_of_status
-from kubevip_k8s._http.lines import Lines
 from kubevip_k8s._http.listing import Listing
 from kubevip_k8s._http.session import Sessions
 from kubevip_k8s._login.tls import describe_distrust
@@ -166,7 +165,7 @@ class HttpApi:
             answer = text.decode(errors="replace")
         error = error_of_status(response.status, answer, _seconds(response.headers.get("Retry-After")))
         if isinstance(error, Unauthorized):
-            self._sessions.doubt()
+            self._sessions.note_refusal()
         raise error
 
 
@@ -247,3 +246,34 @@ async def _decode_items(what: str, text: bytes, each: Callable[[object], None]) 
 def _seconds(text: str | None) -> float | None:
     """Return the seconds that a header Retry-After names; its other form, a date, is not used by Kubernetes."""
     return min(float(text), 3600.0) if text is not None and text.isascii() and text.isdigit() else None
+
+
+class Lines:
+    """Bytes in, whole lines out; a line may not be longer than `most_bytes`."""
+
+    def __init__(self, most_bytes: int) -> None:
+        self._most_bytes = most_bytes
+        self._parts: list[bytes] = []
+        self._size = 0
+
+    def feed(self, data: bytes) -> list[bytes]:
+        """Return the lines that `data` ends, without their ends, and without empty ones.
+
+        :raises BadAnswer: a line is longer than the bound.
+        """
+        *ended, rest = data.split(b"\n")
+        lines: list[bytes] = []
+        for piece in ended:
+            self._add_piece(piece)
+            if line := b"".join(self._parts).strip():
+                lines.append(line)
+            self._parts, self._size = [], 0
+        self._add_piece(rest)
+        return lines
+
+    def _add_piece(self, piece: bytes) -> None:
+        self._size += len(piece)
+        if self._size > self._most_bytes:
+            raise BadAnswer(f"a watch sent a line of more than {self._most_bytes} bytes")
+        if piece:
+            self._parts.append(piece)

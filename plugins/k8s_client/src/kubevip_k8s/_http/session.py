@@ -6,15 +6,15 @@ import logging
 from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
-from anyio import CancelScope, Event, current_time, move_on_after, sleep_forever
+from anyio import CancelScope, Event, current_time, move_on_after, sleep, sleep_forever
 from anyio.lowlevel import checkpoint
 from attrs import define
 
 from kubevip_k8s._errors import NoAccess
 from kubevip_k8s._login.credentials import read_credentials
 from kubevip_k8s._login.kubeconfig import file_states
-from kubevip_k8s._reachability import reachability_of
 
 if TYPE_CHECKING:
     import ssl
@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     import aiohttp
 
     from kubevip_k8s._access import Access, Credentials
-    from kubevip_k8s._reachability import Reachability
 
 logger = logging.getLogger("kubevip.k8s")
 
@@ -32,6 +31,32 @@ CONNECT_SECONDS = 5.0
 LOOK_SECONDS, RETRY_SECONDS = 5.0, 1.0
 #: Without a change of files credentials are read again after this time.
 STALE_SECONDS = 300.0
+
+
+class Reachability:
+    """Whether one server answers; shared within this process, so that all parts go on as soon as an outage is over.
+
+    Each part of kubevip has a connection of its own, and pauses of its own after a failure. An election's are short; a
+    reflector may wait for half a minute, and goes on as soon as the election was answered. Event-loop thread only.
+    """
+
+    def __init__(self) -> None:
+        self._answers, self._recovered = True, Event()
+
+    def record_outcome(self, *, is_answered: bool) -> None:
+        """Record whether the server answered a request; every answer counts, except that it cannot work."""
+        has_recovered, self._answers = is_answered and not self._answers, is_answered
+        if has_recovered:
+            self._recovered.set()
+            self._recovered = Event()
+
+    async def recovered(self) -> None:
+        """See `SupportsRecovery`."""
+        await self._recovered.wait()
+
+
+#: By the address of the server.
+_reachabilities: WeakValueDictionary[str, Reachability] = WeakValueDictionary()
 
 
 @define(eq=False)
@@ -74,7 +99,7 @@ class Sessions:
         self._access = access
         self._session: Session | None = None
         self._error: NoAccess | None = None
-        self._has_looked, self._is_doubted = Event(), Event()
+        self._has_looked, self._is_refused = Event(), Event()
         self._read_at = -STALE_SECONDS
         self._renew_at: datetime | None = None
 
@@ -106,9 +131,9 @@ class Sessions:
         if self._session is not None:
             self._session.reachability.record_outcome(is_answered=is_answered)
 
-    def doubt(self) -> None:
+    def note_refusal(self) -> None:
         """Ask for a new reading of the credentials: a server has refused them."""
-        self._is_doubted.set()
+        self._is_refused.set()
 
     async def follow(self) -> None:
         """Read the credentials whenever that is due, until cancelled; then close."""
@@ -124,9 +149,9 @@ class Sessions:
 
     async def _read(self) -> None:
         before, refused = self._session, None
-        if before is not None and self._is_doubted.is_set():
+        if before is not None and self._is_refused.is_set():
             refused = before.credentials.authorization or ""
-        self._is_doubted = Event()
+        self._is_refused = Event()
         try:
             credentials, context = await read_credentials(self._access, refused)
         except NoAccess as error:
@@ -139,7 +164,8 @@ class Sessions:
         self._error, self._read_at, self._renew_at = None, current_time(), credentials.renew_at
         if before is not None and before.credentials == credentials:
             return
-        self._session = Session(credentials, _open(context), reachability_of(credentials.server))
+        reachability = _reachabilities.setdefault(credentials.server, Reachability())
+        self._session = Session(credentials, _open(context), reachability)
         if before is not None:
             logger.info("read new credentials: %s", self._access)
             await before.replace()
@@ -147,21 +173,17 @@ class Sessions:
     async def _wait_until_due(self) -> None:
         """Wait until files have changed, a server has doubted, or the time has come."""
         seen = file_states(self._session.credentials.files) if self._session is not None else ()
-        await self._pause(RETRY_SECONDS)  # also when every request is refused
+        await sleep(RETRY_SECONDS)  # also when every request is refused
         if self._session is None:
             return
         while (
-            not self._is_doubted.is_set()
+            not self._is_refused.is_set()
             and current_time() - self._read_at < STALE_SECONDS
             and (self._renew_at is None or datetime.now(UTC) < self._renew_at)
             and file_states(self._session.credentials.files) == seen
         ):
             with move_on_after(LOOK_SECONDS):
-                await self._is_doubted.wait()
-
-    async def _pause(self, seconds: float) -> None:
-        with move_on_after(seconds):
-            await Event().wait()
+                await self._is_refused.wait()
 
 
 def _open(context: ssl.SSLContext) -> aiohttp.ClientSession:

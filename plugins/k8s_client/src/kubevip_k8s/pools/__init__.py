@@ -16,32 +16,32 @@ that is there of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-g
 addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """
 
-from kubevip_k8s.pools._annotations import (
-    ASKED_ADDRESSES,
-    ASKED_POOL,
-    BY_DHCP,
-    REQUEST_ANNOTATIONS,
-    SHARING_KEY,
-    asks_for_dhcp,
-    find_annotation,
-)
 from kubevip_k8s.pools._bgp import read_peer_address
-from kubevip_k8s.pools._condition import (
-    ALLOCATED,
-    IN_USE,
-    LEASED,
-    allocated_addresses,
-    allocation_of,
-    condition_of,
-    ingress_addresses,
-    leased_address,
-)
 from kubevip_k8s.pools._legacy import convert_legacy, load_yaml
 from kubevip_k8s.pools._metallb import METALLB
 from kubevip_k8s.pools._pools import GLOBAL, Advertisement, Peer, Pool, Pools, Route
 from kubevip_k8s.pools._ranges import AddressRange, Network
 from kubevip_k8s.pools._reading import CONFIG_MAPS, NAMESPACE, read_pools
 from kubevip_k8s.pools._selectors import labels_of
+from kubevip_k8s.pools._services import (
+    ALLOCATED,
+    ASKED_ADDRESSES,
+    ASKED_POOL,
+    BY_DHCP,
+    IN_USE,
+    LEASED,
+    REQUEST_ANNOTATIONS,
+    SHARING_KEY,
+    allocated_addresses,
+    allocation_of,
+    asks_for_dhcp,
+    condition_of,
+    find_annotation,
+    find_request,
+    ingress_addresses,
+    is_for_class,
+    leased_address,
+)
 from kubevip_k8s.pools._spec import LastValid
 
 __all__ = [
@@ -71,7 +71,9 @@ __all__ = [
     "condition_of",
     "convert_legacy",
     "find_annotation",
+    "find_request",
     "ingress_addresses",
+    "is_for_class",
     "labels_of",
     "leased_address",
     "load_yaml",

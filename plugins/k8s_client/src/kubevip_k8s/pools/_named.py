@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING
 
+from kubevip_k8s.options import INTERFACE_NAME
 from kubevip_k8s.pools._pools import Advertisement, Audience, Pool
 from kubevip_k8s.pools._ranges import merged, read_network, read_range
 
@@ -13,9 +14,6 @@ if TYPE_CHECKING:
 
     from kubevip_k8s.pools._ranges import AddressRange
     from kubevip_k8s.pools._spec import Spec
-
-#: The kernel takes 15 bytes without "/" and white space.
-_INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 
 
 def read_named_pool(name: str, spec: Spec, namespaces: Callable[[], Mapping[str, Mapping[str, str]]]) -> Pool:
@@ -59,6 +57,6 @@ def read_interface(text: str) -> str:
 
     :raises ValueError: when no device can have it.
     """
-    if not _INTERFACE.fullmatch(text):
+    if not re.fullmatch(INTERFACE_NAME, text):
         raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"')
     return text

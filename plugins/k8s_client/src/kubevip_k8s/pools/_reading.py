@@ -10,6 +10,7 @@ from attrs import evolve
 
 from kubevip import Place, Places, Problem, Severity
 from kubevip_k8s.fields import as_mapping, as_text
+from kubevip_k8s.options import LABEL
 from kubevip_k8s.pools._legacy import load_yaml
 from kubevip_k8s.pools._metallb import MetalLB, owner_of
 from kubevip_k8s.pools._named import read_interface, read_named_pool, read_nodes_and_interfaces
@@ -31,7 +32,6 @@ _SERVICES_KEY = "plndr-services"
 #: strconv.ParseBool, which reads these values in kube-vip.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False", "")
-_NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
 _FORMS = "cidr-, range-, allow-share- and interface-NAMESPACE, pool-NAME, search-order, skip-end-ips-in-cidr"
 
 
@@ -146,7 +146,7 @@ class _Reader:
         """Return the namespace that a key is for; None: the key is not known."""
         for start in ("cidr-", "range-", "allow-share-", "interface-"):
             if key.startswith(start):
-                if _NAMESPACE.fullmatch(namespace := key.removeprefix(start)):
+                if re.fullmatch(LABEL, namespace := key.removeprefix(start)):
                     return namespace
                 self._problem(
                     key, f'is left out: no namespace can be called "{namespace[:80]}" (1-63 of a-z, 0-9, "-")'

@@ -59,10 +59,6 @@ def record_owners(document: Document, old: Document | None, manager: str) -> Non
         ]
 
 
-def _ignore(change: Change) -> None:
-    del change
-
-
 def _key(target: Target) -> Key:
     return Key(resource=target.kind.resource, namespace=target.namespace, name=target.name)
 
@@ -89,10 +85,9 @@ def _stale(resource: Resource, name: str) -> Refusal:
 class Objects:
     """The objects of a store, as the API changes them; `on_change` is called with every write."""
 
-    def __init__(self, store: Store, now: Callable[[], datetime]) -> None:
-        self._store, self._now = store, now
+    def __init__(self, store: Store, now: Callable[[], datetime], on_change: Callable[[Change], None]) -> None:
+        self._store, self._now, self.on_change = store, now, on_change
         self._allotted = 0
-        self.on_change: Callable[[Change], None] = _ignore
 
     def write(self, key: Key, document: Document | None) -> None:
         """Store or delete an object, and notify the watches."""
@@ -180,7 +175,7 @@ class Objects:
             names = {"name": target.name} | ({"namespace": target.namespace} if target.namespace else {})
             document = copy.deepcopy(mapping(request.body))
             document["metadata"] = {**(document.get("metadata") or {}), **names}
-            return self.create(target, _with_body(request, document)), True
+            return self.create(target, evolve(request, body=document)), True
         changed = patched(request.content_type, old, request.body)
         metadata_of(changed).setdefault("resourceVersion", old["metadata"]["resourceVersion"])
         return self._update(target, request, old, self._decoded(target, changed)), False
@@ -257,12 +252,7 @@ class Objects:
                 details=_details(resource, target.name),
             )
         if kind.has_status:  # each write keeps the other's half
-            kept = old if target.part != "status" else None
-            halves = (
-                {"status": old.get("status")}
-                if kept
-                else {n: v for n, v in old.items() if n not in ("status", "metadata")}
-            )
+            halves = _without_metadata(old) if target.part == "status" else {"status": old.get("status")}
             document |= copy.deepcopy(halves)
             if document.get("status") is None:
                 document.pop("status", None)
@@ -296,11 +286,6 @@ class Objects:
                         document.setdefault("spec", {}).setdefault(name, old["spec"][name])
         self._allotted += 1
         complete(resource, document, self._allotted)
-
-
-def _with_body(request: Request, body: Document) -> Request:
-
-    return evolve(request, body=body)
 
 
 def _without_metadata(document: Document) -> Document:

@@ -9,12 +9,10 @@ from __future__ import annotations
 import copy
 from typing import Any, cast
 
+from kubevip_k8s import JSON_PATCH, MERGE_PATCH, STRATEGIC_MERGE_PATCH
 from kubevip_k8s_testing._objects.document import Document, items, mapping
 from kubevip_k8s_testing._objects.status import Refusal, bad_request, unprocessable
 
-JSON_PATCH = "application/json-patch+json"
-MERGE_PATCH = "application/merge-patch+json"
-STRATEGIC_MERGE_PATCH = "application/strategic-merge-patch+json"
 APPLY_PATCH = "application/apply-patch+yaml"
 
 #: The key of an item, for lists that strategic merge merges instead of replacing.

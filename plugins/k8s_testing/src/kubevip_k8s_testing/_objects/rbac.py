@@ -81,46 +81,48 @@ def _rules(store: Store, user: User, namespace: str) -> Iterator[Document]:
                 yield from (role or {}).get("rules") or ()
 
 
-def _permits(rule: Document, deed: Attempt) -> bool:
-    if not {"*", deed.verb} & set(rule.get("verbs") or ()):
+def _permits(rule: Document, attempt: Attempt) -> bool:
+    if not {"*", attempt.verb} & set(rule.get("verbs") or ()):
         return False
-    if deed.path:
+    if attempt.path:
         urls: list[str] = rule.get("nonResourceURLs") or []
-        return any(url in ("*", deed.path) or (url[-1:] == "*" and deed.path.startswith(url[:-1])) for url in urls)
+        return any(
+            url in ("*", attempt.path) or (url[-1:] == "*" and attempt.path.startswith(url[:-1])) for url in urls
+        )
     names = rule.get("resourceNames") or ()
     return (
-        bool({"*", deed.group} & set(rule.get("apiGroups") or ()))
-        and bool({"*", deed.resource, f"*/{deed.resource.partition('/')[2]}"} & set(rule.get("resources") or ()))
-        and (not names or deed.name in names)
+        bool({"*", attempt.group} & set(rule.get("apiGroups") or ()))
+        and bool({"*", attempt.resource, f"*/{attempt.resource.partition('/')[2]}"} & set(rule.get("resources") or ()))
+        and (not names or attempt.name in names)
     )
 
 
-def is_permitted(store: Store, user: User, deed: Attempt) -> bool:
+def is_permitted(store: Store, user: User, attempt: Attempt) -> bool:
     """Return whether a user may do it."""
     if MASTERS in user.groups:
         return True
-    if deed.path:
-        if deed.path.startswith(PUBLIC_PATHS):
+    if attempt.path:
+        if attempt.path.startswith(PUBLIC_PATHS):
             return True
-        if deed.path.startswith(_DISCOVERY_PATHS) and "system:authenticated" in user.groups:
+        if attempt.path.startswith(_DISCOVERY_PATHS) and "system:authenticated" in user.groups:
             return True
-    if deed.group == "authorization.k8s.io" and "system:authenticated" in user.groups:
+    if attempt.group == "authorization.k8s.io" and "system:authenticated" in user.groups:
         return True
-    return any(_permits(rule, deed) for rule in _rules(store, user, deed.namespace))
+    return any(_permits(rule, attempt) for rule in _rules(store, user, attempt.namespace))
 
 
-def forbidden(user: User, deed: Attempt) -> Refusal:
+def forbidden(user: User, attempt: Attempt) -> Refusal:
     """Return the refusal: it names the user, the verb and the object, and not the right that would have sufficed."""
-    if deed.path:
-        return Refusal(403, "Forbidden", f'forbidden: User "{user.name}" cannot {deed.verb} path "{deed.path}"')
-    plural = deed.resource.partition("/")[0]
-    full = f"{plural}.{deed.group}" if deed.group else plural
-    subject = f'{full} "{deed.name}"' if deed.name else full
-    place = f'in the namespace "{deed.namespace}"' if deed.namespace else "at the cluster scope"
+    if attempt.path:
+        return Refusal(403, "Forbidden", f'forbidden: User "{user.name}" cannot {attempt.verb} path "{attempt.path}"')
+    plural = attempt.resource.partition("/")[0]
+    full = f"{plural}.{attempt.group}" if attempt.group else plural
+    subject = f'{full} "{attempt.name}"' if attempt.name else full
+    place = f'in the namespace "{attempt.namespace}"' if attempt.namespace else "at the cluster scope"
     return Refusal(
         403,
         "Forbidden",
-        f'{subject} is forbidden: User "{user.name}" cannot {deed.verb} resource "{deed.resource}" '
-        f'in API group "{deed.group}" {place}',
-        details={"name": deed.name, "group": deed.group, "kind": plural},
+        f'{subject} is forbidden: User "{user.name}" cannot {attempt.verb} resource "{attempt.resource}" '
+        f'in API group "{attempt.group}" {place}',
+        details={"name": attempt.name, "group": attempt.group, "kind": plural},
     )

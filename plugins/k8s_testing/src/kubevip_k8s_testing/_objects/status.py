@@ -11,18 +11,9 @@ if TYPE_CHECKING:
 class Refusal(Exception):
     """The server refuses a request; `document` is the Status that it answers with."""
 
-    def __init__(
-        self,
-        status: int,
-        reason: str,
-        message: str,
-        *,
-        details: Document | None = None,
-        retry_after_seconds: float | None = None,
-    ) -> None:
+    def __init__(self, status: int, reason: str, message: str, *, details: Document | None = None) -> None:
         super().__init__(message)
-        self.status, self.reason, self.message = status, reason, message
-        self.details, self.retry_after_seconds = details, retry_after_seconds
+        self.status, self.reason, self.message, self.details = status, reason, message, details
 
     @property
     def document(self) -> Document:

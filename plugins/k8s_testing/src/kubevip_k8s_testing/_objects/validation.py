@@ -63,7 +63,7 @@ def check(resource: Resource, document: Document, old: Document | None) -> None:
 
     :raises Refusal: 422, with every problem.
     """
-    problems = [*_names(document), *_CHECKS.get(resource.kind, _nothing)(document, old)]
+    problems = [*_names(document), *(_CHECKS[resource.kind](document, old) if resource.kind in _CHECKS else ())]
     if problems:
         name = document["metadata"].get("name", "")
         texts = [f"{where}: {what}" for where, what in problems]
@@ -72,11 +72,6 @@ def check(resource: Resource, document: Document, old: Document | None) -> None:
         details = {"name": name, "group": resource.group, "kind": resource.kind, "causes": causes}
         kind = full_name(resource).replace(resource.plural, resource.kind, 1)
         raise Refusal(422, "Invalid", f'{kind} "{name}" is invalid: {text}', details=details)
-
-
-def _nothing(document: Document, old: Document | None) -> Iterator[_Problem]:
-    del document, old
-    return iter(())
 
 
 def _names(document: Document) -> Iterator[_Problem]:
@@ -91,7 +86,6 @@ _RBAC_KINDS = ("Role", "ClusterRole", "RoleBinding", "ClusterRoleBinding")
 
 
 def _lease(document: Document, old: Document | None) -> Iterator[_Problem]:
-    del old
     spec = mapping(document.get("spec"))
     seconds, transitions = spec.get("leaseDurationSeconds"), spec.get("leaseTransitions")
     if seconds is not None and not 0 < seconds < _INT32:
@@ -101,7 +95,6 @@ def _lease(document: Document, old: Document | None) -> Iterator[_Problem]:
 
 
 def _config_map(document: Document, old: Document | None) -> Iterator[_Problem]:
-    del old
     data = mapping(document.get("data"))
     for key in data:
         if not _DATA_KEY.fullmatch(key):
@@ -155,7 +148,6 @@ def _is_address(text: object) -> bool:
 
 
 def _endpoints(document: Document, old: Document | None) -> Iterator[_Problem]:
-    del old
     for n, subset in enumerate(items(document.get("subsets"))):
         if not subset.get("addresses") and not subset.get("notReadyAddresses"):
             yield f"subsets[{n}]", "Required value: must specify `addresses` or `notReadyAddresses`"
@@ -175,7 +167,6 @@ def _endpoint_slice(document: Document, old: Document | None) -> Iterator[_Probl
 
 
 def _event(document: Document, old: Document | None) -> Iterator[_Problem]:
-    del old
     if "regarding" in document and not document.get("reportingController"):
         yield "reportingController", "Required value"
     if "regarding" in document and not document.get("reportingInstance"):

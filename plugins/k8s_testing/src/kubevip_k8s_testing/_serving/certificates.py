@@ -1,8 +1,10 @@
-"""A certificate authority that lives as long as a test, and the certificates that it signs for an API server."""
+"""The credentials of a test server: a certificate authority, the certificates that it signs, and a kubeconfig."""
 
 from __future__ import annotations
 
+import base64
 import ipaddress
+import json
 import ssl
 from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING
@@ -101,3 +103,27 @@ class Authority:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(directory / "server.crt", directory / "server.key")
         return context
+
+
+def kubeconfig(url: str, token: str, *, authority: bytes | None = None) -> str:
+    """Return the text of one: the server at `url`, trusted if `authority` (PEM) signed it, asked with `token`."""
+    cluster = {"server": url}
+    if authority is not None:
+        cluster["certificate-authority-data"] = base64.b64encode(authority).decode()
+    return json.dumps(
+        {
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": token}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "current-context": "test",
+        },
+        indent=2,
+    )
+
+
+def write_kubeconfig(path: Path, url: str, token: str, *, authority: bytes | None = None) -> None:
+    """Write a kubeconfig that only its owner can read."""
+    path.touch(mode=0o600)
+    path.write_text(kubeconfig(url, token, authority=authority))

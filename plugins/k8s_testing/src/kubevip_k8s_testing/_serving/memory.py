@@ -42,27 +42,44 @@ class Waker:
 
     def __init__(self, cluster: Cluster) -> None:
         self._event = Event()
-        self.stop = cluster.on_wake(self._ring)
+        self.stop = cluster.on_wake(self._wake)
 
-    def _ring(self) -> None:
+    def _wake(self) -> None:
         self._event.set()
 
     async def wait(self, seconds: float) -> bool:
         """Return True as soon as it rings, False after `seconds`."""
         with move_on_after(seconds):
             await self._event.wait()
-        rang, self._event = self._event.is_set(), Event()
-        return rang
+        is_woken, self._event = self._event.is_set(), Event()
+        return is_woken
 
 
 async def thawed(cluster: Cluster) -> None:
     """Wait until a cluster is not frozen."""
-    bell = Waker(cluster)
+    waker = Waker(cluster)
     try:
         while cluster.is_frozen:
-            await bell.wait(float("inf"))
+            await waker.wait(float("inf"))
     finally:
-        bell.stop()
+        waker.stop()
+
+
+async def delay_or_drop(cluster: Cluster, fault: Fault | None, request: Request) -> Fail | Raw | None:
+    """Apply a fault of the connection. Return any other fault: it takes the place of the answer.
+
+    :raises Unreachable: the connection is dropped.
+    """
+    if isinstance(fault, Delay):
+        await sleep(fault.seconds)
+        return None
+    if isinstance(fault, Stall | Drop):
+        if fault.is_carried_out:
+            cluster.answer(request)
+        if isinstance(fault, Stall):
+            await sleep_forever()
+        raise Unreachable("the connection was reset")
+    return fault
 
 
 class MemoryApi:
@@ -86,10 +103,7 @@ class MemoryApi:
         request = self._request(method, path, query, body, content_type)
         try:
             with fail_after(timeout_seconds):
-                await checkpoint()
-                if (fault := self._cluster.fault_of(request)) is not None:
-                    await self._suffer(fault, request)
-                await thawed(self._cluster)
+                await self._reach_cluster(request)
                 answer = self._cluster.answer(request)
         except TimeoutError:
             raise TimedOut(f"no answer to {method} {path} within {timeout_seconds} s") from None
@@ -101,18 +115,10 @@ class MemoryApi:
                 each(item)
         return found
 
-    async def _suffer(self, fault: Fault, request: Request) -> None:
-        match fault:
-            case Delay(seconds=seconds):
-                await sleep(seconds)
-            case Stall(is_carried_out=is_carried_out):
-                if is_carried_out:
-                    self._cluster.answer(request)
-                await sleep_forever()
-            case Drop(is_carried_out=is_carried_out):
-                if is_carried_out:
-                    self._cluster.answer(request)
-                raise Unreachable("the connection was reset")
+    async def _reach_cluster(self, request: Request) -> None:
+        """Return when the cluster is to answer the request; raise the error of a fault."""
+        await checkpoint()
+        match fault := await delay_or_drop(self._cluster, self._cluster.fault_of(request), request):
             case Fail():
                 refusal = Refusal(fault.status, fault.reason, fault.message)
                 raise error_of_status(fault.status, refusal.document, fault.retry_after_seconds)
@@ -120,6 +126,8 @@ class MemoryApi:
                 raise error_of_status(status, fault.body.decode(errors="replace"))
             case Raw():
                 raise BadAnswer(f"not JSON: {fault.body[:60]!r}")
+            case None:
+                await thawed(self._cluster)
 
     @asynccontextmanager
     async def watch(
@@ -129,20 +137,17 @@ class MemoryApi:
         request = self._request("GET", path, {**query, "watch": "true"}, None, JSON)
         try:
             with fail_after(idle_seconds):
-                await checkpoint()
-                if (fault := self._cluster.fault_of(request)) is not None:
-                    await self._suffer(fault, request)
-                await thawed(self._cluster)
+                await self._reach_cluster(request)
                 watch = self._cluster.open_watch(request)
         except TimeoutError:
             raise TimedOut(f"no answer to a watch of {path} within {idle_seconds} s") from None
         except Refusal as refusal:
             raise error_of_status(refusal.status, refusal.document) from None
-        bell = Waker(self._cluster)
+        waker = Waker(self._cluster)
         try:
-            yield _Events(self._cluster, watch, bell, idle_seconds)
+            yield _Events(self._cluster, watch, waker, idle_seconds)
         finally:
-            bell.stop()
+            waker.stop()
             self._cluster.close_watch(watch)
 
     def _request(self, method: str, path: str, query: Mapping[str, str], body: object, content_type: str) -> Request:
@@ -155,10 +160,10 @@ class MemoryApi:
 class Stream:
     """The events of a watch as they come due: changes at once, bookmarks after a quiet time, then the end."""
 
-    def __init__(self, cluster: Cluster, watch: Watch, bell: Waker) -> None:
-        self._cluster, self._watch, self._bell = cluster, watch, bell
+    def __init__(self, cluster: Cluster, watch: Watch, waker: Waker) -> None:
+        self._cluster, self._watch, self._waker = cluster, watch, waker
         self._ends_at = current_time() + watch.timeout_seconds
-        self._said_at = current_time()
+        self._sent_at = current_time()
 
     async def next(self, until: float) -> tuple[Document, ...] | None:
         """Return the next events, () at the time `until`, None at the watch's end.
@@ -168,27 +173,27 @@ class Stream:
         watch = self._watch
         while True:
             if not self._cluster.is_frozen and (events := watch.pop_events()):
-                self._said_at = current_time()
+                self._sent_at = current_time()
                 return events
             if watch.is_cut:
                 raise Unreachable("the connection was reset")
             if watch.is_over or current_time() >= self._ends_at:
                 return None
-            due = self._said_at + self._cluster.bookmark_seconds
+            due = self._sent_at + self._cluster.bookmark_seconds
             if watch.wants_bookmarks and not self._cluster.is_frozen and current_time() >= due:
-                self._said_at = current_time()
+                self._sent_at = current_time()
                 return (watch.bookmark(),)
             if current_time() >= until:
                 return ()
             wakes_at = min(self._ends_at, until)
             if watch.wants_bookmarks and not self._cluster.is_frozen:
                 wakes_at = min(wakes_at, due)
-            await self._bell.wait(wakes_at - current_time())
+            await self._waker.wait(wakes_at - current_time())
 
 
 class _Events:
-    def __init__(self, cluster: Cluster, watch: Watch, bell: Waker, idle_seconds: float) -> None:
-        self._stream, self._idle_seconds = Stream(cluster, watch, bell), idle_seconds
+    def __init__(self, cluster: Cluster, watch: Watch, waker: Waker, idle_seconds: float) -> None:
+        self._stream, self._idle_seconds = Stream(cluster, watch, waker), idle_seconds
         self._ready: list[Document] = []
 
     def __aiter__(self) -> _Events:

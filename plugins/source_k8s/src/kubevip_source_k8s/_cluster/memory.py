@@ -114,8 +114,7 @@ def remembering_reflector(
     rng: Random,
     memory: Memory | None,
     namespace: str | None = None,
-    field_selector: str = "",
-    label_selector: str = "",
+    **selectors: Any,  # Any: `field_selector` and `label_selector` of the reflector
 ) -> Reflector[KeptT]:
     """Return a reflector that begins with its copy in `memory` when the API gives none."""
 
@@ -123,13 +122,6 @@ def remembering_reflector(
         return memory.recall(made.path) if memory is not None else None
 
     made: Reflector[KeptT] = Reflector(
-        api,
-        resource,
-        keep=keep,
-        namespace=namespace,
-        rng=rng,
-        recall=recall,
-        field_selector=field_selector,
-        label_selector=label_selector,
+        api, resource, keep=keep, namespace=namespace, rng=rng, recall=recall, **selectors
     )
     return made

@@ -12,13 +12,12 @@ from anyio.lowlevel import checkpoint
 from kubevip import Latest
 from kubevip_k8s import EVENT_BURST, SERVICES, ChangeKind, CountsAnswers, EventWriter, PoolMaps, Reflector
 from kubevip_k8s.pools import labels_of
-from kubevip_source_k8s._cluster.advice import Advice
 from kubevip_source_k8s._cluster.firewall_agents import FirewallAgents
 from kubevip_source_k8s._cluster.former_leases import FormerLeases
 from kubevip_source_k8s._cluster.memory import remembering_reflector
 from kubevip_source_k8s._cluster.node_drain import NodeDrain
 from kubevip_source_k8s._cluster.own_node import OwnNode, follow_subnets
-from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Publication
+from kubevip_source_k8s._cluster.publication import CONTROLLER, SLICE, Advice, Publication
 from kubevip_source_k8s._cluster.status_writer import StatusWriter
 from kubevip_source_k8s._objects.advertising import Advertising
 from kubevip_source_k8s._objects.kept import ENDPOINTS_BY, EndpointIndex, kept_service, kept_service_with_labels
@@ -101,10 +100,6 @@ class Scope:
             yield PLACES.problem(f"{kind}s {self._where} cannot be read, so {outcome}: {why}")
 
 
-def _always(address: IPAddress | None) -> bool:
-    return True
-
-
 class ServicesSource:
     """Follows Services, and the endpoints that their requests depend on."""
 
@@ -150,7 +145,7 @@ class ServicesSource:
                 memory=memory,
                 on_taken=self._on_taken,
             )
-        self._translator = Translator(terms, self._former.may_hold if self._former is not None else _always)
+        self._translator = Translator(terms) if self._former is None else Translator(terms, self._former.may_hold)
         self._event_writer = EventWriter(api, controller=CONTROLLER, node=node, is_on=config.events)
         self._firewall = FirewallAgents(api, config, self._translator, rng, lambda: self._publication.touch())
         self._publication: Publication = Publication(

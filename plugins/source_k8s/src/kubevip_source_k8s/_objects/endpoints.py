@@ -7,7 +7,6 @@ port of the protocol is taken, then the one of the same number.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from ipaddress import ip_address
 from sys import intern
 from typing import TYPE_CHECKING
@@ -53,7 +52,7 @@ class Endpoint:
 def endpoints_of_slice(value: JsonObject) -> tuple[Endpoint, ...]:
     """Return the endpoints of an EndpointSlice, in order of their addresses, each once."""
     found: list[Endpoint] = []
-    ports = _shared(tuple(_ports(objects(value, "ports"))))
+    ports = tuple(_ports(objects(value, "ports")))
     for item in objects(value, "endpoints"):
         conditions, node = inner(item, "conditions"), intern(text(item, "nodeName"))
         # discovery/v1: ready absent means unknown, to be taken for true; serving defaults to ready
@@ -71,7 +70,7 @@ def endpoints_of_endpoints(value: JsonObject) -> tuple[Endpoint, ...]:
     """Return the endpoints of an Endpoints object, which says nothing of terminating ones."""
     found: list[Endpoint] = []
     for subset in objects(value, "subsets"):
-        ports = _shared(tuple(_ports(objects(subset, "ports"))))
+        ports = tuple(_ports(objects(subset, "ports")))
         for field, is_ready in (("addresses", True), ("notReadyAddresses", False)):
             found += (
                 Endpoint(
@@ -106,12 +105,6 @@ def _ports(listed: Iterable[JsonObject]) -> Iterator[tuple[str, str, int]]:
     for port in listed:
         if 1 <= (value := number(port, "port")) <= 65535:
             yield text(port, "name"), text(port, "protocol") or "TCP", value
-
-
-@lru_cache(maxsize=1024)
-def _shared(ports: tuple[tuple[str, str, int], ...]) -> tuple[tuple[str, str, int], ...]:
-    """Return the same object for equal ports, which most Services have in common."""
-    return ports
 
 
 def _ordered(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:

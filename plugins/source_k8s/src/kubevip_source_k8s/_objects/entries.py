@@ -7,13 +7,13 @@ that are not known are passed over. Text that is no such list is refused whole; 
 from __future__ import annotations
 
 import json
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from attrs import evolve, frozen
 
 from kubevip import Problem
 from kubevip.errors import ConfigError
-from kubevip_k8s.fields import inner, key_of, objects, text
+from kubevip_k8s.fields import as_mapping, as_sequence, inner, key_of, objects, text
 from kubevip_source_k8s._objects.endpoints import ServicePort
 from kubevip_source_k8s._objects.request import AddressRequest, places_of, read_address
 
@@ -87,17 +87,16 @@ def _listed(written: object, places: Places) -> list[JsonObject]:
         value: object = json.loads(written) if isinstance(written, str) else None
     except (ValueError, RecursionError) as error:
         raise ConfigError([places.problem(f"is not JSON: {error}; kubevip keeps the last good list", *path)]) from None
-    services = cast("Mapping[str, object]", value).get("services") if isinstance(value, dict) else None
-    if isinstance(value, dict) and services is None:
+    services = as_mapping(value).get("services")
+    if as_mapping(value) is value and services is None:
         return []  # the provider leaves null when the last Service is gone
-    if not isinstance(services, list):
-        message = 'expected {"services": [...]}; kubevip keeps the last good list'
-        raise ConfigError([places.problem(message, *path)])
-    if len(cast("list[object]", services)) > MOST_ENTRIES:
+    if (listed := as_sequence(services)) is not services:
+        raise ConfigError([places.problem('expected {"services": [...]}; kubevip keeps the last good list', *path)])
+    if len(listed) > MOST_ENTRIES:
         message = f"expected at most {MOST_ENTRIES} services; kubevip keeps the last good list"
         raise ConfigError([places.problem(message, *path)])
     # an item that is no mapping stands in as an empty one, so that it is refused under its own index
-    return [cast("JsonObject", item) if isinstance(item, dict) else {} for item in cast("list[object]", services)]
+    return list(map(as_mapping, listed))
 
 
 def _key(entry: JsonObject) -> str:

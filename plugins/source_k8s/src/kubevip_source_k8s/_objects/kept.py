@@ -7,7 +7,6 @@ Service arrive piece by piece, and are kept together here.
 
 from __future__ import annotations
 
-from functools import lru_cache
 from sys import intern
 from typing import TYPE_CHECKING
 
@@ -58,7 +57,7 @@ def kept_service(value: JsonObject) -> JsonObject:
     if sources := texts(spec, "loadBalancerSourceRanges"):
         asked["loadBalancerSourceRanges"] = sources
     if families := texts(spec, "ipFamilies"):
-        asked["ipFamilies"] = _shared(tuple(families))
+        asked["ipFamilies"] = tuple(map(intern, families))
     status = _picked(inner(value, "status"), ("loadBalancer",))
     if conditions := [it for kind in (ALLOCATED, IN_USE, LEASED) if (it := condition_of(value, kind))]:
         status["conditions"] = [_picked(it, ("type", "status", "message")) for it in conditions]
@@ -96,12 +95,6 @@ ENDPOINTS_BY: Mapping[EndpointsFrom, tuple[Resource, Callable[[JsonObject], Endp
     EndpointsFrom.ENDPOINTS: (ENDPOINTS, kept_endpoints),
 }
 """By the setting `endpoints`: the resource to read, and the function that keeps the needed part of an object."""
-
-
-@lru_cache(maxsize=16)
-def _shared(found: tuple[str, ...]) -> tuple[str, ...]:
-    """Return the same object for equal texts, which nearly all Services have in common."""
-    return found
 
 
 def _picked(value: JsonObject, names: Iterable[str]) -> dict[str, object]:

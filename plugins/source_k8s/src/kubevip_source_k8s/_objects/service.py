@@ -16,8 +16,8 @@ from attrs import frozen
 from kubevip import Severity
 from kubevip_k8s.fields import inner, key_of, number, objects, text, texts
 from kubevip_k8s.leases import lease_of_service
+from kubevip_k8s.options import INTERFACE_NAME
 from kubevip_k8s.pools import (
-    ASKED_ADDRESSES,
     BY_DHCP,
     LEASED,
     SHARING_KEY,
@@ -26,7 +26,9 @@ from kubevip_k8s.pools import (
     asks_for_dhcp,
     condition_of,
     find_annotation,
+    find_request,
     ingress_addresses,
+    is_for_class,
     labels_of,
     leased_address,
 )
@@ -63,8 +65,6 @@ EXPECTED = (
 #: Of more of them than any Service has the first are named.
 MOST_WARNINGS = 16
 
-#: As in the native format: the kernel's limit is 15 bytes.
-_INTERFACE = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,14}")
 #: More addresses than a dual-stack Service can use are a mistake.
 MOST_ADDRESSES = 16
 #: Where kubevip balances, each port is a load balancer, and all of a Service start in one go: about 30 ms for these.
@@ -116,20 +116,13 @@ class Rules:
 
 def is_ours(service: JsonObject, rules: Rules) -> bool:
     """Return whether the Service asks this source for its addresses."""
-    spec, metadata = inner(service, "spec"), inner(service, "metadata")
-    if text(spec, "type") != "LoadBalancer" or metadata.get("deletionTimestamp"):
-        return False
-    if text(metadata, "annotations", PREFIX + IGNORE).lower() == "true":
-        return False
-    wanted = text(spec, "loadBalancerClass")
-    return wanted == rules.load_balancer_class if wanted else not rules.only_class
+    is_deleted = inner(service, "metadata").get("deletionTimestamp")
+    return not is_deleted and is_for_class(service, rules.load_balancer_class, only_class=rules.only_class)
 
 
 def names_address(service: JsonObject) -> bool:
     """Return whether a user or a cloud provider has chosen addresses for the Service."""
-    annotation = text(service, "metadata", "annotations", PREFIX + ADDRESSES).strip()
-    annotation = annotation or find_annotation(service, ASKED_ADDRESSES)[1]
-    return bool(annotation or text(service, "spec", "loadBalancerIP") or allocated_addresses(service))
+    return bool(find_request(service)[1] or allocated_addresses(service))
 
 
 def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
@@ -147,7 +140,7 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
     interface = reader.interface()
     lease = reader.lease() if rules.has_leases else None
     egress = reader.egress(rules)
-    reader.look_for_what_is_not_supported(rules)
+    reader.warn_of_unsupported(rules)
     return AddressRequest(
         owner=owner,
         service=(namespace, name),
@@ -188,13 +181,8 @@ class _Reader:
         service, path = self._service, ("status", "conditions")
         if rules.only_allocated:
             return path, BY_DHCP if asks_for_dhcp(service) else allocated_addresses(service)
-        name, other = find_annotation(service, ASKED_ADDRESSES)
-        candidates: tuple[tuple[tuple[str, ...], str], ...] = (
-            (("metadata", "annotations", PREFIX + ADDRESSES), self._annotation(ADDRESSES)),
-            (("metadata", "annotations", name), other),
-            (("spec", "loadBalancerIP"), text(service, "spec", "loadBalancerIP")),
-        )
-        return next((it for it in candidates if it[1]), (path, allocated_addresses(service)))
+        found = find_request(service)
+        return found if found[1] else (path, allocated_addresses(service))
 
     def addresses(self, rules: Rules) -> Iterator[IPAddress]:
         """Yield the addresses that are asked for, each once; for 0.0.0.0 the leased one, if there is one."""
@@ -290,7 +278,7 @@ class _Reader:
         """Return the device that the annotation names."""
         if not (name := self._annotation(INTERFACE)):
             return "auto"
-        if _INTERFACE.fullmatch(name):
+        if re.fullmatch(INTERFACE_NAME, name):
             return name
         message = f'expected the name of a network device or "auto", got "{name[:40]}"'
         self._problem(message, "metadata", "annotations", PREFIX + INTERFACE)
@@ -324,7 +312,7 @@ class _Reader:
     def wants_affinity(self) -> bool:
         return text(self._service, "spec", "sessionAffinity") == "ClientIP"
 
-    def look_for_what_is_not_supported(self, rules: Rules) -> None:
+    def warn_of_unsupported(self, rules: Rules) -> None:
         annotations = inner(self._service, "metadata", "annotations")
         names = [name.removeprefix(PREFIX) for name in annotations if name.startswith(PREFIX)]
         unknown = [name for name in names if name not in EXPECTED and self._annotation(name) not in ("", "false")]

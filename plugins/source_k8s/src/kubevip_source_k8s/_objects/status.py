@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.fields import as_mapping, inner, objects, text
+from kubevip_k8s.fields import as_mapping, inner, objects, text, version_of
 from kubevip_k8s.pools import IN_USE, condition_of
 
 if TYPE_CHECKING:
@@ -75,8 +75,7 @@ def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) 
     if condition_of(service, IN_USE).get("message") == message:
         return None
     condition = {"type": IN_USE, "status": "True", "reason": "Answered", "message": message, "lastTransitionTime": now}
-    version = text(service, "metadata", "resourceVersion")
-    return {"metadata": {"resourceVersion": version}, "status": {"conditions": [condition]}}
+    return {"metadata": {"resourceVersion": version_of(service)}, "status": {"conditions": [condition]}}
 
 
 def apply_patch(value: JsonObject, patch: JsonObject) -> JsonObject:
@@ -124,8 +123,7 @@ def _mark_of(service: JsonObject) -> str:
 
 
 def _patch(service: JsonObject, ingress: list[JsonObject] | None, mark: str | None) -> JsonObject:
-    version = text(service, "metadata", "resourceVersion")
     return {
-        "metadata": {"resourceVersion": version, "annotations": {WRITTEN: mark}},
+        "metadata": {"resourceVersion": version_of(service), "annotations": {WRITTEN: mark}},
         "status": {"loadBalancer": {"ingress": ingress or None}},
     }

@@ -11,12 +11,10 @@ import math
 import re
 from typing import TYPE_CHECKING
 
-from kubevip_k8s.fields import inner, text
+from kubevip_k8s.fields import inner, text, version_of
 from kubevip_k8s.leases import RAFT_HOLDER
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
-
     from kubevip_k8s import JsonObject
 
 #: The most that the API takes (int32): 68 years. Electors wait for as long as the record says, not as they would renew.
@@ -44,9 +42,6 @@ def kept_lease(value: JsonObject) -> JsonObject:
     return {"metadata": metadata, "spec": dict(inner(value, "spec"))}
 
 
-_NOTHING: Mapping[str, object] = {}
-
-
 class FormerLease:
     """The known state of one Lease. Times are readings of one clock, given by the caller.
 
@@ -59,13 +54,14 @@ class FormerLease:
         self.is_taken, self.holder, self.free_at = False, "", math.inf
         self.is_of_kubevip = False
         self._record: object = None
-        self._version = ""
+        self.version = ""
+        """The Lease's resourceVersion; "" if the API has no such Lease."""
 
     def observe(self, lease: JsonObject | None, now: float) -> None:
         """Record the Lease as the API has it; None: there is no such Lease."""
-        spec = inner(lease or _NOTHING, "spec")
+        spec = inner(lease, "spec")
         record = (lease is not None, dict(spec))
-        self._version = text(lease, "metadata", "resourceVersion") if lease is not None else ""
+        self.version = version_of(lease)
         if record == self._record:
             return  # nothing is renewed by another version of the same record
         self._record, self.holder = record, text(spec, "holderIdentity")
@@ -99,9 +95,4 @@ class FormerLease:
             "acquireTime": stamp,
             "renewTime": stamp,
         }
-        return {"metadata": {"resourceVersion": self._version} if self._version else {}, "spec": spec}
-
-    @property
-    def version(self) -> str:
-        """The Lease's resourceVersion; "" if the API has no such Lease."""
-        return self._version
+        return {"metadata": {"resourceVersion": self.version} if self.version else {}, "spec": spec}

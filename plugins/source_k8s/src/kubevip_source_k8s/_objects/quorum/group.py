@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_k8s import as_mapping, as_sequence
-from kubevip_k8s.fields import inner, objects, text
+from kubevip_k8s import as_mapping
+from kubevip_k8s.fields import inner, objects, text, texts
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -92,7 +92,7 @@ def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_f
     by_name = {text(it, "metadata", "name"): it for it in nodes}
     addresses = {name: _address_of(it) for name, it in by_name.items()}
     known = _parse_file(before)
-    deleted = [name for name in (*_names(known, "deleted"), *_names(known, "nodes")) if name not in by_name]
+    deleted = [name for name in (*texts(known, "deleted"), *texts(known, "nodes")) if name not in by_name]
     own = addresses.pop(node, "")
     if node in deleted:  # it may lead, and has to give its vote away
         own = text(known, "address")
@@ -120,10 +120,6 @@ def _parse_file(file: str) -> JsonObject:
         return as_mapping(json.loads(file))
     except ValueError:
         return {}
-
-
-def _names(file: JsonObject, key: str) -> list[str]:
-    return [name for name in as_sequence(file.get(key)) if isinstance(name, str)]
 
 
 def kept_node(value: JsonObject) -> JsonObject:

@@ -1,0 +1,96 @@
+"""Reads a Service's annotations, which ask for addresses, and its status, which has them and users cannot write."""
+
+from __future__ import annotations
+
+import json
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import TYPE_CHECKING
+
+from kubevip_k8s import fields
+from kubevip_k8s.fields import as_mapping, as_text
+
+if TYPE_CHECKING:
+    from kubevip import IPAddress
+    from kubevip_k8s._api import JsonObject
+
+#: The type of the condition. While it is "True" its message is the addresses, separated by commas; else it says why the
+#: Service has none.
+ALLOCATED = "kubevip.io/Allocated"
+#: A node adds this condition when another machine answers for allocated addresses, which its message lists. The cloud
+#: provider then gives the Service others, and removes the condition.
+IN_USE = "kubevip.io/AddressInUse"
+#: The agent `dhcp` writes this condition. While it is "True" its message is the lease as JSON; else it says why there
+#: is none.
+LEASED = "kubevip.io/Leased"
+#: kubevip's own prefix, MetalLB's, and MetalLB's older one. The first annotation that is set counts.
+PREFIXES = ("kubevip.io/", "metallb.io/", "metallb.universe.tf/")
+ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY = "loadBalancerIPs", "address-pool", "allow-shared-ip"
+#: The full names of all of them.
+REQUEST_ANNOTATIONS = tuple(prefix + name for prefix in PREFIXES for name in (ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY))
+
+#: A Service asks for this address to get one from a DHCP server.
+BY_DHCP = "0.0.0.0"
+
+
+def find_annotation(service: JsonObject, name: str) -> tuple[str, str]:
+    """Return the full name and the value of an annotation under any of the prefixes; the value is "" without one."""
+    annotations = fields.inner(service, "metadata", "annotations")
+    found = ((prefix + name, fields.as_text(annotations.get(prefix + name)).strip()) for prefix in PREFIXES)
+    return next((it for it in found if it[1]), ("", ""))
+
+
+def is_for_class(service: JsonObject, load_balancer_class: str, *, only_class: bool) -> bool:
+    """Return whether a Service asks for a load balancer of this class; without a class it does, unless `only_class`."""
+    ignore = fields.text(service, "metadata", "annotations", "kube-vip.io/ignore").strip().lower()
+    if fields.text(service, "spec", "type") != "LoadBalancer" or ignore == "true":
+        return False
+    wanted = fields.text(service, "spec", "loadBalancerClass")
+    return wanted == load_balancer_class if wanted else not only_class
+
+
+def find_request(service: JsonObject) -> tuple[tuple[str, ...], str]:
+    """Return the path and the text of the field that names a Service's addresses; the text is "" if none does."""
+    annotations = ("kube-vip.io/loadbalancerIPs", find_annotation(service, ASKED_ADDRESSES)[0])
+    paths = (*(("metadata", "annotations", name) for name in annotations), ("spec", "loadBalancerIP"))
+    return next(((path, text) for path in paths if (text := fields.text(service, *path).strip())), ((), ""))
+
+
+def asks_for_dhcp(service: JsonObject) -> bool:
+    """Return whether a Service asks for an address from a DHCP server."""
+    return BY_DHCP in map(str.strip, find_request(service)[1].split(","))
+
+
+def condition_of(service: JsonObject, kind: str) -> JsonObject:
+    """Return the condition of a Service that has the type `kind`; an empty object where there is none."""
+    conditions = fields.objects(service, "status", "conditions")
+    return next((it for it in conditions if it.get("type") == kind), as_mapping(None))
+
+
+def allocation_of(service: JsonObject) -> JsonObject:
+    """Return the condition `ALLOCATED` of a Service; an empty object where there is none."""
+    return condition_of(service, ALLOCATED)
+
+
+def ingress_addresses(service: JsonObject) -> tuple[IPAddress, ...]:
+    """Return the addresses in `status.loadBalancer`, whichever load balancer wrote them."""
+    found: dict[IPAddress, None] = {}
+    for item in fields.objects(service, "status", "loadBalancer", "ingress"):
+        with suppress(ValueError):  # an item may have a host name alone
+            found[ip_address(fields.text(item, "ip"))] = None
+    return tuple(found)
+
+
+def allocated_addresses(service: JsonObject) -> str:
+    """Return the addresses that a Service was given, separated by commas; "" while it has none."""
+    condition = allocation_of(service)
+    return as_text(condition.get("message")) if condition.get("status") == "True" else ""
+
+
+def leased_address(service: JsonObject) -> str:
+    """Return the address that a DHCP server gave to a Service; "" while it has none."""
+    condition = condition_of(service, LEASED)
+    with suppress(ValueError, RecursionError):
+        if condition.get("status") == "True":
+            return fields.text(json.loads(as_text(condition.get("message"))), "address")
+    return ""
