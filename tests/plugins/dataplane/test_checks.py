@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from kubevip import BackendCheck
-from kubevip_dataplane._backends.expectation import Expectation
 from kubevip_dataplane._worker.checks import QUESTIONS_PER_SECOND, Checker, Pace
+from kubevip_dataplane._worker.probe import Expectation
 from kubevip_dataplane.worker import Loop
 
 from .bench import Server, SilentServer, is_readable

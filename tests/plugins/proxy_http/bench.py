@@ -10,8 +10,7 @@ from typing import Any
 from tests.plugins.dataplane.bench import Bench
 
 from kubevip_dataplane.worker import Message, Target
-from kubevip_proxy_http._config import HttpOptions
-from kubevip_proxy_http._proxy import wire_options
+from kubevip_proxy_http._config import HttpOptions, wire_options
 from kubevip_proxy_http._relay.listener import HttpListener
 from kubevip_proxy_http._relay.settings import HttpSettings
 

@@ -282,7 +282,7 @@ async def test_workers_share_a_port(server: Server) -> None:
             await reports.until(lambda health: health.connections == 60)
             sharing = {
                 index
-                for index, report in cast("Any", proxy)._pool.list_hosted()[0]._reports.items()
+                for index, report in next(iter(cast("Any", proxy)._pool.hosted.values()))._reports.items()
                 if report.connections
             }
             assert len(sharing) == 3

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
 from typing import TYPE_CHECKING, Literal
 from urllib.parse import urlsplit
@@ -66,6 +67,71 @@ class BackendLimit:
             "connections": -(-self.connections // workers),
             "waiting": -(-self.waiting // workers),
             "seconds": self.timeout,
+        }
+
+
+@frozen(kw_only=True)
+class RelayOptions:
+    """The options of a load balancer that the proxies tcp and http have in common."""
+
+    connect_timeout: Duration = field(default=Duration(1.0))
+    """How long a backend may take to accept before the next one is tried. A lost first packet costs a second."""
+    tries: int = 3
+    """Backends that are tried for one client, each at most once, before it is reset."""
+    idle_timeout: Duration = field(default=Duration(3600.0))
+    """How long a connection may be silent in both directions before it is reset."""
+    keepalive: Duration = field(default=Duration(30.0))
+    """Silence after which the kernel asks whether a peer is still there, in whole seconds; it is given up after as
+    long again. Keeps the entries of firewalls on the way alive, too."""
+    max_connections: int = 10_000
+    """Connections that a listener relays at a time; further clients wait in its queue until one ends. Each takes two
+    file descriptors."""
+    balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
+    """How a backend is chosen: in turn, as often as its weight says, or by the fewest clients for its weight.
+
+    The latter suits connections of very different length. Each worker counts its own clients.
+    """
+    backend_limit: BackendLimit | None = None
+    """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; left out: no
+    limit."""
+    slow_start: Duration = field(default=Duration(0.0))
+    """How long the share of a backend that came up again, or was added, grows from a tenth to the whole: for those that
+    have to warm up. Clients that have a backend of their own keep it."""
+    client_affinity: bool = False
+    """Whether all connections of one client address go to one backend for as long as it is up. All workers and nodes
+    choose the same. Clients behind one translated address share a backend."""
+    proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
+    """Networks of proxies whose connections begin with the address of their client (PROXY protocol, version 1 or 2).
+    One from there without it is ended."""
+
+    def __attrs_post_init__(self) -> None:
+        if problems := self.find_problems():
+            raise ValueError("; ".join(problems))
+
+    def find_problems(self) -> list[str]:
+        """Return a problem for each invalid option; a subclass adds those of its own options."""
+        problems = find_bad_timeouts(
+            connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout, keepalive=self.keepalive
+        )
+        if self.slow_start < 0:
+            problems.append("slowStart: expected 0 s or more")
+        return problems + find_bad_numbers(
+            tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000)
+        )
+
+    def wire(self, workers: int) -> Message:
+        """Return these options as `worker.Settings` reads them; `workers` processes share the connections evenly."""
+        return {
+            "connectSeconds": self.connect_timeout,
+            "tries": self.tries,
+            "idleSeconds": self.idle_timeout,
+            "keepaliveSeconds": self.keepalive,
+            "mostConnections": -(-self.max_connections // workers),
+            "balance": self.balance,
+            "backendLimit": None if self.backend_limit is None else self.backend_limit.wire(workers),
+            "slowStartSeconds": self.slow_start,
+            "proxyProtocolFrom": [str(network) for network in self.proxy_protocol_from],
+            "clientAffinity": self.client_affinity,
         }
 
 

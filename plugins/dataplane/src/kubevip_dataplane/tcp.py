@@ -5,10 +5,52 @@ Standard library only.
 
 from __future__ import annotations
 
-from kubevip_dataplane._tcp.listener import TcpListener, TcpRelay, TcpSettings
-from kubevip_dataplane.worker import run
+from typing import TYPE_CHECKING
+
+from kubevip_dataplane._tcp.connection import Connection
+from kubevip_dataplane._tcp.routed import RoutedConnection
+from kubevip_dataplane._tcp.settings import TcpSettings
+from kubevip_dataplane.worker import BalancedListener, Workshop, run
+
+if TYPE_CHECKING:
+    import socket
+    from collections.abc import Sequence
+
+    from kubevip_dataplane._worker.relayed import Relayed
+    from kubevip_dataplane.worker import Loop, Message, Notices, Origin, Socket, Target
 
 __all__ = ["TcpListener", "TcpRelay", "TcpSettings"]
+
+
+class TcpListener(BalancedListener[TcpSettings]):
+    """Relays the connections that come in on one listening socket."""
+
+    has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
+
+    def new_connection(self, client: Socket, host: str) -> Connection:
+        """Return the connection of a client that was accepted."""
+        if self.options.routes is None:
+            return Connection(self, client, host)
+        return RoutedConnection(self, client, host)
+
+    def set_origin(self, connection: Relayed, origin: Origin) -> None:
+        """Keep the header, to pass it on."""
+        assert isinstance(connection, Connection)
+        connection.origin = origin
+
+
+class TcpRelay:
+    """Opens TCP listeners that share a workshop. A `kubevip_dataplane.worker.Relay`."""
+
+    def __init__(self, loop: Loop) -> None:
+        self._shop = Workshop(loop)
+
+    def open_listener(
+        self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
+    ) -> TcpListener:
+        """Relay the connections that come in on `listening`."""
+        return TcpListener(self._shop, listening, targets, TcpSettings(options), notices)
+
 
 if __name__ == "__main__":
     run(TcpRelay)

@@ -27,9 +27,9 @@ from kubevip_dataplane._worker.listener import BalancedListener
 from kubevip_dataplane._worker.loop import Loop, Source
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 from kubevip_dataplane._worker.relayed import Settings
-from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, Pipe, Workshop
+from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, SPLICE_FLAGS, Pipe, Workshop
 from kubevip_dataplane._worker.session import Notices, Relay, RelayListener, Session
-from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream, own_place
+from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream, own_place, reset_on_close
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -42,6 +42,7 @@ __all__ = [
     "NOBODY",
     "PIPE_BYTES",
     "RETRY_SECONDS",
+    "SPLICE_FLAGS",
     "WATCH",
     "WATCH_ALL",
     "Backends",
@@ -69,6 +70,7 @@ __all__ = [
     "Workshop",
     "encode_header",
     "own_place",
+    "reset_on_close",
     "run",
     "settle",
 ]

@@ -9,7 +9,7 @@ from typing import Literal
 from attrs import field, frozen
 
 from kubevip import Duration
-from kubevip_dataplane.options import BackendTls, FrontTls
+from kubevip_dataplane.options import BackendTls, FrontTls, find_bad_numbers, find_bad_timeouts
 
 
 @frozen(kw_only=True)
@@ -52,15 +52,8 @@ class EnvoyOptions:
     """How backends of `https://` are met."""
 
     def __attrs_post_init__(self) -> None:
-        problems = [
-            f"{name}: expected more than 0 s"
-            for name, span in (("connectTimeout", self.connect_timeout), ("idleTimeout", self.idle_timeout))
-            if span <= 0
-        ]
-        if not 1 <= self.tries <= 16:
-            problems.append(f"tries: expected an integer 1-16, got {self.tries}")
-        if not 1 <= self.max_connections <= 1_000_000:
-            problems.append(f"maxConnections: expected an integer 1-1000000, got {self.max_connections}")
+        problems = find_bad_timeouts(connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout)
+        problems += find_bad_numbers(tries=(self.tries, 1, 16), maxConnections=(self.max_connections, 1, 1_000_000))
         if self.http3 and self.tls is None:
             problems.append("http3: needs tls as well, because HTTP/3 is always encrypted")
         if problems:

@@ -9,6 +9,8 @@ from contextlib import contextmanager
 from itertools import count
 from typing import TYPE_CHECKING
 
+from kubevip import save_file
+
 if TYPE_CHECKING:
     from collections.abc import Collection, Generator
     from pathlib import Path
@@ -84,10 +86,7 @@ class Files:
 
     def write(self, name: str, content: Resource) -> None:
         """Write a file."""
-        new = self._folder / f"{name}.new"
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w", encoding="utf-8") as file:
-            json.dump(content, file)
-        new.replace(self._folder / name)  # Envoy looks when a file is moved there
+        save_file(self._folder / name, json.dumps(content).encode(), sync=False)  # Envoy notices the rename
 
 
 def _stamp(file: Path) -> tuple[int, int, int]:

@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING
 from anyio import move_on_after
 from attrs import evolve
 
+from kubevip import Duration
 from kubevip.errors import ProxyError
+from kubevip_dataplane.options import RelayOptions
 from kubevip_dataplane.pool import serve, stand_by
 from kubevip_proxy_envoy._balancer import Balancer
 from kubevip_proxy_envoy._config import EnvoyOptions
@@ -112,15 +114,6 @@ class _Standby(_Serving):
 
 def _wire_options(options: EnvoyOptions, workers: int) -> Message:
     """Return the options for each of `workers` processes; see `kubevip_dataplane.tcp.TcpSettings`."""
-    return {
-        "connectSeconds": 1.0,
-        "tries": 1,
-        "idleSeconds": options.idle_timeout + 60.0,  # Envoy is the one to end what is silent
-        "keepaliveSeconds": 30.0,
-        "mostConnections": -(-options.max_connections // workers),
-        "balance": "roundRobin",
-        "proxyProtocol": "v2",
-        "proxyProtocolFrom": [],
-        "clientAffinity": False,
-        "sourceRanges": [],
-    }
+    idle_timeout = Duration(options.idle_timeout + 60.0)  # longer, so that Envoy ends silent requests itself
+    front = RelayOptions(tries=1, idle_timeout=idle_timeout, max_connections=options.max_connections)
+    return front.wire(workers) | {"proxyProtocol": "v2"}

@@ -7,9 +7,11 @@ import os
 import socket
 import struct
 from contextlib import suppress
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv4Address, IPv6Address
 from pathlib import Path
 from typing import TYPE_CHECKING
+
+from kubevip_dataplane.pool import read_proc_address
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
@@ -50,11 +52,4 @@ def _connections(pid: int) -> Iterator[tuple[End, End]]:
         for line in table.read_text().splitlines()[1:] if table.exists() else ():
             columns = line.split()
             if f"socket:[{columns[9]}]" in open_files:
-                yield _read_end(columns[1]), _read_end(columns[2])
-
-
-def _read_end(text: str) -> End:
-    """Read "0100007F:1F90": the address is in words of 32 bits, each in this machine's byte order."""
-    digits, _, port = text.partition(":")
-    words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
-    return ip_address(struct.pack(f"={len(words)}I", *words)), int(port, 16)
+                yield read_proc_address(columns[1]), read_proc_address(columns[2])

@@ -19,9 +19,8 @@ if TYPE_CHECKING:
 async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
     """Start Envoy and the workers before it; they are gone when this is left."""
     from kubevip_dataplane.pool import open_pool
-    from kubevip_proxy_envoy._engine import open_engine
+    from kubevip_proxy_envoy._engine import find_program, open_engine
     from kubevip_proxy_envoy._files import own_folder
-    from kubevip_proxy_envoy._program import find_program
     from kubevip_proxy_envoy._proxy import EnvoyProxy
 
     program = find_program(config.program)

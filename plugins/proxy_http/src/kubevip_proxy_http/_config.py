@@ -6,21 +6,24 @@ import re
 from collections.abc import Mapping
 from ipaddress import IPv4Network, IPv6Network
 from pathlib import Path
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from attrs import field, frozen
 
-from kubevip import Duration
+from kubevip import Duration, RequestCounts
 from kubevip_dataplane.options import (
-    BackendLimit,
     BackendTls,
     Certificate,
     FrontTls,
+    RelayOptions,
     check_workers,
     find_bad_numbers,
     find_bad_timeouts,
 )
 from kubevip_proxy_http._message.grammar import TOKEN
+
+if TYPE_CHECKING:
+    from kubevip_dataplane.pool import Message
 
 __all__ = ["AccessLog", "BackendTls", "Certificate", "FrontTls", "Headers", "HttpConfig", "HttpOptions", "Route"]
 
@@ -104,11 +107,9 @@ class AccessLog:
 
 
 @frozen(kw_only=True)
-class HttpOptions:
+class HttpOptions(RelayOptions):
     """One load balancer's options for relaying its requests."""
 
-    connect_timeout: Duration = field(default=Duration(1.0))
-    """How long a backend may take to accept before the next one is tried. A lost first packet costs a second."""
     tries: int = 3
     """Backends that are tried for one request, each at most once, before the client gets a 502. A request that a
     backend may have begun to deal with is sent again only if that is safe: GET, HEAD, OPTIONS, PUT and DELETE without a
@@ -123,26 +124,8 @@ class HttpOptions:
     idle_timeout: Duration = field(default=Duration(3600.0))
     """How long a response, or a connection that changed to another protocol (WebSocket, `kubectl exec`), may be silent
     before it is reset."""
-    keepalive: Duration = field(default=Duration(30.0))
-    """Silence after which the kernel asks whether a peer is still there, in whole seconds; it is given up after as
-    long again."""
-    max_connections: int = 10_000
-    """Clients that a listener has at a time; further ones wait in its queue until one leaves."""
     max_header_bytes: int = 32_768
     """Longest header of a request; the client of a longer one gets a 431."""
-    balance: Literal["roundRobin", "leastConnections"] = "roundRobin"
-    """How a backend is chosen: in turn, as often as its weight says, or by the fewest clients for its weight.
-
-    The latter suits connections of very different length. Each worker counts its own clients.
-    """
-    backend_limit: BackendLimit | None = None
-    """How many requests one backend gets at a time, and how long others wait; left out: as many as come."""
-    slow_start: Duration = field(default=Duration(0.0))
-    """How long the share of a backend that came up again, or was added, grows from a tenth to the whole: for those that
-    have to warm up. Clients that have a backend of their own keep it."""
-    client_affinity: bool = False
-    """Whether all requests of one client address go to one backend for as long as it is up. All workers and nodes
-    choose the same. Clients behind one translated address share a backend."""
     cookie_affinity: str | None = None
     """The name of a cookie that keeps a client at its backend, also behind a translated address. It names the backend
     in a way that tells nothing of it."""
@@ -162,9 +145,6 @@ class HttpOptions:
     """Fields that are set and removed in each response, the proxy's own included."""
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
-    proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks of proxies whose connections begin with the address of their client (PROXY protocol, version 1 or 2).
-    One from there without it is ended."""
     request_id: bool = False
     """Whether each request gets an `X-Request-Id`, for the backend, the client and the access log. One that a trusted
     proxy gave is kept."""
@@ -175,24 +155,73 @@ class HttpOptions:
     backend_tls: BackendTls = field(factory=BackendTls)
     """How backends of `https://` are met."""
 
-    def __attrs_post_init__(self) -> None:
+    def find_problems(self) -> list[str]:
+        """Return a problem for each invalid option."""
         problems = find_bad_timeouts(
-            connectTimeout=self.connect_timeout,
             headerTimeout=self.header_timeout,
             requestTimeout=self.request_timeout,
             responseTimeout=self.response_timeout,
-            idleTimeout=self.idle_timeout,
-            keepalive=self.keepalive,
         )
-        if self.slow_start < 0:
-            problems.append("slowStart: expected 0 s or more")
+        problems += super().find_problems()
         problems += find_bad_numbers(
-            tries=(self.tries, 1, 16),
-            maxConnections=(self.max_connections, 1, 1_000_000),
-            httpsPort=(self.https_port, 1, 65535),
-            maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20),
+            httpsPort=(self.https_port, 1, 65535), maxHeaderBytes=(self.max_header_bytes, 1024, 1 << 20)
         )
         if self.cookie_affinity is not None and not re.fullmatch(r"[0-9A-Za-z_-]{1,64}", self.cookie_affinity):
             problems.append(f"cookieAffinity: expected 1-64 letters, digits, _ or -, got {self.cookie_affinity[:80]!r}")
-        if problems:
-            raise ValueError("; ".join(problems))
+        return problems
+
+
+def wire_options(options: HttpOptions, workers: int) -> Message:
+    """Return the options for each of `workers` processes; they share the connections evenly."""
+    return options.wire(workers) | {
+        "headerSeconds": options.header_timeout,
+        "requestSeconds": options.request_timeout,
+        "responseSeconds": options.response_timeout,
+        "mostHeaderBytes": options.max_header_bytes,
+        "cookieAffinity": options.cookie_affinity,
+        "routes": [_route(route, options) for route in options.routes],
+        "requestSourceRanges": [str(network) for network in options.source_ranges],
+        "redirectToHttps": options.redirect_to_https,
+        "needsBackends": not options.redirect_to_https,
+        "httpsPort": options.https_port,
+        "requestHeaders": _headers(options.request_headers),
+        "responseHeaders": _headers(options.response_headers),
+        "latencyBounds": RequestCounts.BOUNDS_SECONDS,
+        "trustedProxies": [str(network) for network in options.trusted_proxies],
+        "requestId": options.request_id,
+        "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),
+        "tls": None if options.tls is None else _front(options.tls),
+        "backendTls": _back(options.backend_tls),
+    }
+
+
+def _route(route: Route, options: HttpOptions) -> Message:
+    return {
+        "host": route.host,
+        "path": route.path,
+        "backends": route.backends,
+        "replacePrefix": route.replace_prefix,
+        "sourceRanges": [str(network) for network in route.source_ranges],
+        "redirectToHttps": options.redirect_to_https if route.redirect_to_https is None else route.redirect_to_https,
+    }
+
+
+def _headers(headers: Headers) -> Message:
+    return {"set": {name: str(value).strip() for name, value in headers.set.items()}, "remove": headers.remove}
+
+
+def _front(tls: FrontTls) -> Message:
+    return {
+        "certificates": [(str(it.cert_file), str(it.key_file or it.cert_file)) for it in tls.certificates],
+        "clientCaFile": None if tls.client_ca_file is None else str(tls.client_ca_file),
+        "isClientCertificateNeeded": tls.client_certificate == "required",
+    }
+
+
+def _back(tls: BackendTls) -> Message:
+    return {
+        "caFile": None if tls.ca_file is None else str(tls.ca_file),
+        "verify": tls.verify,
+        "serverName": tls.server_name,
+        "certificate": None if tls.cert_file is None else (str(tls.cert_file), str(tls.key_file or tls.cert_file)),
+    }

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip import Provider, hookimpl
-from kubevip_proxy_http._config import HttpConfig, HttpOptions
+from kubevip_proxy_http._config import HttpConfig, HttpOptions, wire_options
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence
@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
     """Start the workers; they are gone when this is left."""
     from kubevip_dataplane.pool import WorkerProxy, open_pool, usable_cpus
-    from kubevip_proxy_http._proxy import wire_options
 
     count = usable_cpus() if config.workers == "auto" else config.workers
     async with open_pool("kubevip_proxy_http._worker", count, host.rng, host.handed_over) as pool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import struct
-from ipaddress import IPv4Address, IPv6Address, ip_address
+from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -47,13 +47,17 @@ def parse_sockets(table: str) -> Iterator[ListeningSocket]:
         fields = line.split()
         if len(fields) < 10 or fields[3] != _LISTEN:
             continue
-        address, _, port = fields[1].partition(":")
-        words = [int(address[start : start + 8], 16) for start in range(0, len(address), 8)]
-        raw = struct.pack(f"={len(words)}I", *words)  # each word as the machine has it in memory
-        parsed = IPv4Address(raw) if len(raw) == 4 else IPv6Address(raw)
-        if isinstance(parsed, IPv6Address) and parsed.ipv4_mapped is not None:
-            parsed = ip_address(parsed.ipv4_mapped)
-        yield ListeningSocket(address=parsed, port=int(port, 16), inode=int(fields[9]))
+        address, port = read_proc_address(fields[1])
+        if isinstance(address, IPv6Address) and address.ipv4_mapped is not None:
+            address = address.ipv4_mapped
+        yield ListeningSocket(address=address, port=port, inode=int(fields[9]))
+
+
+def read_proc_address(text: str) -> tuple[IPAddress, int]:
+    """Read "0100007F:1F90" of /proc/net/tcp: the address is in words of 32 bits, each in this machine's byte order."""
+    digits, _, port = text.partition(":")
+    words = [int(digits[at : at + 8], 16) for at in range(0, len(digits), 8)]
+    return ip_address(struct.pack(f"={len(words)}I", *words)), int(port, 16)
 
 
 def find_holder(address: IPAddress | None, port: int) -> str:

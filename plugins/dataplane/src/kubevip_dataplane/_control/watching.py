@@ -45,7 +45,7 @@ class BackendWatch:
 
     def leave(self) -> None:
         """End the lookups and the checks; nothing is said any more."""
-        self._changed = _ignore
+        self._changed = lambda: None
         self._pool.names.forget(self)
         self._pool.forget(self)
         if self._check is not None:
@@ -102,7 +102,3 @@ class BackendWatch:
         if self._check is not None:
             backends = wire_backends(self._resolved, self._ill)
             self._pool.workers[0].send({"do": "backends", "id": self.name, "drain": 0.0, "backends": backends})
-
-
-def _ignore() -> None:
-    """Ignore a change: the watch has ended."""

@@ -12,8 +12,8 @@ from kubevip_dataplane.worker import BUSY, WATCH, WATCH_ALL, End, encode_header
 if TYPE_CHECKING:
     from collections.abc import Callable, Hashable
 
-    from kubevip_dataplane._tcp.listener import TcpListener
-    from kubevip_dataplane.worker import Origin, Socket, Target
+    from kubevip_dataplane._tcp.settings import TcpSettings
+    from kubevip_dataplane.worker import BalancedListener, Origin, Socket, Target
 
 #: As much is read of a client before it has a backend: most first messages are shorter.
 FIRST_BYTES = 4 << 10
@@ -41,7 +41,7 @@ class Connection:
         "target",
     )
 
-    def __init__(self, listener: TcpListener, sock: Socket, host: str) -> None:
+    def __init__(self, listener: BalancedListener[TcpSettings], sock: Socket, host: str) -> None:
         self._listener, self._host = listener, host
         self.origin: Origin | None = None
         """The PROXY header that it came with."""

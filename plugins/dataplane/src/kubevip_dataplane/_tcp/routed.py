@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING
 from kubevip_dataplane._tcp.connection import FIRST_BYTES, Connection
 
 if TYPE_CHECKING:
-    from collections.abc import Hashable, Iterable
+    from collections.abc import Hashable
 
-    from kubevip_dataplane.worker import End, Message, Target
+    from kubevip_dataplane.worker import End, Target
 
 #: How long a client may take for its ClientHello; then it goes to the backends that no route names.
 HELLO_SECONDS = 5.0
@@ -74,19 +74,6 @@ def _vector(data: bytes, at: int, width: int) -> tuple[bytes, int]:
     """Return the vector at `at`, whose length takes `width` bytes, and where it ends (RFC 8446 3.4)."""
     end = at + width + int.from_bytes(data[at : at + width])
     return data[at + width : end], end
-
-
-class ServerNames:
-    """The routes of a load balancer: a name itself counts first, then the longest `*.domain` that it is below."""
-
-    def __init__(self, routes: Iterable[Message]) -> None:
-        self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
-
-    def find_backends(self, name: str) -> frozenset[str]:
-        """Return the backends of the route for `name`; empty when no route has it."""
-        labels = name[-253:].split(".")  # no name is longer (RFC 1035 2.3.4)
-        patterns = (name, *("*." + ".".join(labels[start:]) for start in range(1, len(labels))))
-        return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
 
 
 class RoutedConnection(Connection):

@@ -23,8 +23,8 @@ import socket
 from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.backends import NOBODY
-from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES
-from kubevip_dataplane._worker.sockets import LINGER_ZERO
+from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, SPLICE_FLAGS
+from kubevip_dataplane._worker.sockets import reset_on_close
 
 if TYPE_CHECKING:
     from kubevip_dataplane._worker.resources import Pipe, Workshop
@@ -47,9 +47,6 @@ WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
 #: The events that a backend is watched for: EPOLLOUT is how it says that it is connected.
 WATCH_ALL = WATCH | select.EPOLLOUT
 
-_SPLICE_F_MOVE, _SPLICE_F_NONBLOCK = 1, 2  # linux/splice.h; `os` names them from Python 3.12 on
-_SPLICE_FLAGS = _SPLICE_F_MOVE | _SPLICE_F_NONBLOCK
-
 
 class Pair(Protocol):
     """The connection that two ends make up."""
@@ -57,15 +54,11 @@ class Pair(Protocol):
     active_at: float
     """When something last moved, by the loop's clock."""
 
-    @property
-    def is_up(self) -> bool:
-        """Whether both ends are connected."""
-        raise NotImplementedError
+    is_up: bool
+    """Whether both ends are connected."""
 
-    @property
-    def is_over(self) -> bool:
-        """Whether both ends are closed."""
-        raise NotImplementedError
+    is_over: bool
+    """Whether both ends are closed."""
 
     def on_connecting(self, end: End, events: int) -> None:
         """Handle events of an end before both are connected."""
@@ -268,7 +261,7 @@ class End:
         moved = 0
         for _ in _TURN:
             try:
-                size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=_SPLICE_FLAGS)
+                size = os.splice(self.fd, pipe.write_fd, PIPE_BYTES, flags=SPLICE_FLAGS)
             except BlockingIOError:
                 self._drop_pipe()
                 if 0 < moved < SMALL_BYTES:  # with 0 the event was for bytes that the turn before has moved
@@ -300,7 +293,7 @@ class End:
             elif self._pipe is not None:
                 read_fd, write_to = self._pipe.read_fd, other.fd
                 while self._in_pipe:
-                    self._in_pipe -= os.splice(read_fd, write_to, self._in_pipe, flags=_SPLICE_FLAGS)
+                    self._in_pipe -= os.splice(read_fd, write_to, self._in_pipe, flags=SPLICE_FLAGS)
         except BlockingIOError:
             other._want_out()
             return False
@@ -349,8 +342,5 @@ class End:
 
     def reset(self) -> None:
         """Close the socket with a RST: undelivered bytes are lost, and its peer is told so."""
-        try:
-            self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
-        except OSError:
-            pass  # it is gone already
+        reset_on_close(self.sock)
         self.close()

@@ -56,15 +56,11 @@ class Settings:
 class Attempt(Protocol):
     """Something that waits for a backend to accept a connection."""
 
-    @property
-    def started_at(self) -> float:
-        """When its client came, by the loop's clock."""
-        raise NotImplementedError
+    started_at: float
+    """When its client came, by the loop's clock."""
 
-    @property
-    def deadline(self) -> float:
-        """When the backend must have accepted."""
-        raise NotImplementedError
+    deadline: float
+    """When the backend must have accepted."""
 
     def timed_out(self) -> None:
         """Give the backend up, and try the next."""

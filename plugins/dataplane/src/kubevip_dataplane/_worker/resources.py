@@ -21,6 +21,9 @@ MOST_IDLE = 64
 #: Size of the one buffer; a direction that fills it again and again is spliced.
 BUFFER_BYTES = 64 << 10
 
+#: SPLICE_F_MOVE | SPLICE_F_NONBLOCK (linux/splice.h); `os` names them from Python 3.12 on.
+SPLICE_FLAGS = 1 | 2
+
 
 class Pipe:
     """One pipe, both ends non-blocking."""

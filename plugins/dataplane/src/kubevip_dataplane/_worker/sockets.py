@@ -8,12 +8,22 @@ from __future__ import annotations
 import socket
 import sys
 from _socket import socket as Socket  # noqa: N812 -- the C type itself, see above
+from contextlib import suppress
 from typing import TYPE_CHECKING, Protocol, cast
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Socket", "Stream", "acceptor", "count_waiting", "new_socket", "own_place", "set_keepalive"]
+__all__ = [
+    "Socket",
+    "Stream",
+    "acceptor",
+    "count_waiting",
+    "new_socket",
+    "own_place",
+    "reset_on_close",
+    "set_keepalive",
+]
 
 #: Unanswered keepalive probes after which a peer is given up.
 KEEPALIVE_PROBES = 3
@@ -116,3 +126,9 @@ def set_keepalive(sock: Socket, seconds: int, *, is_on: bool = True) -> None:
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, seconds)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, seconds // KEEPALIVE_PROBES))
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, KEEPALIVE_PROBES)
+
+
+def reset_on_close(sock: Stream) -> None:
+    """Let the kernel end the connection with a RST when the socket is closed; harmless if the connection is gone."""
+    with suppress(OSError):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)

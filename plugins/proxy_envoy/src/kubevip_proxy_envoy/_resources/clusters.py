@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_proxy_envoy._resources import encryption
-from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, span, typed
+from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, span, typed
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Backend, BackendCheck
+    from kubevip_dataplane.options import BackendTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
 _POLICIES = {"roundRobin": "ROUND_ROBIN", "leastConnections": "LEAST_REQUEST"}
@@ -50,14 +51,14 @@ def cluster(
     transports = {"plain": extension("plain", "transport_sockets.raw_buffer.v3.RawBuffer")}
     tls, names = options.backend_tls, {_server_name(one, options) for one in used if _is_encrypted(one)}
     for one in sorted(names):
-        transports[f"tls {one}"] = encryption.for_requests(one, tls, files, authorities, is_h2=options.http2)
+        transports[f"tls {one}"] = _tls_for_requests(one, tls, files, authorities, is_h2=options.http2)
     health_check = _health_check(check, is_h2=options.http2 and is_traffic_port)
     if check.type not in ("tls", "https"):
         if not is_traffic_port:
             health_check["transport_socket_match_criteria"] = {"transport": "plain"}
     elif check.ca_file or check.host or not is_traffic_port or not all(map(_is_encrypted, used)):
         asked = tls.server_name or (check.host or "").partition(":")[0] or (min(names) if len(names) == 1 else "")
-        transports["check"] = encryption.for_checks(asked, tls, files, check, is_h2=options.http2 and is_traffic_port)
+        transports["check"] = _tls_for_checks(asked, tls, files, check, is_h2=options.http2 and is_traffic_port)
         health_check["transport_socket_match_criteria"] = {"transport": "check"}
     return typed(
         "config.cluster.v3.Cluster",
@@ -143,3 +144,51 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
         "codec_client_type": "HTTP2" if is_h2 else "HTTP1",
     }
     return {**said, "http_health_check": request}
+
+
+def _tls_for_requests(
+    name: str, tls: BackendTls, files: Mapping[Path, bytes], authorities: str, *, is_h2: bool
+) -> Resource:
+    """Return the transport to a backend whose certificate has to bear `name`.
+
+    :param authorities: the file of those that this machine trusts.
+    """
+    validation: Resource = {}
+    if tls.verify:
+        matcher = {"san_type": "IP_ADDRESS" if _is_address(name) else "DNS", "matcher": {"exact": name}}
+        validation = {
+            "trusted_ca": {"filename": authorities} if tls.ca_file is None else inline(files[tls.ca_file]),
+            "match_typed_subject_alt_names": [matcher],
+        }
+    return _transport(name, tls, files, validation, is_h2=is_h2)
+
+
+def _tls_for_checks(
+    name: str, tls: BackendTls, files: Mapping[Path, bytes], check: BackendCheck, *, is_h2: bool
+) -> Resource:
+    """Return the transport of a check that asks for the server `name` ("": none), and has authorities of its own."""
+    validation = {} if check.ca_file is None else {"trusted_ca": inline(files[check.ca_file])}
+    return _transport(name, tls, files, validation, is_h2=is_h2)
+
+
+def _transport(
+    name: str, tls: BackendTls, files: Mapping[Path, bytes], validation: Resource, *, is_h2: bool
+) -> Resource:
+    common: Resource = {"tls_params": {"tls_maximum_protocol_version": "TLSv1_3"}}  # as a client it stops at 1.2
+    if is_h2:
+        common["alpn_protocols"] = ["h2"]
+    if validation:
+        common["validation_context"] = validation
+    if tls.cert_file is not None:
+        key = files[tls.key_file or tls.cert_file]
+        common["tls_certificates"] = [{"certificate_chain": inline(files[tls.cert_file]), "private_key": inline(key)}]
+    sni = {"sni": name} if name and not _is_address(name) else {}
+    return extension("tls", "transport_sockets.tls.v3.UpstreamTlsContext", common_tls_context=common, **sni)
+
+
+def _is_address(name: str) -> bool:
+    try:
+        ip_address(name)
+    except ValueError:
+        return False
+    return True

@@ -21,15 +21,25 @@ class Tunnel:
     :param to_server: the bytes that the client has sent already.
     """
 
-    __slots__ = ("_client", "_idle_seconds", "_listener", "_server", "_whose", "active_at", "is_over", "target")
+    __slots__ = (
+        "_client",
+        "_idle_seconds",
+        "_listener",
+        "_owner",
+        "_server",
+        "active_at",
+        "is_over",
+        "is_up",
+        "target",
+    )
 
     def __init__(
         self, listener: HttpListener, client: Client, server: Server, to_client: bytes, to_server: bytes
     ) -> None:
-        self._listener, self._whose, self.target = listener, client, server.target
+        self._listener, self._owner, self.target = listener, client, server.target
         self._idle_seconds = listener.options.idle_seconds
         self.active_at = listener.now
-        self.is_over = False
+        self.is_up, self.is_over = True, False  # both ends are connected from the beginning
         can_splice = client.tls is None and server.tls is None
         self._client = End(self, client.sock, listener.shop, can_splice=can_splice)
         self._server = End(self, server.sock, listener.shop, can_splice=can_splice)
@@ -40,11 +50,6 @@ class Tunnel:
             end.take_over(wire.detach(), received)
         self._client.begin()
         self._server.begin()
-
-    @property
-    def is_up(self) -> bool:
-        """Whether both ends are connected, which they are from the beginning."""
-        return True
 
     def on_connecting(self, end: End, events: int) -> None:
         """Never called: both ends are connected."""
@@ -72,4 +77,4 @@ class Tunnel:
             self._listener.leave(self.target)
             how(self._client)
             how(self._server)
-            self._listener.forget(self._whose)
+            self._listener.forget(self._owner)

@@ -14,12 +14,11 @@ from __future__ import annotations
 
 import os
 import select
-import socket
 from fcntl import ioctl
 from termios import FIONREAD
 from typing import TYPE_CHECKING, cast
 
-from kubevip_dataplane.worker import BUFFER_BYTES, LINGER_ZERO, NOBODY, PIPE_BYTES
+from kubevip_dataplane.worker import BUFFER_BYTES, NOBODY, PIPE_BYTES, SPLICE_FLAGS, reset_on_close
 from kubevip_proxy_http._message.bodies import Chunks
 from kubevip_proxy_http._message.grammar import Refused
 
@@ -46,8 +45,6 @@ _NONE = bytes(4)  # an int that is 0
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | _LOST
-
-_SPLICE_FLAGS = 1 | 2  # SPLICE_F_MOVE | SPLICE_F_NONBLOCK (linux/splice.h); `os` names them from Python 3.12 on
 
 
 class Wire:
@@ -295,7 +292,7 @@ class Wire:
         other = self.other
         assert other is not None
         try:
-            size = os.splice(self.fd, pipe.write_fd, min(left, PIPE_BYTES), flags=_SPLICE_FLAGS)
+            size = os.splice(self.fd, pipe.write_fd, min(left, PIPE_BYTES), flags=SPLICE_FLAGS)
         except BlockingIOError:
             self._drop_pipe()
             self.has_more = False
@@ -366,7 +363,7 @@ class Wire:
             if other is not None and other._pipe is not None:
                 read_fd = other._pipe.read_fd
                 while other._in_pipe and other.left:
-                    sent = os.splice(read_fd, self.fd, other._in_pipe, flags=_SPLICE_FLAGS)
+                    sent = os.splice(read_fd, self.fd, other._in_pipe, flags=SPLICE_FLAGS)
                     other._in_pipe -= sent
                     other.left -= sent
         except BlockingIOError:
@@ -401,7 +398,4 @@ class Wire:
     def send_reset(self) -> None:
         """Let the kernel end the connection with a RST when it is closed."""
         if not self.is_closed:
-            try:
-                self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
-            except OSError:
-                pass  # it is gone already
+            reset_on_close(self.sock)

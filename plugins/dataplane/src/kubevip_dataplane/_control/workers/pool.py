@@ -46,10 +46,8 @@ CRASHES, STEADY_SECONDS = 3, 10.0
 class HostedListener(Protocol):
     """A listener that lives in the workers."""
 
-    @property
-    def name(self) -> str:
-        """Its id in messages."""
-        raise NotImplementedError
+    name: str
+    """Its id in messages."""
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | tuple[Message] | None:
         """Return the message that opens it in worker `index`, and its socket, if it has one; None: it stays closed."""
@@ -72,7 +70,8 @@ class Worker:
         self._pool, self._index = pool, index
         self._scope = CancelScope(shield=True)  # outlives a cancellation, until listeners have left: `stop` ends it
         self._process: WorkerProcess | None = None
-        self._link: Link | None = None
+        self.link: Link | None = None
+        """The connection to the process, while there is one."""
         self._liveness = Liveness()
         self._has_sent = Event()  # something, since it was asked last
         self._why_killed = ""
@@ -86,13 +85,8 @@ class Worker:
     def send(self, message: Message, sockets: Sequence[socket.socket] = ()) -> None:
         """Send `message`, if there is a process that can take it; one that cannot is about to be `lost`."""
         self._has_sent.set()
-        if self._link is not None:
-            self._link.send(message, sockets)
-
-    @property
-    def link(self) -> Link | None:
-        """The connection to the process, while there is one."""
-        return self._link
+        if self.link is not None:
+            self.link.send(message, sockets)
 
     def kill(self, why: str = "it did not obey") -> None:
         """End the process at once, and with it all connections in it; another one takes its place."""
@@ -121,8 +115,8 @@ class Worker:
         with self._scope:
             while True:
                 began = current_time()
-                if self._process is not None and self._link is not None:
-                    reason = await self._live(self._process, self._link)
+                if self._process is not None and self.link is not None:
+                    reason = await self._live(self._process, self.link)
                 if current_time() - began >= GOOD_LIFE_SECONDS:
                     backoff.reset()
                     pause, ends = 0.0, 0
@@ -142,12 +136,12 @@ class Worker:
             self._process = WorkerProcess(self._pool.command)
         except OSError as error:
             return f"cannot be started: {error.strerror or error}"
-        self._link = Link(self._process.channel)
+        self.link = Link(self._process.channel)
         self._liveness, self._why_killed = Liveness(), ""
         logger.info("worker started index=%d pid=%d", self._index, self._process.pid)
-        for hosted in self._pool.list_hosted():
+        for hosted in tuple(self._pool.hosted.values()):
             if (opening := hosted.opening(self._index)) is not None:
-                self._link.send(opening[0], opening[1:])
+                self.link.send(opening[0], opening[1:])
         return ""
 
     async def _live(self, process: WorkerProcess, link: Link) -> str:
@@ -165,14 +159,14 @@ class Worker:
                 tg.cancel_scope.cancel()
         finally:
             link.close()
-            self._link = None
+            self.link = None
             with CancelScope(shield=True):
                 with move_on_after(END_SECONDS):
                     await process.wait()
                 process.kill()
                 reason = reason or self._why_killed or show_status(await process.wait())
             self._process = None
-            for hosted in self._pool.list_hosted():
+            for hosted in tuple(self._pool.hosted.values()):
                 hosted.lost(self._index, reason)
         return reason
 
@@ -186,7 +180,7 @@ class Worker:
             link.send({"do": "ping"})
             self._has_sent = Event()
             await sleep(ASK_SECONDS)
-            if not self._pool.list_hosted():
+            if not self._pool.hosted:
                 with move_on_after(REST_SECONDS):
                     await self._has_sent.wait()
         self.kill("it did not answer any more")
@@ -195,7 +189,7 @@ class Worker:
         self._liveness.record_answer()
         if self._first_end.value is None:
             self._first_end.set("")
-        if (hosted := self._pool.find_hosted(str(message.get("id")))) is not None:
+        if (hosted := self._pool.hosted.get(str(message.get("id")))) is not None:
             hosted.handle_message(self._index, message)
 
 
@@ -211,7 +205,8 @@ class WorkerPool:
         self.predecessors = Predecessors(before)
         self.names, self.troubles = Names(), TroubleLog()
         self.workers = tuple(Worker(self, index) for index in range(count))
-        self._hosted: dict[str, HostedListener] = {}
+        self.hosted: dict[str, HostedListener] = {}
+        """The served listeners by id, in the order in which they came."""
         self._last_name = 0
         self._failures: dict[int, str] = {}
         self.failure = ""
@@ -232,29 +227,21 @@ class WorkerPool:
         self._last_name += 1
         return str(self._last_name)
 
-    def list_hosted(self) -> tuple[HostedListener, ...]:
-        """Return the listeners that are served, in the order they came."""
-        return tuple(self._hosted.values())
-
-    def find_hosted(self, name: str) -> HostedListener | None:
-        """Return the listener of that id."""
-        return self._hosted.get(name)
-
     @property
     def has_many_listeners(self) -> bool:
         """Whether one more listener is not worth a line in the log: hundreds may come with one takeover."""
-        return len(self._hosted) >= FEW_LISTENERS
+        return len(self.hosted) >= FEW_LISTENERS
 
     def admit(self, hosted: HostedListener) -> None:
         """Open the listener `hosted` in all workers, including the ones that are still to be started."""
-        self._hosted[hosted.name] = hosted
+        self.hosted[hosted.name] = hosted
         for index, worker in enumerate(self.workers):
             if (opening := hosted.opening(index)) is not None:
                 worker.send(opening[0], opening[1:])
 
     def forget(self, hosted: HostedListener) -> None:
         """Forget `hosted`, which was closed."""
-        self._hosted.pop(hosted.name, None)
+        self.hosted.pop(hosted.name, None)
 
     def hand_over(self) -> Handover:
         """Return the state that the next version of kubevip needs to let these workers end their work.
@@ -269,7 +256,7 @@ class WorkerPool:
             None if link is None else {"pid": pid, "channel": link.fileno(), "rest": link.rest.hex()}
             for pid, link in links
         ]
-        listeners += [described for hosted in self.list_hosted() if (described := hosted.describe()) is not None]
+        listeners += [described for hosted in self.hosted.values() if (described := hosted.describe()) is not None]
         sockets = [fd for listener in listeners for fd in listener["sockets"]]
         channels = [link.fileno() for _, link in links if link is not None]
         return Handover(state={"workers": workers, "listeners": listeners}, descriptors=(*channels, *sockets))

@@ -7,7 +7,7 @@ import socket
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane._worker.admission.proxy_protocol import MOST_BYTES, decode_header
-from kubevip_dataplane._worker.sockets import LINGER_ZERO
+from kubevip_dataplane._worker.sockets import reset_on_close
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -59,7 +59,7 @@ class Admission:
         if self._source_ranges.has(host):
             self._admit(sock, host, origin)
         else:
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_ZERO)
+            reset_on_close(sock)
             sock.close()
 
     def close(self) -> None:

@@ -1,0 +1,38 @@
+"""The options of a TCP load balancer, as a worker uses them."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Literal
+
+from kubevip_dataplane.worker import Settings
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from kubevip_dataplane.worker import Message
+
+
+class ServerNames:
+    """The routes of a load balancer: a name itself counts first, then the longest `*.domain` that it is below."""
+
+    def __init__(self, routes: Iterable[Message]) -> None:
+        self._backends = {str(route["serverName"]).lower(): frozenset[str](route["backends"]) for route in routes}
+
+    def find_backends(self, name: str) -> frozenset[str]:
+        """Return the backends of the route for `name`; empty when no route has it."""
+        labels = name[-253:].split(".")  # no name is longer (RFC 1035 2.3.4)
+        patterns = (name, *("*." + ".".join(labels[start:]) for start in range(1, len(labels))))
+        return next((self._backends[it] for it in patterns if it in self._backends), frozenset[str]())
+
+
+class TcpSettings(Settings):
+    """The options of one load balancer."""
+
+    __slots__ = ("proxy_protocol", "routes")
+
+    def __init__(self, wire: Message) -> None:
+        super().__init__(wire)
+        self.proxy_protocol: Literal["v1", "v2"] | None = wire["proxyProtocol"]
+        """How backends are told of the client's address; None: they are not."""
+        self.routes = ServerNames(wire["routes"]) if wire.get("routes") else None
+        self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])
