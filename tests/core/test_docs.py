@@ -1,4 +1,4 @@
-"""What plugin authors and users read is there: every public name, every hook, every setting says what it means."""
+"""Every public name, every hook and every setting is documented, for plugin authors and users."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ def test_every_setting_is_described_below_it(module: str) -> None:
 
 
 def nested(cls: type) -> set[type]:
-    """Return the attrs classes of the same plugin that the fields of `cls` are made of, whatever their depth."""
+    """Return the attrs classes of the same plugin that the fields of `cls` are made of, at any depth."""
     root = cls.__module__.partition(".")[0]
     found, waiting = set[type](), [cls]
     while waiting and root != "kubevip":  # the core's own values are documented as such

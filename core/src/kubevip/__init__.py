@@ -1,10 +1,10 @@
 """kubevip: a virtual IP address that always has a holder, and a load balancer on it.
 
-This module is what plugins import: the hook marker, the provider descriptors, the values that pass between core and
-plugins. `kubevip.abc` holds the protocols with their duties, `kubevip.hookspecs` the hooks, `kubevip.errors` what is
-raised, `kubevip.testing` the conformance kit. Everything else is private.
+Plugins import from this module the hook marker, the provider descriptors, the values that pass between core and
+plugins. `kubevip.abc` holds the protocols with their duties, `kubevip.hookspecs` the hooks, `kubevip.errors` the
+errors, `kubevip.testing` the conformance kit. Everything else is private.
 
-Each name is imported when it is first used, so that `kubevip status` does not pay for what only a daemon needs.
+Each name is imported when it is first used, so that `kubevip status` does not load the modules of a daemon.
 """
 
 from importlib import import_module
@@ -83,7 +83,7 @@ if TYPE_CHECKING:
     from kubevip_keeper._backoff import Backoff as Backoff
     from kubevip_keeper._state.files import save_file as save_file
 
-#: Where the names above come from; a test compares it with the imports at the top.
+#: The module of each name above; a test compares it with the imports at the top.
 _HOMES = {
     name: module
     for module, names in {

@@ -15,7 +15,7 @@ def main() -> int:
     """Run the command line of this process; return its exit status."""
     arguments = sys.argv[1:]
     if arguments[:1] == ["run"] and KEEPER_VARIABLE not in os.environ and "--rehearse" not in arguments:
-        # Executed, not called: the keeper outlives everything and is to be as small as it is without this module.
+        # Executed, not called: the keeper runs for as long as the daemon, and has to stay small.
         os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip_keeper", *arguments])
     from kubevip._cli.main import run_as_process
 

@@ -1,8 +1,8 @@
 """The protocols that plugins implement, with the duties of both sides.
 
 They are structural: nothing has to be inherited. They cannot grow without breaking third parties, so new abilities
-come as new optional protocols (`Supports...`), found with `isinstance`. Two shapes are all there is: something that
-tells is `async def run(...)`; something that holds is `async with thing(...)`. The core owns every task, scope and
+come as new optional protocols (`Supports...`), found with `isinstance`. There are two shapes: a service that reports is
+`async def run(...)`; a service that holds a resource is `async with thing(...)`. The core owns every task, scope and
 restart.
 """
 
@@ -54,13 +54,13 @@ class Election(Protocol):
         1. reports each change and each renewal, from the event-loop thread;
         2. never repeats a term for a group within this process, also when its record was deleted and made again;
         3. gives `valid_until` in `anyio.current_time()`, measured from BEFORE the request that renewed it was sent,
-           and before the moment at which anybody else may take over by at least the time that a withdrawal takes
+           and before the moment at which another node may take over by at least the time that a withdrawal takes
            (or says by `Provider.is_exclusive` that it cannot know that moment);
         4. retries transient faults itself;
         5. releases only when cancelled, within `candidacy.grace_seconds` (the core cannot cut through its shield); on
            an error of its own it raises WITHOUT releasing, because the address is still up;
         6. never reports after returning;
-        7. after a start promises nothing to anybody for one longest lease.
+        7. makes no promise to any node for one longest lease after a start.
 
         The core calls it once at a time for a group, with any number of groups side by side, and cancels it only when
         the work that was guarded by its reports has unwound.
@@ -78,7 +78,7 @@ class Announcer(Protocol):
         The implementer
         1. enters when the first announcement was sent, and leaves withdrawn, also when cancelled, within its own
            short grace;
-        2. repairs what others break while it holds, and reports how it does;
+        2. restores the address when another program removes it, and reports its health;
         3. asks `tenure.remaining_seconds > 0` right before every frame, every renewal of an address and of a fence;
         4. raises `AnnounceError` when the address cannot be raised, naming it and the remedy.
 
@@ -100,7 +100,8 @@ class Proxy(Protocol):
         1. enters when the socket listens, also when its address is not on the machine yet (IP_FREEBIND);
         2. leaves when nothing listens and nothing is relayed any more: open connections are reset, or drain for as
            long as `Serving.set_drain` said;
-        3. raises `ProxyError` when the socket cannot be opened, naming address, port and, if known, who has it.
+        3. raises `ProxyError` when the socket cannot be opened, naming address, port and, if known, the process that
+           has it.
         """
         ...
 
@@ -113,7 +114,7 @@ class ConfigSource(Protocol):
 
 
 class Agent(Protocol):
-    """Anything that runs for long."""
+    """A task that runs for long."""
 
     async def run(self, report: Callable[[Health], None]) -> None:
         """Run until cancelled; raise to be restarted."""
@@ -140,7 +141,7 @@ class Check(Protocol):
 
 @runtime_checkable
 class SupportsPreparation(Protocol):
-    """An announcer that gets ready for an address long before it is told to announce it.
+    """An announcer that gets ready for an address long before it has to announce it.
 
     It opens, builds and records in advance, so that this work costs nothing during a takeover.
     """
@@ -149,7 +150,7 @@ class SupportsPreparation(Protocol):
         """Be ready to announce `vip` while the body runs; touches neither the wire nor the kernel for the address.
 
         Raise `AnnounceError` when it could not be announced here: another node that is ready is then preferred.
-        To tell of trouble that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
+        To report trouble that comes and goes, such as a link without carrier, yield a cell and keep it up to date. It
         counts while this node does not hold the address.
         """
         ...
@@ -167,10 +168,10 @@ class SupportsBatches(Protocol):
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Make prepared addresses reachable, each in its tenure; return the names of the raised addresses.
 
-        An address that needs longer, or cannot be raised, is left out. It is asked for once more in the same tenure,
-        when the others are up, and may take its time then. `announce` deals with any address that is still left out,
-        and says why. `silence_all` may be called meanwhile. If `announce` is not entered for an address by the end of
-        its tenure, or of its preparation, the implementer withdraws it.
+        An address that needs longer, or cannot be raised, is left out. It is passed once more in the same tenure, when
+        the others are up, and may take its time then. `announce` deals with any address that is still left out, and
+        says why. `silence_all` may be called meanwhile. If `announce` is not entered for an address by the end of its
+        tenure, or of its preparation, the implementer withdraws it.
         """
         ...
 
@@ -260,9 +261,9 @@ class SupportsRelief(Protocol):
     async def relieve(self) -> None:
         """Place every group of this node elsewhere, and stand for no group that another node can hold.
 
-        Return when nothing is held here any more, or nobody can take it, or cannot be asked; within 1.2 s, or a
-        millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining groups are
-        withdrawn and released then.
+        Return when this node holds no group any more, or no other node can take the rest or be asked to; within 1.2 s,
+        or a millisecond for each group if that is more. Candidacies go on until they are cancelled: the remaining
+        groups are withdrawn and released then.
         """
 
 
@@ -271,16 +272,17 @@ class SupportsHandover(Protocol):
     """A service that the next version of kubevip goes on with, so that an upgrade is not noticed from outside.
 
     The control process becomes the next version by execve(2): nothing is withdrawn or released, and no task unwinds.
-    The next version opens the service with `Host.handed_over`. An election, an announcer or a proxy without this
-    keeps the node from being upgraded like that.
+    The next version opens the service with `Host.handed_over`. An election, an announcer or a proxy that lacks this
+    protocol prevents such an upgrade of its node.
     """
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Keep this service's leases, addresses or sockets for `seconds` without this process, while the body runs.
 
         Yields a function that returns the handover; the core calls it in the last moment before this process becomes
-        another. When it does not, the body is left, and the service goes on as before. Raise a KubevipError to refuse.
-        The function may raise BlockingIOError in the midst of something: it is called again, for a second at most.
+        another. If the upgrade fails, the body is left, and the service goes on as before. Raise a KubevipError to
+        refuse. The function may raise BlockingIOError while the service is busy: it is called again, for a second at
+        most.
         """
         ...
 
@@ -302,9 +304,10 @@ class SupportsFitness(Protocol):
 
 @runtime_checkable
 class SupportsMarks(Protocol):
-    """An election whose nodes can be told from those of every other cluster, also of one that is configured alike.
+    """An election that distinguishes its nodes from the nodes of any other cluster, even one configured alike.
 
-    Announcers mark what they send with it, so that nobody takes another cluster's address for one of its own group.
+    Announcers put its marks into their frames, so that no node takes another cluster's address for one of its own
+    group.
     """
 
     def marks(self, group: str) -> Sequence[str]:
@@ -321,7 +324,7 @@ class SupportsReasons(Protocol):
     """An election that can say why it knows of no holder."""
 
     def why_nobody_leads(self, group: str) -> str:
-        """Say so in a few words with numbers, for people: "only 1 of 3 members is heard, 2 are needed".
+        """Give the reason in a few words with numbers: "only 1 of 3 members is heard, 2 are needed".
 
         Empty when nothing is wrong as far as this node knows.
         """
@@ -366,13 +369,13 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     checks_backends: bool = False
     """Proxies: whether it runs `Listener.health_check` on backends; else a load balancer with one is refused."""
     describe: Callable[[ConfigT, Outlook], Description] | None = None
-    """Says what it would do here, for `kubevip check` and `kubevip plan`; touches nothing."""
+    """Describes an instance's actions on this machine, for `kubevip check` and `kubevip plan`; touches nothing."""
     examine: Callable[[ConfigT, Outlook], Awaitable[Sequence[Finding]]] | None = None
     """Examines this machine and everything that an instance needs to reach, for `kubevip doctor`.
 
     It may ask the network, and measure; it leaves nothing behind, disturbs no daemon that runs, and has 15 s."""
     sockets: Callable[[ConfigT], Iterable[Socket]] | None = None
-    """Where it listens itself, on whatever node: a load balancer that would be in the way is refused beforehand."""
+    """Returns the sockets of an instance, on any node; the core refuses a load balancer that needs one of them."""
     stays_open: Callable[[ConfigT], bool] | None = None
     """Elections, announcers: whether a configured instance is open even while unused, because its peers count on it."""
     is_exclusive: bool = True
@@ -382,15 +385,15 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     needs_one_holder: bool = False
     """Announcers: whether two holders would disturb each other; it is then refused in a group with many holders."""
     default: Callable[[Mapping[str, str]], Section | None] | None = None
-    """Sources: the section that the environment stands for where there is no configuration file; None: it says nothing.
+    """Sources: makes a section of the environment, in place of a configuration file; returns None if it cannot.
 
-    Asked only when no file was named, the usual one is not there, and `--plugins` names the plugin. `KUBEVIP_PLUGINS`
-    has the names of all that are loaded.
+    Called only when no file was named, the usual one is not there, and `--plugins` names the plugin. `KUBEVIP_PLUGINS`
+    has the names of all loaded plugins.
     """
     variables: Mapping[str, str] = field(factory=dict[str, str])
     """Options of `kubevip run` that set a variable of the environment: {"--kubeconfig": "KUBECONFIG"}.
 
-    Providers that share one say the same of it.
+    Providers that share an option have to name the same variable.
     """
     claims: Callable[[ConfigT], str] | None = None
     """Names an instance's exclusive resource ("Lease kube-system/x"), "" for none; a second claim of it is refused."""

@@ -34,10 +34,10 @@ class Client:
     """Speaks to the daemon of one state directory; each request has a connection of its own. Blocks."""
 
     def __init__(self, place: Path | str, *, timeout_seconds: float = TIMEOUT_SECONDS) -> None:
-        """Prepare; nothing is looked at.
+        """Remember the socket's path; only a request opens it.
 
         :param place: the state directory, or the socket in it.
-        :param timeout_seconds: how long a request may take in all steps of it.
+        :param timeout_seconds: how long each step of a request may take.
         """
         path = Path(place)
         self.path = path if path.name == SOCKET_NAME else path / SOCKET_NAME
@@ -51,10 +51,10 @@ class Client:
     ) -> object:
         """Ask the daemon to carry out `verb`; return its answer, JSON-compatible values.
 
-        :param target: kind and name of the instance that it is for, ("election", "raft"); None: the daemon itself.
-        :raises NoDaemonError: when nothing answers, or not in time.
+        :param target: kind and name of the instance that is to answer, ("election", "raft"); None: the daemon itself.
+        :raises NoDaemonError: when no daemon answers in time.
         :raises NotPermittedError: when this user may not speak to the daemon.
-        :raises ControlError: when the daemon refuses, with its words, or does not answer in form.
+        :raises ControlError: when the daemon refuses, with its own message, or when its answer is malformed.
         """
         message: dict[str, object] = {"verb": verb, "args": dict(args or {})}
         if target is not None:

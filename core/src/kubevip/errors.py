@@ -1,7 +1,7 @@
 """The errors that kubevip raises on purpose.
 
-A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and translates what
-its libraries raise at its own edge. The core restarts what failed with a growing pause, unless the error is also
+A plugin raises the error of its kind (`ElectionError`, `AnnounceError`, ...) or a subclass of it, and translates its
+libraries' errors at its own edge. The core restarts a failed task after a growing pause, unless the error is also
 `Permanent`.
 """
 
@@ -36,8 +36,8 @@ class Awaited:
 class ConfigError(Permanent, KubevipError):
     """The configuration, or one object of it, is refused; `problems` lists all its problems, in file order.
 
-    `rest` is what the text wants apart from that, where its source can tell, and has the problems as its own: the core
-    looks for further ones there.
+    `rest` is the readable part of the text, if the source could read one; its `problems` are the same. The core looks
+    for further problems there.
     """
 
     def __init__(self, problems: Iterable[Problem], rest: Desired | None = None) -> None:
@@ -95,7 +95,7 @@ class AgentError(KubevipError):
 
 
 def how_to_install(*extras: str) -> str:
-    """Return the command that adds extras to this installation of kubevip, from where kubevip itself came."""
+    """Return the command that adds extras to this installation of kubevip, from the origin of kubevip itself."""
     from importlib import metadata
     from pathlib import Path
     from urllib.parse import unquote, urlsplit
@@ -117,7 +117,7 @@ def how_to_install(*extras: str) -> str:
             return f"{program} '{wanted} @ {url}'"
         case {"url": str(url)} if (script := Path(unquote(urlsplit(url).path)).parent / "install").exists():
             return f"'{script}' '{sys.prefix}' {','.join(extras)}"
-        case {"url": str(url)}:  # a wheel; those of its plugins are beside it
+        case {"url": str(url)}:  # a wheel; the plugins' wheels are beside it
             return f"{program} --find-links '{url.rpartition('/')[0]}' '{wanted}'"
         case _:  # pip does not say whether that was an index or --find-links
             return f"{program} '{wanted}' (with the same --find-links as kubevip, if there was one)"

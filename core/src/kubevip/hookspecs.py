@@ -122,7 +122,7 @@ def kubevip_checks() -> Iterable[CheckProvider]:
 
 @hookspec
 def kubevip_observers() -> Iterable[ObserverProvider]:
-    """Yield providers of observers; each is told every event, and a failure stays with its observer.
+    """Yield providers of observers; each receives every event, and a failure stays with its observer.
 
     Example::
 

@@ -47,7 +47,7 @@ def keep(command: Sequence[str], arguments: Sequence[str]) -> int:
     before = read_state(environment)
     notify = Notify.taken_from(environment)
     log = Log.from_command_line(arguments, environment)
-    state_dir = "."  # from where a relative one is found, until it is
+    state_dir = "."  # for the message of an error that comes before the real one is known
     try:
         instance = instance_name(option(arguments, "--instance"), environment)
         state_dir = state_dir_path(option(arguments, "--state-dir"), environment, instance)

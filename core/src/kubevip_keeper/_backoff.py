@@ -12,7 +12,7 @@ class Backoff:
     def __init__(self, first_seconds: float = 1.0, longest_seconds: float = 60.0) -> None:
         self._first_seconds, self._longest_seconds = first_seconds, longest_seconds
         self.next_seconds = first_seconds
-        """How long the next pause is at most."""
+        """The longest that the next pause can be."""
 
     def next(self, chance: float) -> float:
         """Return the seconds to wait now; `chance` is a random number from 0 to 1."""

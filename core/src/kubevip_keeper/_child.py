@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from kubevip_keeper._output.log import Log
 
-_UNTOLD = "the control process died, and peers are not told of it"
+_NO_NOTICE = "the control process died, and peers are not told of it"
 
 
 class Child:
@@ -28,8 +28,8 @@ class Child:
     def __init__(
         self, command: Sequence[str], environment: Mapping[str, str], lock_fd: int, incarnation: int, log: Log
     ) -> None:
-        heard, child_writes = os.pipe()
-        child_reads, told = os.pipe()
+        from_child, child_writes = os.pipe()
+        child_reads, to_child = os.pipe()
         owed, child_owes = os.pipe()
         sending, self._kept = socketpair()
         self.incarnation = incarnation
@@ -37,14 +37,14 @@ class Child:
         self.is_ready = False
         self.status: int | None = None
         self.stop_asked_at: float | None = None
-        self.renews_to = ""  # the interpreter that has the keeper of its new version; "" while it has none
+        self.renews_to = ""  # the interpreter that has the keeper of its new version; "" before an upgrade
         self.started_at = time.monotonic()
         self.watchdog = Watchdog(self.started_at)
         self._log = log
-        self._heard: int | None = heard
-        self._told, self._owed = told, owed
+        self._from_child: int | None = from_child
+        self._to_child, self._owed = to_child, owed
         self._lines = LineBuffer(protocol.LINE_LIMIT)
-        for fd in (heard, told, owed):
+        for fd in (from_child, to_child, owed):
             os.set_blocking(fd, False)
         variables = {
             **environment,
@@ -73,7 +73,7 @@ class Child:
             "started_at": self.started_at,
             "is_ready": self.is_ready,
             "wills": self.wills.describe(),
-            "pipes": [self._heard, self._told, self._owed, self._kept.fileno()],
+            "pipes": [self._from_child, self._to_child, self._owed, self._kept.fileno()],
             "partial": self._lines.partial.decode(errors="replace"),
         }
 
@@ -85,7 +85,7 @@ class Child:
         child.wills, child.is_ready, child.status = Wills.described(state["wills"]), state["is_ready"], None
         child.stop_asked_at, child.renews_to, child._log = None, "", log
         child.watchdog = Watchdog(time.monotonic())
-        child._heard, child._told, child._owed, kept = state["pipes"]
+        child._from_child, child._to_child, child._owed, kept = state["pipes"]
         for fd in state["pipes"]:
             os.set_inheritable(fd, False)
         child._kept, child._lines = socket(fileno=kept), LineBuffer(protocol.LINE_LIMIT)
@@ -95,22 +95,22 @@ class Child:
     @property
     def fds(self) -> tuple[int, ...]:
         """The descriptors to wait for: the pipe that the child writes to, until it ends."""
-        return () if self._heard is None else (self._heard,)
+        return () if self._from_child is None else (self._from_child,)
 
     def close(self) -> None:
         """Close the pipes; a child that still runs takes it for the death of its keeper."""
-        self._stop_hearing()
-        for fd in (self._told, self._owed):
+        self._stop_reading()
+        for fd in (self._to_child, self._owed):
             os.close(fd)
 
     def let_go(self) -> None:
-        """Release the descriptors that it had this process hold. Takes the kernel tens of milliseconds."""
+        """Release the descriptors that this process holds for the child. Takes the kernel tens of milliseconds."""
         self._kept.close()
 
     def send_message(self, message: Mapping[str, object]) -> bool:
-        """Send a message; return whether it took it. Never blocks: a frozen child has 64 KiB of room."""
+        """Send a message; return whether the pipe took it. Never blocks: a frozen child has 64 KiB of room."""
         try:
-            os.write(self._told, encode(message))
+            os.write(self._to_child, encode(message))
         except OSError:  # full, or the child is gone, which its end will say
             return False
         return True
@@ -143,10 +143,10 @@ class Child:
 
         A child that does not keep to the protocol is asked to stop, and replaced.
         """
-        if self._heard is None:
+        if self._from_child is None:
             return False
         try:
-            data = os.read(self._heard, 1 << 16)
+            data = os.read(self._from_child, 1 << 16)
         except BlockingIOError:
             return False
         try:
@@ -159,12 +159,12 @@ class Child:
             self.ask_to_stop()
         if not data:
             if self._has_unsent():
-                self._log.error("%s: it had not sent all its clean-up orders pid=%d", _UNTOLD, self.pid)
+                self._log.error("%s: it had not sent all its clean-up orders pid=%d", _NO_NOTICE, self.pid)
                 self.wills.miss()
-            elif self._lines.partial:  # it may have been a will
-                self._log.error("%s: its last clean-up order is cut short pid=%d", _UNTOLD, self.pid)
+            elif self._lines.partial:  # the cut line may have been a will
+                self._log.error("%s: its last clean-up order is cut short pid=%d", _NO_NOTICE, self.pid)
                 self.wills.miss()
-            self._stop_hearing()
+            self._stop_reading()
         return bool(data)
 
     def _apply_message(self, message: dict[str, object], became_ready: Callable[[], None]) -> None:
@@ -186,10 +186,10 @@ class Child:
         """Return whether the child died with unsent messages."""
         try:
             return os.read(self._owed, 1) == protocol.OWES
-        except BlockingIOError:  # nothing, and somebody still could: a process that it left behind
+        except BlockingIOError:  # the pipe is empty, and a process that the child left still has it open
             return False
 
-    def _stop_hearing(self) -> None:
-        if self._heard is not None:
-            os.close(self._heard)
-            self._heard = None
+    def _stop_reading(self) -> None:
+        if self._from_child is not None:
+            os.close(self._from_child)
+            self._from_child = None

@@ -1,7 +1,7 @@
-"""The keeper itself: one control process after the other, until it is told to stop.
+"""The keeper itself: one control process after the other, until it is asked to stop.
 
 The keeper promises:
-1. A new control process starts only after the last one was reaped, everything it left behind was killed and reaped,
+1. A new control process starts only after the last one was reaped, its remaining processes were killed and reaped,
    and its wills were carried out.
 2. A will is carried out only for a control process that this keeper reaped, and not for one that stopped as asked.
 3. Each start has an incarnation that is on the disk before the process exists.
@@ -57,7 +57,7 @@ class Keeper:
         will_seconds: float = WILL_SECONDS,
         before: dict[str, Any] | None = None,
     ) -> None:
-        """Prepare; nothing is started.
+        """Take over the process's signals; only `run` starts a child.
 
         :param command: the control process: an absolute path and its arguments.
         :param environment: its environment, without the variables of the protocol.
@@ -76,7 +76,8 @@ class Keeper:
     def run(self) -> int:
         """Keep the control process running until asked to stop; return the exit status.
 
-        Once it ran, a disk that takes no new incarnation, or a machine that starts no process, is waited for.
+        After the first start the keeper waits for a disk that takes no new incarnation, or a machine that starts no
+        process.
 
         :raises OSError: when no process can be started for the first time, or the incarnation cannot be written then.
         """
@@ -97,7 +98,7 @@ class Keeper:
         return 0
 
     def _start_again(self, backoff: Backoff) -> Child | None:
-        """Start the next one as soon as the machine lets it; None when asked to stop meanwhile."""
+        """Start the next control process as soon as the machine allows; None when asked to stop meanwhile."""
         while True:
             try:
                 return self._start()
@@ -115,7 +116,7 @@ class Keeper:
         self._child = child
         try:
             self._lock.write_pids((os.getpid(), child.pid))
-        except OSError as error:  # a message of a second process says less; the lock is held all the same
+        except OSError as error:  # a second keeper's message then names no pid; the lock is held all the same
             self._log.warning("pids are not in the lock: %s", describe_trouble(self._state_dir, error))
         self._log.info("started the control process pid=%d incarnation=%d", child.pid, incarnation)
         return child
@@ -155,7 +156,7 @@ class Keeper:
             self._log.error("%s cannot be run: %s; this keeper goes on", program, error.strerror)
 
     def _settle(self, child: Child) -> bool:
-        """Make sure that nothing of the child is left, carry out its wills; return whether all is as it should be."""
+        """End the child's remaining processes, and carry out its wills; return whether all that succeeded."""
         has_stopped = self._stops > 0 and child.status == 0
         if not has_stopped:
             self._log.error(
@@ -166,7 +167,7 @@ class Keeper:
             self._log.error("something that it left hangs in the kernel, waiting for its end pid=%d", child.pid)
             if self._stops > 1:
                 return False  # which ends this process
-        while child.read_messages(self._notify_ready):  # its last messages; nobody else holds the pipe now
+        while child.read_messages(self._notify_ready):  # its last messages; no other process holds the pipe now
             pass
         child.close()
         if has_stopped:
@@ -204,7 +205,7 @@ class Keeper:
                 continue
             elif number == signal.SIGHUP:
                 child.send_message(protocol.RELOAD)
-                if child.is_ready:  # handed on is done: a bad configuration is refused without ending anything
+                if child.is_ready:  # done once it is sent: a bad configuration is refused without ending anything
                     self._notify.send(RELOADING="1", MONOTONIC_USEC=str(time.monotonic_ns() // 1000))
                     self._notify.send(READY="1")
             elif number == signal.SIGUSR1:

@@ -50,7 +50,7 @@ class LineBuffer:
 def decode(line: bytes) -> dict[str, object]:
     """Return the JSON object of one line.
 
-    :raises LineError: when it is anything else.
+    :raises LineError: when the line is no JSON object.
     """
     try:
         value: object = json.loads(line)

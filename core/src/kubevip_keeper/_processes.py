@@ -39,8 +39,8 @@ def _prctl(option: int, value: int) -> bool:
 def spawn(command: Sequence[str], environment: Mapping[str, str], inherited: Sequence[int]) -> int:
     """Start `command` and return its pid; it inherits stdin, stdout, stderr and `inherited`.
 
-    It ignores from its first instruction on what a terminal or service manager sends to the whole group: it obeys its
-    pipe. When it cannot be executed it exits with status 127 and says why on stderr.
+    From its first instruction on, the child ignores the signals that a terminal or service manager sends to the whole
+    group: it obeys its pipe. When it cannot be executed it exits with status 127 and says why on stderr.
     """
     with blocked():
         pid = os.fork()
@@ -63,7 +63,7 @@ def end_children(wait: Callable[[float], object], seconds: float) -> bool:
     """Kill and reap every child of this process, adopted ones included; return whether all are gone in time.
 
     :param wait: waits for a number of seconds, or less when a child ends.
-    :param seconds: the longest time to spend. A process that hangs in the kernel cannot be ended by anybody.
+    :param seconds: the longest time to spend. A process that hangs in the kernel cannot be ended at all.
     """
     deadline = time.monotonic() + seconds
     while True:

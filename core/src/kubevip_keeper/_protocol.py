@@ -10,11 +10,10 @@ keeper -> control process
     {"reload": true}            read the configuration again
     {"dump": "status"}          or "tasks": to the log
 
-Either side ignores what it does not know. The end of the stream means that the other side is gone.
+Either side ignores unknown messages. The end of the stream means that the other side is gone.
 
-A third pipe, of which the control process has both ends, holds a byte while something that it said could not leave it
-because the pipe to the keeper is full. A process that died in this state may have had a will that never reached the
-keeper.
+A third pipe, of which the control process has both ends, holds a byte while messages wait in that process because the
+pipe to the keeper is full. A process that died in this state may have had a will that never reached the keeper.
 
 Of a pair of stream sockets the control process has both ends, and the keeper one, which it closes when it has carried
 out the wills and never reads: descriptors on their way to it are not released when the control process dies.
@@ -26,13 +25,13 @@ import binascii
 
 KEEPER_VARIABLE = "KUBEVIP_KEEPER"
 """Environment variable of the control process: the descriptors to read from and to write to, and both ends of the pipe
-that says that something waits: "5,6,7,8"."""
+that shows waiting messages: "5,6,7,8"."""
 KEPT_VARIABLE = "KUBEVIP_KEPT"
 """Both ends of the pair of sockets, the sending one first: "9,10"."""
 BEFORE_VARIABLE = "KUBEVIP_KEEPER_BEFORE"
-"""Environment variable of an upgraded keeper: the descriptor of what the one before it knew."""
+"""Environment variable of an upgraded keeper: the descriptor of the previous keeper's state."""
 HANDOVER_VARIABLE = "KUBEVIP_HANDED_OVER"
-"""Environment variable of an upgraded control process: the descriptor of what the services handed over."""
+"""Environment variable of an upgraded control process: the descriptor of the services' handovers."""
 LOCK_VARIABLE = "KUBEVIP_LOCK"
 """The descriptor that holds the lock of the state directory; open as long as the control process lives."""
 INCARNATION_VARIABLE = "KUBEVIP_INCARNATION"
@@ -71,7 +70,7 @@ def will_message(order: int, function: str, payload: bytes | None) -> dict[str, 
 def read_will(fields: dict[str, object]) -> tuple[int, str, bytes | None]:
     """Return order, function and payload of a will as it arrived.
 
-    :raises ValueError: naming what is wrong with it.
+    :raises ValueError: naming the fault of the will.
     """
     order, function, text = fields.get("order"), fields.get("function"), fields.get("payload")
     if not isinstance(order, int) or isinstance(order, bool) or not isinstance(function, str):

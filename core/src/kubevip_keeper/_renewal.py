@@ -26,7 +26,7 @@ def become(program: str, arguments: Sequence[str], environment: Mapping[str, str
     """Become the keeper that the interpreter `program` has; returns only by an error.
 
     :param state: the state for the new keeper; the numbers in "descriptors" stay open.
-    :raises OSError: when it cannot be run.
+    :raises OSError: when the program cannot be run.
     """
     file = open_memory()
     descriptors = state["descriptors"]

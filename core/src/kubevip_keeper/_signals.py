@@ -33,7 +33,7 @@ class Signals:
     def wait(self, seconds: float | None, *fds: int) -> None:
         """Wait until a signal, or data in `fds` or its end, arrives, or `seconds` (None: for ever) are over.
 
-        Signals stay until they are taken; those that were there before do not cut the waiting short.
+        Signals stay until they are taken; earlier signals do not cut the waiting short.
         """
         poll = select.poll()
         for fd in (self._readable, *fds):

@@ -11,7 +11,7 @@ class Watchdog:
     """Counts the seconds in which the keeper ran and heard no sign of life.
 
     A look counts one second at most, however long ago the last one was. So a paused machine or a frozen container
-    costs its control process one second, whatever the clock says afterwards.
+    costs its control process one second, however far the clock has moved.
     """
 
     def __init__(self, now: float) -> None:
@@ -24,7 +24,7 @@ class Watchdog:
         self.allowed_seconds, self._silent_seconds, self.look_at = allowed_seconds, 0.0, now + TICK_SECONDS
 
     def has_expired(self, now: float) -> bool:
-        """Take a look, if one is due; return whether the silence has just become too long."""
+        """Count a second, if one is due; return whether the silence has just become too long."""
         if now < self.look_at:
             return False
         self.look_at = now + TICK_SECONDS

@@ -1,16 +1,16 @@
 """Keeps last wills, the control process's orders for the case of its death, and carries them out.
 
-A will is a function of the standard library's reach, "package.module:function", and bytes for it. Each runs in a
-process of its own, so that none can hurt the keeper, and is bounded in time. Its module is imported when the will is
-left: every millisecond after a death is one without an answer, and an import may take ten of them.
+A will is a function that uses only the standard library, "package.module:function", and its argument as bytes. Each
+runs in a process of its own, so that none can hurt the keeper, and is bounded in time. Its module is imported when the
+will is left: every millisecond after a death is one without an answer, and an import may take ten of them.
 
 Orders below 100 are clean-ups on this machine: closing a fence, deleting addresses. Orders from 100 on are notices to
 others that rest on the clean-ups ("nothing of this node is up"), so they are left out when a clean-up failed, or was
 never understood.
 
-Both may be generator functions, to save time. A clean-up that reaches its first `yield` has done what others are told
-of; the rest is tidying up, which goes on while they are told. A notice does beside the clean-ups what comes before its
-first `yield`, and must tell nobody anything yet (connect, say who it is).
+Both may be generator functions, to save time. A clean-up that reaches its first `yield` has done its essential work; it
+tidies up while the peers are notified. A notice runs up to its first `yield` beside the clean-ups, and must not notify
+any peer yet (it may connect and greet).
 """
 
 from __future__ import annotations
@@ -85,9 +85,9 @@ class Wills:
         self._payloads = kept
 
     def carry_out(self, log: Log, seconds: float) -> bool:
-        """Carry out all of them, lowest order first, and forget them; return whether every clean-up was done.
+        """Carry out all wills, lowest order first, and forget them; return whether every clean-up was done.
 
-        A notice that nobody heard leaves nothing behind, and keeps no other from being made.
+        A failed notice leaves nothing behind, and holds up no other notice.
 
         :param seconds: how long each may take; it is killed then.
         """
@@ -143,17 +143,17 @@ class _RunningWill:
         """Let the will notify the peers now."""
         try:
             os.write(self._allows, _ALLOW)
-        except OSError:  # it has ended, and has said why
+        except OSError:  # the will has ended, and has reported why
             pass
 
     def has_done_enough(self, seconds: float) -> bool:
-        """Wait, at most so long, until others may be told of a clean-up; return whether they may."""
+        """Wait, at most so long, until the peers may be notified of a clean-up; return whether they may."""
         if self._problem is None and not self._read_report((_ENOUGH, _DONE), seconds):
             self._problem = self._explain(seconds)
         return self._problem is None
 
     def finish(self, log: Log, seconds: float) -> bool:
-        """Wait for its end, at most so long, and log it; return whether it worked."""
+        """Wait for the will's end, at most so long, and log it; return whether it worked."""
         if self._problem is None:
             self._problem = "" if self._read_report((_DONE, _ENOUGH + _DONE), seconds) else self._explain(seconds)
         self._end()
@@ -196,9 +196,9 @@ class _RunningWill:
         return self._report.removeprefix(_ENOUGH).decode(errors="replace") or "its process ended without a word"
 
     def _end(self) -> None:
-        """Let the process go: done or not, it has nothing more to do. It is reaped with all that is left over.
+        """Kill the will's process, done or not. It is reaped with the other leftover processes.
 
-        Nobody waits for its end: the kernel takes tens of milliseconds to close a socket of nf_tables.
+        The keeper does not wait for its end: the kernel takes tens of milliseconds to close a socket of nf_tables.
         """
         for fd in (self._received, self._allows):
             os.close(fd)
@@ -209,7 +209,7 @@ class _RunningWill:
 def _call_and_exit(function: str, payload: bytes, reported: int, allowed: int | None) -> None:
     try:
         end_with_parent()
-        ignore()  # it is bounded in time, and meant to be done whoever stops the daemon
+        ignore()  # a will is bounded in time, and has to finish even if the daemon is stopped
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
         module, _, name = function.partition(":")
         call = getattr(importlib.import_module(module), name)

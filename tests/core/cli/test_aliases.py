@@ -1,4 +1,4 @@
-"""What people know from other tools works here: --version, help, guesses, completion, a manual page, a watch."""
+"""The habits of other tools work here: --version, help, guesses, completion, a manual page, a watch."""
 
 from __future__ import annotations
 

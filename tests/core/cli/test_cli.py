@@ -249,7 +249,7 @@ def test_check_explains_variables_when_there_is_no_file(
 
 @contextmanager
 def ordinary_user() -> Iterator[None]:
-    """Be an ordinary user meanwhile; whoever runs the tests as one is that already."""
+    """Run the body as an ordinary user, unless the tests run as one already."""
     was = os.geteuid()
     if was == 0:
         os.seteuid(65534)
@@ -271,7 +271,7 @@ def test_check_needs_no_right_to_see_the_keys(capsys: pytest.CaptureFixture[str]
         state = ["--state-dir", str(folder / "state")]
         for command in ("check", "plan"):
             arguments = [command, str(folder / "c.yaml"), "--node", "n1", *state]
-            main(arguments)  # imports what an ordinary user may not be able to
+            main(arguments)  # imports modules that an ordinary user may be unable to read
             capsys.readouterr()
             with ordinary_user():
                 assert main(arguments) == 0

@@ -1,4 +1,4 @@
-"""What `kubevip status` prints: whole texts, and what counts as degraded."""
+"""The output of `kubevip status`: whole texts, and the problems that count as degraded."""
 
 from __future__ import annotations
 
@@ -186,7 +186,7 @@ def test_status_check_prints_all_that_it_counts() -> None:
 
 
 def test_status_names_no_holder_when_nobody_holds_the_address() -> None:
-    """Whatever the election says: this node knows best what it holds itself."""
+    """This node knows its own addresses better than the election does."""
     vip = evolve(SNAPSHOT.vips[1], is_held=False, held_since=None, why="")
     status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW)
     (row,) = (line for line in render(status).splitlines() if line.startswith("web"))

@@ -1,4 +1,4 @@
-"""Which configuration a node starts with, and what it keeps in its state directory."""
+"""The configuration that a node starts with, and the copy in its state directory."""
 
 import os
 

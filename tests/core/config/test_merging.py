@@ -33,7 +33,7 @@ class Slow:
         self.began, self.may_go_on = threading.Event(), threading.Event()
         self._resolve = resolve_frame
         monkeypatch.setattr(resolution, "resolve_frame", self)
-        monkeypatch.setattr(resolution, "PER_TURN", -1)  # whatever is published is large
+        monkeypatch.setattr(resolution, "PER_TURN", -1)  # every snapshot counts as large
 
     def __call__(self, *args: object) -> Frame:
         self.began.set()

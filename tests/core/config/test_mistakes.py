@@ -1,4 +1,4 @@
-"""Mistakes that people make in a configuration: `check` explains them, and a running daemon keeps what it has."""
+"""Mistakes that people make in a configuration: `check` explains them, and a running daemon keeps its old one."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ loadBalancers:
   backends: [{members: raft, port: 6444}]
 """
 
-#: What is typed in the place of what, and what `check` says: the line, and the rest of each problem.
+#: The replacements in the text, and the output of `check`: the line, and the rest of each problem.
 MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     "type": (
         {"type: tcp": "type: tpc"},
@@ -190,7 +190,7 @@ MISTAKES: dict[str, tuple[dict[str, str], list[str]]] = {
     ),
 }
 
-#: What is typed in the place of what, and the warning that `check` gives, if any.
+#: The replacements in the text, and the warning that `check` gives, if any.
 ACCEPTED: dict[str, tuple[dict[str, str], str]] = {
     "type in capitals": ({"type: tcp": "type: TCP"}, ""),
     "trailing document": ({"port: 6444}]\n": "port: 6444}]\n---\n"}, ""),
@@ -311,7 +311,7 @@ def test_judge_refuses_what_a_warning_explains() -> None:
 
 @pytest.mark.parametrize(("severity", "is_told"), [(Severity.WARNING, True), (Severity.ERROR, False)])
 def test_only_a_wrong_entry_hides_what_is_wrong_with_its_list(severity: Severity, is_told: bool) -> None:
-    """What is said of the list may follow from the entry, which is to be mended first."""
+    """A problem of the list may follow from the entry, which is to be mended first."""
     places = Places(root=Place(file="c.yaml", line=1, path=("elections", "raft")))
     members = [{"name": name, "address": address} for name, address in (("n1", "192.0.2.1"), ("n2", "192.0.2.2"))]
     section = Section(provider="raft", data={"members": members, "insecure": True}, places=places)

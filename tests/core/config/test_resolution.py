@@ -1,4 +1,4 @@
-"""A configuration that is kept up to date part by part is what it would be if it were resolved as a whole."""
+"""A configuration that is kept up to date part by part equals the same configuration resolved as a whole."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 class Registry(PluginRegistry):
     def why_missing(self, kind: Kind, provider: str) -> str:
-        return f"there is no {kind.value} {provider}"  # without a look at what could be installed, which takes its time
+        return f"there is no {kind.value} {provider}"  # without the slow look for installable plugins
 
 
 REGISTRY = Registry(
@@ -119,7 +119,7 @@ class Chance:
 
 
 def whole(found: Resolved) -> dict[str, Any]:
-    """What is in it, wherever it is listed, in an order of its own."""
+    """Return the items of the frame and of all parts, in a fixed order."""
     listed = (found, *found.parts.values())
     lists = ("groups", "vips", "load_balancers", "agents")
     return {

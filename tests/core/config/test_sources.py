@@ -1,4 +1,4 @@
-"""What all sources want together: merging, refusals, what is told and when."""
+"""The merger of all sources: its result, refusals, and the log."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ BROKEN = Problem(place=Place(file="config.yaml", line=3), message="expected a ma
 
 
 class Rig:
-    """Two sources, "first" and "second", that say what the test says."""
+    """Two sources, "first" and "second", that publish the test's snapshots."""
 
     def __init__(self, loaded: Mapping[str, Desired] | None = None) -> None:
         self.store = StatusStore(node="n1", instance="test")
@@ -325,7 +325,7 @@ def test_fold_counts_items_that_one_setting_leaves_out() -> None:
 
 
 def test_problems_of_a_text_are_told_by_their_cause() -> None:
-    """Of a cluster each object is told that it is left out: somebody waits for it."""
+    """Each object of a cluster that is left out gets a problem: its owner waits for it."""
 
     def place(number: int, line: int) -> Places:
         return Places(root=Place(file="config.yaml" if line else f"Service shop/{number}", line=line))

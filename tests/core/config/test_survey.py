@@ -45,7 +45,7 @@ class Config:
 @asynccontextmanager
 async def open_nothing(config: Config, host: Host) -> AsyncGenerator[Any]:
     pytest.fail("a survey opens nothing but sources")
-    yield  # what makes it a generator
+    yield  # this makes it a generator
 
 
 def describe_vote(config: Config, outlook: Outlook) -> Description:

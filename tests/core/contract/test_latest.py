@@ -119,7 +119,7 @@ async def test_value_wakes_only_readers_that_wait_for_it() -> None:
         await sleep(1)
         cell.set(1)
         await sleep(1)
-        assert asked == [0, 1]  # by whoever set it, and not again by a reader that was woken in vain
+        assert asked == [0, 1]  # by the task that set it, and not again by a reader that was woken in vain
         cell.set(2)
 
 

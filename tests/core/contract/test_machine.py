@@ -1,4 +1,4 @@
-"""What the machine has, and on which device an address belongs."""
+"""The machine's addresses, and the device on which a virtual IP belongs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A map that shares with its successors what did not change; held against a dict."""
+"""A map that shares its unchanged entries with its successors, compared with a dict."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The control socket: the real server and the real client, and what others might send."""
+"""The control socket: the real server and the real client, and malformed requests."""
 
 from __future__ import annotations
 

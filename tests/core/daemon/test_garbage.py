@@ -1,4 +1,4 @@
-"""What is looked through for garbage, and when."""
+"""Which objects the garbage collection looks through, and when."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kubevip._daemon.scheduling.garbage import GarbageCollection, resident_bytes
 
 
 class Node:
-    """Something that refers to itself: only looking for it finds that nobody else does."""
+    """An object that refers to itself, so that only a collection frees it."""
 
     def __init__(self) -> None:
         self.itself = self

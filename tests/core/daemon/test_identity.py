@@ -31,7 +31,7 @@ elections: {raft: {insecure: true, members: [{name: n1, address: 192.0.2.1}]}}
 
 
 class Rig:
-    """A machine that waits; its address is whatever the test says."""
+    """A machine that waits; the test sets its address."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         self.file = folder / "config.yaml"

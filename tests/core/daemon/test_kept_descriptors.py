@@ -1,4 +1,4 @@
-"""What the keeper holds of a process: its end of the pair is in the test's hands."""
+"""The descriptors that the keeper holds for a process; the test has the keeper's end of the pair."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Thing:
-    """A pipe; it is released when nobody can write to it any more."""
+    """A pipe; it is released when no descriptor of its writing end is left."""
 
     def __init__(self) -> None:
         self._readable, self.fd = os.pipe()
@@ -33,7 +33,7 @@ class Thing:
 
 
 class Process:
-    """What keeps, and the end that its keeper has."""
+    """The kept descriptors, and the keeper's end of their pair."""
 
     def __init__(self) -> None:
         sending, held = socket.socketpair()

@@ -17,7 +17,7 @@ PIPE_BYTES = 4096
 
 
 class Pipe:
-    """A pipe of one page, which somebody reads when the test says so."""
+    """A pipe of one page, which is read only when the test asks."""
 
     def __init__(self) -> None:
         self.readable, self.writable = os.pipe()
@@ -27,7 +27,7 @@ class Pipe:
         os.write(self.writable, b"." * (PIPE_BYTES - 1) + b"\n")
 
     def read_lines(self, until: str) -> list[str]:
-        """Read until a line ends with `until`; what `fill` wrote is left out."""
+        """Read until a line ends with `until`; the bytes of `fill` are left out."""
         text = ""
         while not text.endswith(until + "\n"):
             text += os.read(self.readable, 1 << 16).decode()
@@ -47,7 +47,7 @@ def pipe() -> Iterator[Pipe]:
 
 @pytest.fixture
 def unhurried(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Let what need not be written at once wait for longer than a test takes."""
+    """Let records that are not urgent wait for longer than a test takes."""
     monkeypatch.setattr(log, "DEFER_SECONDS", 100.0)
 
 

@@ -1,4 +1,4 @@
-"""A process in real time: what it is, what its children are, and that it never keeps the processors for long."""
+"""A process in real time: its scheduling, its children's, and its pauses for other processes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ policy = os.sched_getscheduler(0) & ~os.SCHED_RESET_ON_FORK
 print(policy == os.SCHED_FIFO, os.getpriority(os.PRIO_PROCESS, 0))
 """
 
-#: What each body below begins with; `threads()` says of every thread whether it is in real time.
+#: The start of each body below; `threads()` says of every thread whether it is in real time.
 BEGIN = f"""
 import logging, os, signal, subprocess, sys, threading
 import anyio
@@ -52,7 +52,7 @@ needs_permission = pytest.mark.skipif(not may_be_real_time(), reason="real-time 
 
 
 def run(body: str, *before: str) -> str:
-    """Run a body in a process of its own, whose scheduling can be changed; return what it printed."""
+    """Run a body in a process of its own, whose scheduling can be changed; return its output."""
     lines = "\n".join(f"    {line}" for line in body.strip("\n").splitlines())
     code = f"{BEGIN}\nasync def main():\n{lines}\n\nanyio.run(main)\n"
     done = subprocess.run(
@@ -184,7 +184,7 @@ async with RealTime().held(1) as is_real_time_now:
 
 @needs_permission
 def test_limit_is_enough_without_the_capability() -> None:
-    """What `LimitRTPRIO=1` in the unit gives."""
+    """`LimitRTPRIO=1` in the unit gives this limit."""
     limit = ["prlimit", "--rtprio=1:1"]
     if subprocess.run([*limit, "true"], stderr=subprocess.DEVNULL, check=False).returncode != 0:
         pytest.skip("raising a limit is not permitted here")

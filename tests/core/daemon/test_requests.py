@@ -1,4 +1,4 @@
-"""What a running daemon answers: every refusal names the object and what to do."""
+"""The answers of a running daemon: every refusal names the object and a remedy."""
 
 from __future__ import annotations
 

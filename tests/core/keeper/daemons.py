@@ -22,7 +22,7 @@ from kubevip_keeper.__main__ import keep
 sys.exit(keep([sys.executable, *sys.argv[1:3]], sys.argv[3:]))
 """
 
-# What every control process of these tests begins with. It writes each fact as a line of the file in FACTS.
+# The start of every control process of these tests. It writes each fact as a line of the file in FACTS.
 PRELUDE = """
 import base64, json, os, signal, sys, time
 read_fd, write_fd, *owed_fds = map(int, os.environ["KUBEVIP_KEEPER"].split(","))

@@ -1,4 +1,4 @@
-"""The parts of the keeper that need no process of their own, and what it tells the service manager."""
+"""The parts of the keeper that need no process of their own, and its reports to the service manager."""
 
 from __future__ import annotations
 
@@ -175,7 +175,7 @@ def test_read_only_disk_ends_with_not_permitted(tmp_path: Path, monkeypatch: pyt
 
 def test_incarnation_grows_also_after_a_crash_while_saving(tmp_path: Path) -> None:
     assert [next_incarnation(str(tmp_path)) for _ in range(3)] == [1, 2, 3]
-    (tmp_path / "incarnation.new").write_bytes(b"")  # what such a crash leaves
+    (tmp_path / "incarnation.new").write_bytes(b"")  # the leftover of such a crash
     assert next_incarnation(str(tmp_path)) == 4
     assert os.listdir(tmp_path) == ["incarnation"]
 

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="the keeper is L
 
 
 def test_keeper_releases_descriptors_after_the_wills(start: Callable[..., Daemon]) -> None:
-    """So the kernel's releasing of it delays neither the reaping nor what peers are told."""
+    """So the release of a descriptor delays neither the reaping nor the notices to peers."""
     daemon = start(
         """
 import socket
@@ -82,7 +82,7 @@ if incarnation == 1:
     ids=["refused", "cut short", "not understood", "waiting in a process whose pipe was full"],
 )
 def test_keeper_tells_nobody_when_a_will_was_unreadable(start: Callable[..., Daemon], last: str) -> None:
-    """It may have been the one that takes an address down."""
+    """The missing will may have been the one that takes an address down."""
     daemon = start(
         f"""
 if incarnation == 1:

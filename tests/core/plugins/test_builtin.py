@@ -1,4 +1,4 @@
-"""What the core provides itself: the election of a node that is alone, and the static source."""
+"""The core's own providers: the election of a node that is alone, and the static source."""
 
 from __future__ import annotations
 

@@ -110,7 +110,7 @@ SHOP = LoadBalancer(name="shop", protocol="tcp", proxy="tcp", port=80)
 
 
 class RelievedElection(ManualElection):
-    """An election that has its groups placed elsewhere when it is asked to, or hangs."""
+    """An election that places its groups elsewhere when it is asked to, or hangs."""
 
     def __init__(self, record: Callable[[str], None], seconds: float) -> None:
         super().__init__(record)
@@ -122,7 +122,7 @@ class RelievedElection(ManualElection):
 
 
 class GivingAway(ManualElection):
-    """Has its groups placed elsewhere, and returns when nothing of them is up here."""
+    """Places its groups elsewhere, and returns when none of their addresses is up here."""
 
     async def relieve(self) -> None:
         for group, candidacy in self.candidacies.items():
@@ -139,7 +139,7 @@ class MarkedElection(ManualElection):
 
 
 class DrainingProxy:
-    """Whatever leaves it has connections that would go on for ever."""
+    """A proxy whose listeners have connections that would drain for ever."""
 
     @asynccontextmanager
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
@@ -173,7 +173,7 @@ class FakeCheck:
 
 
 class Watching(FakeAnnouncer):
-    """Tells how the prepared address would do."""
+    """Reports the health of the prepared address."""
 
     outlook: Latest[Health]
 

@@ -289,7 +289,7 @@ async def test_fitness_is_the_worst_within_the_rise_time(
             fitness.report("vip api", health)
             await sleep(seconds + 0.0005)  # past a rise that is due at this very instant, whichever task runs first
             since = current_time() - RISE_SECONDS
-            # what was in force at the start of the window, and everything that came within it
+            # the report in force at the start of the window, and all reports within it
             recent = [health for at, health in told if at > since + 0.001]
             before = [health for at, health in told if at <= since + 0.001]
             expected = min((*recent, *before[-1:]), key=lambda health: health.level).level

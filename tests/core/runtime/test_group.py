@@ -1,4 +1,4 @@
-"""One group: when it stands, when it stands aside, and what it tells."""
+"""One group: when it stands, when it stands aside, and its reports."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class Eager(ManualElection):
 
 
 class Slow(FakeAnnouncer):
-    """Has nothing that silences it at once."""
+    """An announcer without a fence."""
 
     soonest_takeover_seconds = 0.5
 

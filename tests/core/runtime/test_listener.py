@@ -1,4 +1,4 @@
-"""One listener: it comes back, drains when it is told to leave, and says how it does."""
+"""One listener: it comes back, drains when it has to leave, and reports its health."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 
 
 class DrainingProxy:
-    """Drains for as long as it was told, as a real one does while a connection stays open."""
+    """Drains for as long as `set_drain` allows, as a real one does while a connection stays open."""
 
     def __init__(self, record: Recorder) -> None:
         self.fake = FakeProxy(record)

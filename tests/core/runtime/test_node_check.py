@@ -1,4 +1,4 @@
-"""Checking a node for a group: which answers count, when they are asked for, and what becomes of the group."""
+"""Checking a node for a group: which answers count, when they are asked for, and their effect on the group."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def broken() -> CheckResult:
 
 
 class FakeCheck:
-    """Answers what `answer` says and records when it was asked."""
+    """Returns `answer`, and records when it was asked."""
 
     def __init__(self) -> None:
         self.answer: Callable[[], Awaitable[CheckResult]] = good
@@ -187,7 +187,7 @@ async def test_check_that_is_not_wanted_is_left_out(rig: Rig) -> None:
 
 
 async def test_renewal_never_waits_for_an_answer(rig: Rig) -> None:
-    """The leader lives, what it is to lead for does not."""
+    """The leader lives, but its service does not."""
     election, elections = ManualElection(), Slot[Election]()
     elections.put(election)
     group_state = GroupState("api")

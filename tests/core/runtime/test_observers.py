@@ -1,4 +1,4 @@
-"""Observers are told one by one; a failure stays with its observer."""
+"""Observers are notified one by one; a failure stays with its observer."""
 
 from __future__ import annotations
 

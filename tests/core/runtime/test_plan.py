@@ -1,4 +1,4 @@
-"""What a change of the configuration starts, stops and updates; nothing else."""
+"""The units that a change of the configuration starts, stops and updates."""
 
 from __future__ import annotations
 

@@ -216,7 +216,7 @@ async def test_service_that_fails_to_open_is_tried_again(rig: Rig) -> None:
         assert rig.record.words[-1] == "stand api"
 
 
-async def test_board_tells_who_holds_what(rig: Rig) -> None:
+async def test_status_names_the_holder_of_each_address(rig: Rig) -> None:
     async with rig.running(rig.resolved(API, WEB)):
         rig.election.lead("api", 1000)
         rig.election.follow("web", "n3")
@@ -233,7 +233,7 @@ async def test_board_tells_who_holds_what(rig: Rig) -> None:
         assert {service.state for service in snapshot.services} == {"open"}
 
 
-async def test_board_tells_why_an_address_came_and_its_outage(rig: Rig) -> None:
+async def test_status_has_the_cause_and_outage_of_a_takeover(rig: Rig) -> None:
     async with rig.running(rig.resolved(API)):
         now = current_time()
         cause = Cause(why="n3 is silent", silent_since=now - 0.17, stood_at=now - 0.01)
@@ -308,7 +308,7 @@ async def test_health_check_changes_while_the_group_is_held(rig: Rig) -> None:
         await sleep(0.5)
         (status,) = rig.store.snapshot().groups
         assert (status.fitness, status.problem) == (100, "")
-        assert rig.record.words == []  # nobody stood again
+        assert rig.record.words == []  # no candidacy began again
 
 
 async def test_reconciler_stops_all_in_order_when_a_unit_raises(rig: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -364,7 +364,7 @@ async def test_standby_is_unfit_while_its_link_is_down(rig: Rig) -> None:
     announcer, down = Watching(rig.record), Health(level=Level.FAILED, reason="link eth1 has no carrier")
     rig.providers[Kind.ANNOUNCER, "address"] = rig._provider("address", announcer)
     async with rig.running(rig.resolved(API)):
-        for _ in range(3):  # it is foreseen, so it costs no patience
+        for _ in range(3):  # it is foreseen, so the delay does not grow
             announcer.outlook.set(down)
             assert (fitness_of(rig), rig.store.snapshot().vips[0].health) == ([0], down)
             announcer.outlook.set(Health())

@@ -1,4 +1,4 @@
-"""One instance of a provider: what it says of itself, and who waits for it."""
+"""One instance of a provider: its status, and the tasks that wait for it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A thing that comes and goes: whoever takes it away waits for its users."""
+"""A slot's content comes and goes: the task that takes it away waits for its users."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The board: what items write is in the next snapshot, and waiters hear of changes in bundles."""
+"""The status store: the items' rows are in the next snapshot, and waiters hear of changes in bundles."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def make_board() -> StatusStore:
     return StatusStore(node="n1", instance="test")
 
 
-async def test_board_publishes_changes_that_come_together_once() -> None:
+async def test_store_publishes_changes_that_come_together_once() -> None:
     store, published = make_board(), list[tuple[float, Snapshot]]()
 
     async def watch() -> None:
@@ -47,7 +47,7 @@ async def test_board_publishes_changes_that_come_together_once() -> None:
         tg.cancel_scope.cancel()
 
 
-async def test_board_publishes_the_last_change_of_a_burst() -> None:
+async def test_store_publishes_the_last_change_of_a_burst() -> None:
     store, times, digests = make_board(), list[float](), list[str]()
 
     async def watch() -> None:
@@ -92,7 +92,7 @@ async def test_snapshot_tells_what_differs_from_an_earlier_one() -> None:
     store.vips.remove("v9")
     after = store.snapshot()
     assert after.vips_since(before) == {"v7": held, "v9": None}
-    assert [vip.is_held for vip in before.vips] == [False] * 100  # what was said then still stands
+    assert [vip.is_held for vip in before.vips] == [False] * 100  # the earlier snapshot is unchanged
     assert [vip.name for vip in after.vips] == [f"v{number}" for number in range(100) if number != 9]
     assert len(after.vips_since(Snapshot())) == 99
 

@@ -30,7 +30,7 @@ class Missing(Awaited, AnnounceError):
 
 
 class Thing:
-    """Fails as told: each step is an error to raise, or seconds to run before the next step."""
+    """Fails by a script: each step is an error to raise, or seconds to run before the next step."""
 
     def __init__(self, *steps: BaseException | float) -> None:
         self.started: list[float] = []
@@ -125,7 +125,7 @@ async def test_supervisor_ends_when_the_body_returns() -> None:
 
 
 async def test_cancelled_body_that_fails_takes_nobody_along() -> None:
-    """A withdrawal that fails during a stop is told, and neighbours never hear of it."""
+    """A withdrawal that fails during a stop is logged, and does not disturb its neighbours."""
     failures: list[BaseException] = []
 
     async def inner() -> None:

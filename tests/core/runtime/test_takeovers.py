@@ -1,4 +1,4 @@
-"""Many addresses that move at the same moment: first in one go what the network sees, then each one's own task."""
+"""Many addresses that move at the same moment: first one batch for the network, then each address's own task."""
 
 from __future__ import annotations
 
@@ -201,7 +201,9 @@ async def test_election_releases_when_all_is_silent() -> None:
         async with create_task_group() as tg:
             for group in rig.groups:
                 tg.start_soon(rig.election.candidacies[group].withdrawn)
-        assert all(tenure.remaining_seconds <= 0 for tenure in tenures)  # or it would defend what others announce now
+        assert all(
+            tenure.remaining_seconds <= 0 for tenure in tenures
+        )  # or it would defend addresses that others announce now
         assert rig.record.words[0] == "silence 10"
         assert sum(word.startswith("withdraw") for word in rig.record.words) < COUNT
         await sleep(1)
@@ -209,7 +211,7 @@ async def test_election_releases_when_all_is_silent() -> None:
 
 
 async def test_election_releases_when_every_tenure_is_silent() -> None:
-    """It may lead and give away again before anything was done about the first time."""
+    """A node may lead and give away again before the first tenure was dealt with."""
     rig = Rig()
     async with rig.running():
         rig.lead()

@@ -1,4 +1,4 @@
-"""What the log says when nobody holds an address, and when that is over."""
+"""The log of an address without a holder, and of the end of that state."""
 
 from __future__ import annotations
 

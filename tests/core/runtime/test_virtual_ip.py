@@ -1,4 +1,4 @@
-"""One virtual IP: whatever is cancelled when, what came up goes down in order and nothing stays."""
+"""One virtual IP: after any cancellation its listeners and announcers are left in order, and nothing stays."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ pytestmark = pytest.mark.anyio
 API = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", announcers=("address", "arp"))
 PORT = LoadBalancer(name="port", protocol="tcp", proxy="tcp", port=6443, bind_to=("api",))
 
-#: What is taken down when, by what was brought up; "release" comes last of all.
+#: The order of the steps down, by the steps up; "release" comes last of all.
 COUNTERPART = {
     "listen port": "close port",
     "address announce api": "address withdraw api",
@@ -97,7 +97,7 @@ class Rig:
 
     @property
     def holding(self) -> list[str]:
-        """What was recorded of the tenures alone."""
+        """The recorded words that belong to tenures."""
         return [word for word in self.record.words if word.split()[0] not in ("ready", "relay", "unready")]
 
     @property
@@ -187,7 +187,7 @@ async def test_address_returns_when_its_announcer_is_back(any_rig: Rig, millisec
         assert any_rig.holding == ["listen port", "address announce api", "arp announce api"]
 
 
-# What fails
+# Failures
 
 
 async def test_address_returns_after_its_announcer_crashed(rig: Rig) -> None:
@@ -435,7 +435,7 @@ async def test_removed_listener_is_cut_when_its_address_goes(any_rig: Rig) -> No
 
 
 class SlowToDrain(FakeProxy):
-    """Relays what it has until it is cut, and takes 50 ms for that."""
+    """Relays its connections until it is cut, and takes 50 ms for that."""
 
     @asynccontextmanager
     async def serve(self, listener: Any, report: Any) -> AsyncGenerator[Any]:

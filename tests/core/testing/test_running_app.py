@@ -1,4 +1,4 @@
-"""The core as plugin authors run it in their tests: from sources over the plan to what is held."""
+"""The core as plugin authors run it in their tests: from sources over the plan to the held addresses."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ async def test_change_of_a_part_disturbs_no_other(tmp_path: Path) -> None:
         assert record.words[40:] == ["withdraw v9", "withdraw v7", "announce v7"]
         app.set(evolve(desired, parts=PersistentMap()))
         await app.wait_until(lambda status: not status.vips)
-        assert app.status().groups == ()  # nobody needs it any more
+        assert app.status().groups == ()  # no item needs it any more
 
 
 async def test_stop_while_an_address_is_replaced_removes_both(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""`kubevip doctor`: what providers find is shown with its consequence and remedy."""
+"""`kubevip doctor`: each finding of a provider is shown with its consequence and remedy."""
 
 from __future__ import annotations
 

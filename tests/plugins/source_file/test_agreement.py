@@ -1,4 +1,4 @@
-"""What machines compare: alike where their files want the same of all of them, however the files look."""
+"""The digest that machines compare: equal where their files agree on the shared settings, however they look."""
 
 from __future__ import annotations
 

@@ -45,7 +45,7 @@ loadBalancers:
     address: 192.168.0.82
 """
 
-#: What kube-vip v0.1.5 printed as a sample: Go's names, sorted, with everything in it.
+#: The sample that kube-vip v0.1.5 printed: Go's names, sorted, with everything in it.
 PRINTED = """\
 AddPeersAsBackends: false
 EnableLoadBalancer: true

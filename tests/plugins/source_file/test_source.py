@@ -29,7 +29,7 @@ def text_with(port: int) -> str:
 
 
 class Told:
-    """What a source told: the port of each snapshot, or the messages of each refusal."""
+    """The reports of a source: the port of each snapshot, or the messages of each refusal."""
 
     def __init__(self, known: str = "") -> None:
         self.news: Latest[tuple[object, ...]] = Latest(())

@@ -67,7 +67,7 @@ def move(parsed: argparse.Namespace, options: Options) -> int:
 
 
 def drain(parsed: argparse.Namespace, options: Options) -> int:
-    """Make this node hold nothing, or take part again."""
+    """Move this node's addresses to other nodes, or let it take part again."""
     return _ask(options, "drain", undo=parsed.undo)
 
 
@@ -88,7 +88,7 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     except LockHeldError as error:
         raise ControlError(f"instance {options.instance!r} runs, so nothing was removed: {error}") from None
     except (FileNotFoundError, NotADirectoryError):
-        pass  # it never ran, or its state was removed: its leftovers may still be on the machine
+        pass  # the instance never ran, or its state was removed: its leftovers may still be on the machine
     except OSError as error:
         raise NotPermittedError(f"{error.filename}: {error.strerror}; run kubevip cleanup as root") from None
     try:

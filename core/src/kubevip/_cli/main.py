@@ -34,7 +34,8 @@ _OBJECTS_OF_A_START = 100_000
 def run_as_process(arguments: Sequence[str]) -> int:
     """Carry out the command line of a process that ends afterwards; return the exit status.
 
-    Nearly all that imports make lives to the end. Looking for garbage in it would take a fifth of a command's time.
+    Nearly all objects that imports make live to the end. Looking for garbage among them would take a fifth of a
+    command's time.
     """
     gc.set_threshold(_OBJECTS_OF_A_START)
     status = main(arguments)
@@ -95,7 +96,7 @@ def _translate_aliases(arguments: list[str]) -> list[str]:
 
 
 def _why_unknown(command: str, known: Collection[str]) -> str:
-    """Say that there is no such command, and which one was probably meant, or how to get it."""
+    """Say that there is no such command, and name the nearest one, or the way to install it."""
     from kubevip._plugins.registry import extra_with, installable
     from kubevip._plugins.spelling import did_you_mean
     from kubevip.errors import how_to_install
@@ -159,7 +160,7 @@ class _Parser:
         return self._parsers.keys()
 
     def of(self, name: str | None) -> argparse.ArgumentParser:
-        """Return the parser of a subcommand; the whole one without any."""
+        """Return the parser of a subcommand; for None, the top-level parser."""
         return self.whole if name is None else self._parsers[name]
 
     def add(self, name: str, summary: str, carry_out: CarryOut) -> argparse.ArgumentParser:
@@ -251,7 +252,7 @@ def _add_plugin_options(run: argparse.ArgumentParser) -> None:
 
 
 def _add_plugin_commands(parser: _Parser, wanted: str = "") -> None:
-    """Add the commands of the plugin that is known to have the command `wanted`, else those of all plugins.
+    """Add the commands of the plugin that is known to have the command `wanted`, else the commands of all plugins.
 
     So `kubevip check --plugins NAMES` imports no plugin that it was not asked to.
     """

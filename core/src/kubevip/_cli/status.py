@@ -52,7 +52,7 @@ def show(state_dir: Path, *, as_json: bool = False, check: bool = False, ready: 
 
 
 def watch(show_once: Callable[[], object]) -> int:
-    """Show the status again and again, each time on a clear screen if it is one; until interrupted."""
+    """Show the status once a second until interrupted; a terminal is cleared each time."""
     while True:
         if sys.stdout.isatty():
             sys.stdout.write(CLEAR)
@@ -198,7 +198,7 @@ def _connections(listener: Mapping[str, object]) -> str:
 
 
 def _agents(status: Mapping[str, object]) -> list[list[str]]:
-    """Show the agents, each with the words and numbers that it says of itself."""
+    """Show the agents, each with the words and numbers of its own status."""
     table = [["AGENT", "STATE", "DETAIL"]]
     for it in rows(status, "agents"):
         detail = part(it, "detail")

@@ -1,6 +1,6 @@
 """Finds conflicts: equal names of several sources, and listeners on one socket.
 
-Of equal names the source that is configured first wins.
+If two sources use one name, the source that is configured first wins.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Listeners:
             self._taken.setdefault((socket.transport, socket.port), {}).setdefault(socket.address, owner)
 
     def add(self, balancer: LoadBalancer) -> str | None:
-        """Add the sockets of `balancer` unless one of them is in the way; return why it is."""
+        """Add the sockets of `balancer` unless one of them is taken; then return the reason."""
         addresses: list[IPAddress | None] = [self._vips[name].socket_address for name in balancer.bind_to] or [None]
         # A socket for one address and one for every address cannot listen on the same port (bind(2), EADDRINUSE).
         taken = self._taken.setdefault((transport_of(balancer.protocol), balancer.port), {})

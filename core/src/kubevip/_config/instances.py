@@ -23,7 +23,7 @@ InstanceKey = tuple[Kind, str]
 
 
 @frozen(kw_only=True)
-class Looked:
+class Lookup:
     """The result of a look-up: the instance, or why there is none."""
 
     found: ResolvedInstance | None = None
@@ -31,27 +31,27 @@ class Looked:
 
 
 class Instances:
-    """Looks instances up by kind and name. `configured` are those of the configuration, in its order."""
+    """Looks instances up by kind and name. `configured` lists the configured instances, in order."""
 
     def __init__(self, configured: Iterable[Instance], registry: PluginRegistry) -> None:
         self.configured = {(instance.kind, instance.name): instance for instance in configured}
         self.registry = registry
-        self._known: dict[InstanceKey, Looked] = {}
+        self._known: dict[InstanceKey, Lookup] = {}
         self._positions: dict[InstanceKey, int] = {}
         self._claimed: dict[str, Instance] = {}
         self._guesses = Guesses()
 
     @property
     def found(self) -> Sequence[ResolvedInstance]:
-        """The valid instances among those that were looked up."""
+        """The valid instances among all that were looked up."""
         return [looked.found for looked in self._known.values() if looked.found is not None]
 
     def position(self, key: InstanceKey) -> int:
         """Return the position of an instance in the order of the look-ups."""
         return self._positions[key]
 
-    def look_up(self, kind: Kind, name: str, places: Places, *path: str | int) -> Looked:
-        """Return the instance that is called `name` at `path`; one that is not configured has an empty section.
+    def look_up(self, kind: Kind, name: str, places: Places, *path: str | int) -> Lookup:
+        """Return the instance that is called `name` at `path`; an unconfigured instance has an empty section.
 
         If such an instance has a fault, each place that names it gets a problem of its own.
         """
@@ -70,20 +70,20 @@ class Instances:
             return evolve(looked, problems=tuple(evolve(problem, place=place) for problem in looked.problems))
         return looked
 
-    def _open(self, instance: Instance) -> Looked:
+    def _open(self, instance: Instance) -> Lookup:
         """Find the provider of an instance and structure its section."""
         kind, section = instance.kind, instance.section
         provider = self.registry.provider(kind, section.provider)
         if provider is None:
             why = self._why_missing(kind, section.provider, is_type=section.places.root.path[-1:] == ("type",))
-            return Looked(problems=(section.places.problem(why),))
+            return Lookup(problems=(section.places.problem(why),))
         try:
             config: object = structure(section, provider.config)
         except ConfigError as error:
             if (kind, instance.name) in self.configured:
-                return Looked(problems=error.problems)
+                return Lookup(problems=error.problems)
             why = f"{kind.value} {instance.name!r} has to be configured: {error.problems[0].message}"
-            return Looked(problems=(section.places.problem(why),))
+            return Lookup(problems=(section.places.problem(why),))
         claim: str = provider.claims(config) if provider.claims is not None else ""
         if claim and (first := self._claimed.setdefault(claim, instance)) is not instance:
             if instance.is_private and first.kind is kind:
@@ -92,9 +92,9 @@ class Instances:
                 f"{claim} is already used by {first.kind.value} {first.name!r} ({first.section.places.root}); name "
                 f"another one here, or use {first.name!r}"
             )
-            return Looked(problems=(section.places.problem(message),))
+            return Lookup(problems=(section.places.problem(message),))
         found = ResolvedInstance(kind=kind, name=instance.name, provider=provider, config=config, places=section.places)
-        return Looked(found=found)
+        return Lookup(found=found)
 
     def _why_missing(self, kind: Kind, name: str, *, is_type: bool) -> str:
         """Say why there is no provider `name`, and which name was probably meant; `is_type`: of a load balancer."""

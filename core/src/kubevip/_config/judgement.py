@@ -1,7 +1,7 @@
-"""The one judgement of a configuration: `kubevip check`, the start of a daemon and a change of a live file share it.
+"""Judges a configuration, by the same rules for `kubevip check`, the start of a daemon and a change of a live file.
 
-An error of the text, such as an unknown name, refuses all of it, and the daemon keeps what it runs. A machine that
-lacks something at the moment, such as a device, leaves out one item, when it tries it.
+An error of the text, such as an unknown name, refuses the whole text, and the daemon keeps its running configuration. A
+machine that lacks a device or a port at the moment leaves out only the item that needs it.
 """
 
 from __future__ import annotations
@@ -57,10 +57,10 @@ def judge(known: Sequence[Desired], desired: Desired, registry: PluginRegistry) 
     further: list[Problem] = []
     foreseen = _foresee(resolved, (*known, desired), registry)
     for problem in (*_each_once(resolved.causes), *foreseen, *_doubt_ports(desired)):
-        if problem.place in reported:  # its source knows better why: a warning becomes the reason
+        if problem.place in reported:  # the source knows the cause better: its warning becomes the error
             refused |= {problem.place} if problem.severity is Severity.ERROR else set()
         elif problem.place.path in lists:
-            continue  # an entry of that list is told to be wrong
+            continue  # an entry of that list is reported already
         elif problem not in of_others:
             further.append(problem)
     reasons = (evolve(it, severity=Severity.ERROR) if it.place in refused else it for it in desired.problems)
@@ -70,8 +70,8 @@ def judge(known: Sequence[Desired], desired: Desired, registry: PluginRegistry) 
 def problems_to_log(resolved: Resolved) -> list[Problem]:
     """Return the problems for the log and the status of a daemon.
 
-    Of a text, whose places have lines, the cause is enough. Each object of a cluster has somebody who waits for it, and
-    is told that it is left out.
+    For a text, whose places have lines, the cause is enough. Each object of a cluster has an owner who waits for it, so
+    each one that is left out gets a problem.
     """
     causes = _each_once(problem for problem in resolved.causes if problem.place.line)
     return in_file_order((*causes, *(problem for problem in resolved.problems if not problem.place.line)))

@@ -1,7 +1,7 @@
 """Keeps a copy of the last configuration file that worked, so that a typo and a restart do not end a node.
 
-A node that starts with the copy still follows the file: its source refuses the file again, which shows in the log and
-in the status, and takes it when it is mended.
+A node that starts with the copy still follows the file: its source refuses the file again, in the log and in the
+status, and accepts the file when it is mended.
 """
 
 from __future__ import annotations

@@ -27,15 +27,15 @@ if TYPE_CHECKING:
 #: The provider that `--config` implies, as the entry point "file" of the base distribution promises.
 FILE_SOURCE = "file"
 
-#: Where a configuration is from that is in no file.
+#: The origin of a configuration that is in no file.
 ENVIRONMENT = "environment"
 
 
 @frozen(kw_only=True, repr=False)  # a file may be large
 class Loaded:
-    """The wishes of the command line (`base`) and of the configuration file, with the problems of the file.
+    """The snapshots of the command line (`base`) and of the configuration file, with the problems of the file.
 
-    `origin` is where that is from: the path of the file, or the environment that stands in for it.
+    `origin` is the path of the file, or `ENVIRONMENT` if the environment stands in for the file.
     """
 
     base: Desired
@@ -63,8 +63,8 @@ def load_plugins(options: Options) -> PluginRegistry:
 def stand_ins(options: Options, registry: PluginRegistry, environment: Mapping[str, str]) -> tuple[Instance, ...]:
     """Return the sources that stand in for a configuration file, as the environment says; empty where there is one.
 
-    Only plugins that were named have a say: else a variable that is set for another program would be a configuration.
-    KUBEVIP_PLUGINS has their names, also if an option named them.
+    Only the plugins that `--plugins` names are asked: otherwise a variable that is set for another program would be a
+    configuration. KUBEVIP_PLUGINS has their names, also if an option named them.
     """
     if options.is_config_named or options.plugins is None or options.config is None or not _is_missing(options.config):
         return ()
@@ -78,7 +78,7 @@ def stand_ins(options: Options, registry: PluginRegistry, environment: Mapping[s
 
 
 def _is_missing(path: Path) -> bool:
-    """Say whether there is no such file; one that this user may not see is there."""
+    """Return whether the file is missing; a file that this user may not see counts as present."""
     try:
         path.stat()
     except (FileNotFoundError, NotADirectoryError):
@@ -136,8 +136,8 @@ async def _load(options: Options, registry: PluginRegistry) -> Loaded:
 def node_name(options: Options, *, node_name: str | None, members: Sequence[Member], machine: Machine) -> str:
     """Return this node's name.
 
-    The first of these tells: option or environment, the file's own word, the member with this host's name, the member
-    with one of this machine's addresses. Without members the host name will do.
+    The first of these decides: the option or the environment, the name in the file, the member with this host's name,
+    the member with one of this machine's addresses. Without members the host name will do.
 
     :param node_name: the name that the file gives to the machine that reads it (`localPeer.id`).
     :raises UnknownNodeError: when members are configured and this machine is none of them; the message lists both.

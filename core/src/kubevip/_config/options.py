@@ -15,21 +15,21 @@ LOG_LEVELS = ("debug", "info", "warning", "error")
 LOG_FORMATS = ("text", "json")
 
 
-class Options(NamedTuple):  # not of attrs: importing that would be half of what `kubevip status` takes
+class Options(NamedTuple):  # not of attrs: that import would double the time of `kubevip status`
     """Settings of one `kubevip` process: from the command line, which outranks the `KUBEVIP_...` environment."""
 
     config: Path | None = None
-    """The configuration file; None: there is none, other sources tell everything."""
+    """The configuration file; None: other sources supply the whole configuration."""
     is_config_named: bool = True
-    """Whether somebody named it; else it is the one that is usual, and need not be there."""
+    """Whether the user named the file; otherwise it is the default file, which may be missing."""
     plugins: tuple[str, ...] | None = None
-    """Names of entry points to load; None: all that are installed."""
+    """Names of entry points to load; None: all installed plugins."""
     node: str | None = None
-    """This machine's name as it was asked for; None: the configuration and the machine tell."""
+    """This node's name as the user gave it; None: it follows from the configuration and the machine."""
     instance: str = DEFAULT_INSTANCE
-    """Which of the daemons of this machine it is; each touches only what bears its own name."""
+    """The daemon's name on this machine; each daemon touches only objects that bear its own name."""
     state_dir: Path = Path("/var/lib/kubevip")
-    """Where it keeps its lock, its control socket and what must survive a restart; absolute."""
+    """The absolute path of the folder with the lock, the control socket and the files that survive a restart."""
     log_level: str = "info"
     log_format: str = "text"
     insecure: bool = False
@@ -42,7 +42,7 @@ def options_from(given: Mapping[str, object], environment: Mapping[str, str]) ->
     """Merge the command line's options (None or absent = not given) with the environment and the defaults.
 
     :raises ValueError: when a value is malformed; the message names the option or variable.
-    :raises kubevip_keeper._state.place.PlaceError: when the instance is.
+    :raises kubevip_keeper._state.place.PlaceError: when the instance's name is malformed.
     """
 
     def pick(option: str, *variables: str) -> tuple[str | None, str]:

@@ -1,8 +1,8 @@
 """Keeps the resolved configuration up to date as sources publish snapshots: only parts that differ are resolved again.
 
-The frame is all that snapshots list outside of their parts; it is resolved as a whole. Each part is resolved alone, so
-that one that did not change is not looked at. Parts that have something in common with one another or with the frame,
-a name or an address, form the pool, and are resolved with the frame, where it is decided who has it.
+The frame is the items that snapshots list outside of their parts; it is resolved as a whole. Each part is resolved
+alone, so an unchanged part costs nothing. Parts that share a name or an address with one another or with the frame form
+the pool. The pool is resolved with the frame, which decides each conflict.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 
 class Resolution:
-    """Resolves one configuration after the other, and knows the one before."""
+    """Resolves one configuration after the other, and reuses the unchanged parts of the previous one."""
 
     def __init__(self, registry: PluginRegistry) -> None:
         self._registry = registry
@@ -45,10 +45,10 @@ class Resolution:
         self._resolved: Resolved | None = None
         self._parts: PersistentMap[PartName, Resolved] = PersistentMap()
         self._with_problems: dict[PartName, Resolved] = {}
-        """The parts of which something is wrong."""
+        """The parts that have a problem."""
         self._pool: frozenset[PartName] = frozenset()
         self._claims: dict[Hashable, dict[PartName, None]] = {}
-        """Which parts have something that only one may have."""
+        """The parts that claim each name or address."""
         self._taken: frozenset[Hashable] = frozenset()
         """The claims of the frame."""
 
@@ -109,7 +109,7 @@ class Resolution:
         return touched
 
     def _clashes(self, name: PartName) -> bool:
-        """Say whether a part has anything in common with another or with the frame."""
+        """Return whether a part shares a name, an address or a port with another part or with the frame."""
         part = _part(self._snapshots, name)
         if part is None:
             return False
@@ -135,7 +135,7 @@ class Resolution:
         return await in_background(make, self._limiter)  # no renewal of a lease waits for it
 
     def _resolve_part(self, name: PartName) -> None:
-        assert self._frame is not None  # it is resolved first
+        assert self._frame is not None  # the frame is resolved first
         part = _part(self._snapshots, name)
         had_problems = self._with_problems.pop(name, None) is not None
         if part is None or name in self._pool:
@@ -152,15 +152,15 @@ class Resolution:
 
     def _whole(self) -> Resolved:
         """Put the frame and the parts together."""
-        assert self._frame is not None  # it is resolved first
-        frame, ill = self._frame.resolved, self._with_problems.values()
-        if self._resolved is not None:  # all but the parts is as it was
+        assert self._frame is not None  # the frame is resolved first
+        frame, faulty = self._frame.resolved, self._with_problems.values()
+        if self._resolved is not None:  # only the parts have changed
             return evolve(self._resolved, parts=self._parts)
         return evolve(
             frame,
             parts=self._parts,
-            problems=tuple(in_file_order((*frame.problems, *(problem for it in ill for problem in it.problems)))),
-            causes=tuple(in_file_order((*frame.causes, *(problem for it in ill for problem in it.causes)))),
+            problems=tuple(in_file_order((*frame.problems, *(problem for it in faulty for problem in it.problems)))),
+            causes=tuple(in_file_order((*frame.causes, *(problem for it in faulty for problem in it.causes)))),
         )
 
 

@@ -1,8 +1,7 @@
 """Turns the snapshots of all sources into one value: every name is looked up, every section is structured, once.
 
-Pure. An object that is wrong is left out with all that depends on it, each with a problem that names it; everything
-else stands. Whether a problem leaves out one object or refuses the whole text that it is from is for others to decide:
-see `judgement`.
+Pure. An object that is wrong is left out with all objects that depend on it, each with a problem that names it; the
+other objects stay. `judgement` decides whether a problem leaves out one object or refuses its whole text.
 """
 
 from __future__ import annotations
@@ -31,11 +30,11 @@ if TYPE_CHECKING:
     from kubevip._plugins.registry import PluginRegistry
     from kubevip.abc import AnyProvider
 
-#: Kinds of which every configured instance is opened, whether or not anything names it.
+#: Kinds of which every configured instance is opened, even if no item names it.
 _ALWAYS_OPEN = (Kind.SOURCE, Kind.OBSERVER)
 
 
-#: Why a group is left out where nothing elects.
+#: Why a group is left out where no election is configured.
 NO_ELECTION = (
     "no election is configured, so no machine will hold its addresses: add `elections: {raft: {members: [...]}}`, or "
     "`elections: {single: {}}` for a machine that is alone"
@@ -46,8 +45,8 @@ NO_ELECTION = (
 class Frame:
     """The instances, groups and members that the parts of a configuration may refer to.
 
-    `groups` are those that are configured or named, by name; None: it is left out. `resolved` is what is wanted apart
-    from the parts.
+    `groups` has each configured or named group, by name; None: the group is left out. `resolved` is the desired state
+    without the parts.
     """
 
     instances: Instances = field(eq=attrgetter("configured"))
@@ -90,7 +89,7 @@ def _stays_open(instance: ResolvedInstance) -> bool:
 class _Resolver:
     """Resolves one configuration, or a part of one; notes problems as it goes.
 
-    `groups` are its own, with those of the frame; `named_groups` the names of its own, also of those that are left out.
+    `groups` has its own valid groups; `named_groups` also has the names of its groups that are left out.
     """
 
     def __init__(self, desired: Desired, frame: Frame, problems: list[Problem]) -> None:
@@ -163,13 +162,13 @@ class _Resolver:
         if (kind, name) in self.used:
             return
         found = self.frame.instances.look_up(kind, name, Places()).found
-        assert found is not None  # or what uses it would have been left out
+        assert found is not None  # or its user would have been left out
         self.used[kind, found.name] = found
 
     def _options(self, provider: AnyProvider, section: object) -> object:
         """Structure an item's options for `provider`.
 
-        :raises ConfigError: with what is wrong with it.
+        :raises ConfigError: with the problems of the section.
         """
         if not isinstance(section, Section):
             return section  # from a source that structures its options itself
@@ -182,7 +181,7 @@ class _Resolver:
 
     def _group(self, name: str) -> Group:
         group = self.groups.get(name) or self.frame.groups.get(name)
-        assert group is not None  # or what is in it would have been left out
+        assert group is not None  # or its items would have been left out
         return group
 
     def _is_group(self, name: str) -> bool:
@@ -223,7 +222,7 @@ class _Resolver:
                 yield evolve(group, election=found.name, has_many_holders=found.provider.has_many_holders)
 
     def _only_election(self, group: Group) -> str:
-        """Return the election of a group that names none; "" where that cannot be told, which is noted."""
+        """Return the election of a group that names none; unless there is exactly one, note that and return ""."""
         configured = self.frame.instances.configured.values()
         elections = [it.name for it in configured if it.kind is Kind.ELECTION and not it.is_private]
         if len(elections) == 1:
@@ -327,7 +326,7 @@ class _Resolver:
     def _proxied(self, balancer: LoadBalancer) -> LoadBalancer | None:
         """Look up the proxy of `balancer` and structure its options."""
         if not balancer.proxy:
-            return None  # it is incomplete, and its type is what is wrong
+            return None  # the entry is incomplete because its type is wrong
         name, places, protocol = self._proxy_name(balancer), balancer.places, balancer.protocol
         path = "proxy" if balancer.proxy != protocol else "type"
         instance = self.instance(Kind.PROXY, name, places, path)
@@ -365,7 +364,7 @@ class _Resolver:
         return evolve(balancer, proxy=name, options=options, health_check=check)
 
     def _proxy_name(self, balancer: LoadBalancer) -> str:
-        """Return the proxy that is asked for; where only the type is, and none is called so, the only one for it."""
+        """Return the named proxy; if only a type is named and no proxy has its name, the type's only proxy."""
         name = balancer.proxy or balancer.protocol
         providers = self.frame.instances.registry.providers(Kind.PROXY)
         if name != balancer.protocol or name in providers or (Kind.PROXY, name) in self.frame.instances.configured:

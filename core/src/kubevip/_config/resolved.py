@@ -37,13 +37,13 @@ class ResolvedInstance:
 class Resolved:
     """The valid items, with all references resolved.
 
-    `instances` are those that something in it uses, and all sources and observers. A group's `election`, a virtual
-    IP's `group` and `announcers`, a load balancer's `proxy` and `bind_to` name what is listed here; the `options` of
-    items are structured, by name of the instance that they are for. `problems` are what was left out and why, and
-    warnings.
+    `instances` lists the instances that its items use, and all sources and observers. A group's `election`, a virtual
+    IP's `group` and `announcers`, a load balancer's `proxy` and `bind_to` name objects that are listed here; the
+    `options` of items are structured, by name of the instance that they are for. `problems` has the reason for each
+    item that was left out, and warnings.
 
-    `parts` is what else is wanted, by source and name of the part: each lists all that is named in it, and so may list
-    instances and groups that others list, too. `problems` are those of all.
+    `parts` has the further items, by source and name of the part. Each part lists every instance and group that it
+    names, so several parts may list the same one. `problems` includes the problems of all parts.
     """
 
     instances: tuple[ResolvedInstance, ...] = ()
@@ -58,7 +58,7 @@ class Resolved:
     digest: str = ""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     causes: tuple[Problem, ...] = field(default=(), eq=False)
-    """The problems that need mending, each once: without those that follow from others."""
+    """The problems that need mending, each once, without their consequences."""
 
     def of_kind(self, kind: Kind) -> tuple[ResolvedInstance, ...]:
         """Return the instances of one kind, in configured order."""

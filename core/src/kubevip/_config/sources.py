@@ -47,12 +47,12 @@ _NOTHING = Desired()
 class Sources:
     """Merges the sources' snapshots, while `run` runs.
 
-    `base` is what the command line wants; it comes first, so nothing overrides it. `status` are the snapshots that
-    sources may write back. `report(problems, digest)` is called when the problems or the digest of what is wanted
-    change, and when `refused` does. `judge_text(known, desired, before)` returns the errors of a text that comes after
-    the snapshots `known` and would replace `before`; it is called in any thread. `loaded` is what sources said before
-    anything ran, by name, and `resolved` what all of that wants together: then `wanted` begins with it, and no source
-    has to say it again. Without them it begins with what `base` alone wants.
+    `base` is the command line's snapshot; it comes first, so no source overrides it. `status` has the node's status,
+    which sources may write back. `report(problems, digest)` is called when the problems, the digest or `refused`
+    change. `judge_text(known, desired, before)` returns the errors of a text that comes after the snapshots `known` and
+    would replace `before`; it is called in any thread. `loaded` has the files that were read before the start, by
+    source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no source has to publish
+    its file again.
     """
 
     def __init__(
@@ -75,7 +75,7 @@ class Sources:
         self._judge_text = judge_text if judge_text is not None else self._judge_names
         self._reported: tuple[tuple[Problem, ...], str] = ((), "")
         self._snapshots: dict[str, Desired] = dict(loaded or {})
-        self._merged: dict[str, Desired] = {}  # the part of it that is in `wanted`
+        self._merged: dict[str, Desired] = {}  # the snapshots that are in `wanted`
         self._refused: dict[str, Refusal] = {}
         self._recovered: set[str] = set()  # sources that are good again, perhaps with their old configuration
         self._logged: frozenset[str] = frozenset()
@@ -135,7 +135,7 @@ class Sources:
         return self.refused
 
     def replace_file(self, desired: Desired, problem: Problem) -> None:
-        """Refuse the file that is in force after all, and want `desired` until the file changes."""
+        """Refuse the file that is in force after all, and apply `desired` until the file changes."""
         self._publish(FILE_SOURCE, desired)
         self._reject(FILE_SOURCE, [problem])
 
@@ -175,7 +175,7 @@ class Sources:
     def _reject(self, name: str, problems: Sequence[Problem]) -> None:
         before = self._refused.get(name)
         if name not in self._verdicts.value and before is not None and before.problems == tuple(problems):
-            return  # a source that polls says so every time
+            return  # a source that polls repeats its refusal
         at = time.time()  # noqa: TID251 -- shown to people, decides nothing
         origin = problems[0].place.file if problems else f"source {name}"
         self._refused[name] = Refusal(origin=origin, at=at, problems=tuple(problems))
@@ -195,10 +195,10 @@ class Sources:
     ) -> None:
         """Publish `resolved`, the merger of the snapshots `by_source`, unless no source has changed.
 
-        :param changed: the sources that want something else than before.
+        :param changed: the sources whose snapshots have changed.
         :param followed: the sources that are configured.
         """
-        if not self._changed.is_set():  # else it is about more than was merged, and merged again
+        if not self._changed.is_set():  # else newer snapshots have come, and are merged next
             # a removed source loses its snapshot; a source that fails and is restarted keeps it
             self._snapshots = {name: desired for name, desired in self._snapshots.items() if name in followed}
             self._refused = {name: refusal for name, refusal in self._refused.items() if name in followed}

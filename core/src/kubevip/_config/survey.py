@@ -134,7 +134,7 @@ class ChangeJudge:
 
 
 def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:
-    """Yield a problem for each virtual IP that the machine itself has, or uses for a subnet: it is never held there."""
+    """Yield a problem for each virtual IP that is the machine's own address, or a subnet's broadcast address."""
     for vip in vips:
         if broadcasts := machine.broadcast_on(vip.address):
             yield vip.places.problem(

@@ -57,13 +57,13 @@ class BackendCheck:
     ca_file: FilePath | None = None
     """Authorities (PEM) that must have signed the certificate, with `tls` and `https`; None: any will do."""
     interval: Duration = field(default=Duration(2.0))
-    """From one question to the next, in seconds."""
+    """The time from one probe to the next, in seconds."""
     timeout: Duration = field(default=Duration(1.0))
     """How long an answer may take, in seconds."""
     rise: int = 2
     """Good answers in a row after which a backend that was down is used again."""
     fall: int = 3
-    """Bad answers in a row after which it is down. The first answer after a start counts by itself."""
+    """Bad answers in a row after which a backend is down. The first answer after a start counts by itself."""
 
     @property
     def sent_bytes(self) -> bytes:

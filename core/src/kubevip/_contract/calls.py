@@ -33,7 +33,7 @@ class Listener:
     """One socket to listen on and relay from.
 
     `address` None means every address of the machine, IPv4 and IPv6. `tenure` is set on a listener that is bound to a
-    virtual IP: ask it before binding. `options` is the provider's structured options of the item, or None.
+    virtual IP: ask it before binding. `options` has the item's structured options for the provider, or None.
     `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
     """
 
@@ -57,20 +57,20 @@ class Serving(Protocol):
     """A listener that listens."""
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Use `backends` for new connections, but for those of weight 0; connections to removed ones drain.
+        """Use `backends` for new connections, except backends of weight 0; connections to removed backends drain.
 
         Returns at once.
         """
 
     def set_drain(self, seconds: float) -> None:
-        """Say how long open connections may go on once the listener is left.
+        """Set how long open connections may go on once the listener is left.
 
-        0 means reset them at once, which is where bound listeners start; unbound ones start with `drain_seconds`.
+        0 means reset them at once, which is the default of bound listeners; unbound ones start with `drain_seconds`.
         """
 
 
 class Standby(Serving, Protocol):
-    """A bound listener that is ready to listen, any number of times; its duties are those of `Proxy.serve`.
+    """A bound listener that is ready to listen, any number of times; it has the duties of `Proxy.serve`.
 
     While it listens, `set_drain` and `set_backends` apply at once; before that, they apply when it listens.
     """
@@ -94,10 +94,10 @@ class Will(Protocol):
     def __call__(self, order: int, function: str, payload: bytes | None) -> None:
         """Leave `function(payload)` to be called; lower orders first.
 
-        Orders below 100 are clean-ups on this machine. Orders from 100 on tell others what the clean-ups achieved, so
-        they are left out when one of the clean-ups raised. `function` is "package.module:function" and uses the
-        standard library only; the keeper imports its module now, so that doing it costs no import. It may be a
-        generator function: others are told when the clean-ups have come to their first `yield`, and the rest is tidying
+        Orders below 100 are clean-ups on this machine. Orders from 100 on notify the peers that the clean-ups are done,
+        so they are left out when a clean-up raised. `function` is "package.module:function" and uses the standard
+        library only; the keeper imports its module now, so that the call costs no import. It may be a generator
+        function: the peers are notified when the clean-ups have come to their first `yield`, and the rest is tidying
         up. A later call with the same order and function replaces the payload; None withdraws it. Must be cheap; never
         blocks.
         """
@@ -116,19 +116,22 @@ async def _never_urgent(priority: int) -> AsyncGenerator[bool]:
 class Host:
     """A provider instance's view of the process that it runs in.
 
-    `incarnation` never repeats on this machine and instance. `rng` is the process's source of randomness (seeded in
-    tests). `state_dir` exists, mode 0700; an instance keeps its files in a folder of its own below it.
-    `config_digest()` names the configuration that this node runs now, at most eight characters, "" while there is none:
-    for elections whose members tell each other. `urgent(priority)` has this process scheduled in real time (SCHED_FIFO,
-    1 to 99) while the context that it returns is entered, which yields whether that is permitted: for elections that
-    count in milliseconds. Nothing that the process starts inherits it, and 500 ms of work without a pause suspend it.
-    `keep_open(descriptor)` has the keeper hold a descriptor as well until it has carried out the last wills, and
-    returns how to end that, which is due before the descriptor is closed: for descriptors that take the kernel long to
-    release, like raw sockets, since nobody may speak for a process before all that it had is released. `marks(group)`
-    returns the marks by which a group's election identifies its nodes, this node first; see
-    `kubevip.abc.SupportsMarks`. Empty where it says nothing. `machine()` reads the devices and addresses of now.
-    `await status()` returns what `kubevip status --json` prints. A thread works it out, so that thousands of addresses
-    delay no heartbeat.
+    - `incarnation` never repeats on this machine and instance.
+    - `rng` is the process's source of randomness (seeded in tests).
+    - `state_dir` exists, mode 0700; an instance keeps its files in a folder of its own below it.
+    - `config_digest()` names this node's running configuration in at most eight characters, "" while there is none. The
+      members of an election can compare it.
+    - `urgent(priority)` returns a context in which this process runs in real time (SCHED_FIFO, 1 to 99); it yields
+      whether that is permitted. It is for elections that count in milliseconds. Child processes do not inherit it, and
+      500 ms of work without a pause suspend it.
+    - `keep_open(descriptor)` lets the keeper hold a copy of a descriptor until it has carried out the last wills. It
+      returns a function that ends this; call that before closing the descriptor. It is for descriptors that take the
+      kernel long to release, like raw sockets: the keeper notifies no peer until the dead process is reaped.
+    - `marks(group)` returns the marks by which a group's election identifies its nodes, this node first; see
+      `kubevip.abc.SupportsMarks`. It is empty for an election without marks.
+    - `machine()` reads the current devices and addresses.
+    - `await status()` returns the output of `kubevip status --json`. A thread computes it, so that thousands of
+      addresses delay no heartbeat.
     """
 
     node_name: str
@@ -159,13 +162,15 @@ class Host:
 class Feed:
     """A source's link to the core.
 
-    `publish(desired)`: a whole snapshot; the newest wins. `reject(problems)`: the input could not be read; the last
-    good snapshot stays. `status`: the holder of each address, for sources that write it back. `reload` grows when the
-    user asks to read again (SIGHUP). `known`: the `text_digest` of what the source has said already, through
-    `SupportsLoad` or before it was restarted, and which stands; when it begins with the same it need not say it. "" if
-    there is nothing of that kind. `judge(desired)`: the errors for which `kubevip check` would refuse that, called in
-    any thread. It is for a source that is refused as a whole, like a file that a person writes: one mistake must not
-    take away running items.
+    - `publish(desired)` passes a whole snapshot; the newest wins.
+    - `reject(problems)` reports that the input could not be read; the last good snapshot stays.
+    - `status` has the holder of each address, for sources that write it back.
+    - `reload` grows when the user asks to read again (SIGHUP).
+    - `known` is the `text_digest` of the source's snapshot in force, from `SupportsLoad` or from before a restart of
+      the source; "" if there is none. A source that begins with the same text need not publish it.
+    - `judge(desired)` returns the errors for which `kubevip check` would refuse a snapshot; call it in any thread. It
+      is for a source that is refused as a whole, like a file that a person writes: one mistake must not take away
+      running items.
     """
 
     publish: Callable[[Desired], None]
@@ -180,7 +185,7 @@ class Feed:
 class Event:
     """An event for people and metrics, never for control.
 
-    `name` is a stable word; `message` one line; `fields` the objects it is about, and what is to be counted:
+    `name` is a stable word; `message` one line; `fields` has its objects and its numbers:
 
     leading     group, term, why ("n3 is silent", "" where the election does not say), kind (as in `Cause`)
     following   group, leader
@@ -200,7 +205,7 @@ class Event:
 class Target:
     """The address at which a check aims one probe.
 
-    A check of the node itself gets 127.0.0.1 and port 0: its own configuration says what to ask there.
+    A check of the node itself gets 127.0.0.1 and port 0: its own configuration names the real target.
     """
 
     address: str
@@ -213,7 +218,7 @@ class CheckResult:
     """The result of one probe.
 
     A result that `is_certain` counts at once, whatever `rise` and `fall` say. `wait_until_stale()` returns when the
-    result may no longer be true, as when a process ends; the core then probes without waiting for the interval.
+    result may no longer be true, as when a process ends; the core then probes again without waiting for the interval.
     """
 
     is_good: bool
@@ -226,7 +231,7 @@ class CheckResult:
 class Outlook:
     """The facts from which a provider describes its actions for `kubevip check` and `plan`, touching nothing.
 
-    `vips` and `load_balancers` are those that the question is about; `devices` maps a virtual IP's name to the device
+    `vips` and `load_balancers` are the items to describe; `devices` maps a virtual IP's name to the device
     it would be on here, if there is one. `state_dir` is that of the daemon, which may run now; it need not be there, or
     be readable. `status` is the running daemon's status, for `Provider.examine`; None: there is none.
     """
@@ -246,8 +251,8 @@ class Outlook:
 class Finding:
     """One finding of `kubevip doctor` about this machine, or about a machine that it reaches.
 
-    `fact` says what was looked at and how it is: "a sync of /var/lib/kubevip takes 2 ms". Where that is not as it
-    should be, `consequence` says what follows from it, and `remedy` what to do; both are empty where all is well.
+    `fact` names the examined object and its state: "a sync of /var/lib/kubevip takes 2 ms". For a bad state,
+    `consequence` gives its effect and `remedy` the way to mend it; both are empty where all is well.
     """
 
     fact: str
@@ -256,7 +261,7 @@ class Finding:
 
     @property
     def is_good(self) -> bool:
-        """Whether there is nothing to do."""
+        """Whether the finding needs no action."""
         return not self.consequence
 
 
@@ -274,8 +279,8 @@ class Description:
     """A provider's account of the actions that it would take.
 
     `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"). The
-    path of a problem's place is relative to the provider's section. `holds_nothing`: of an election, in which this node
-    only votes.
+    path of a problem's place is relative to the provider's section. `holds_nothing` is set by an election in which this
+    node only votes.
     """
 
     lines: tuple[str, ...] = ()
@@ -288,7 +293,7 @@ class Description:
 class Handover:
     """The state that the next version of a service needs to go on where this version stopped.
 
-    `state` is JSON-compatible. It may name open files by their numbers: those in `descriptors` stay open. The next
+    `state` is JSON-compatible. It may name open files by their numbers; the files in `descriptors` stay open. The next
     version closes them, or uses them.
     """
 

@@ -1,6 +1,6 @@
 """The values that describe the desired state: a source publishes it, and the core brings it about.
 
-All are immutable and compare by value. Where in a file something was written (`places`) never takes part in a
+All are immutable and compare by value. A value's place in a file (`places`) never takes part in a
 comparison, so a comment added above a virtual IP changes nothing.
 """
 
@@ -53,8 +53,10 @@ class Instance:
     name: str
     section: Section
     is_private: bool = False
-    """A source brings it along for its own items. A group that names no election does not get it, and where another
-    instance has what it claims, that one takes its place."""
+    """Whether a source adds the instance for its own items.
+
+    A group that names no election does not get it. Another instance with the same claim takes its place.
+    """
 
 
 @frozen(kw_only=True)
@@ -67,7 +69,7 @@ class Member:
 
 @frozen(kw_only=True)
 class Placement:
-    """Where a group would rather be held: preferred nodes in order, seconds until it returns there (None: never)."""
+    """A group's preferred nodes, in order, and the seconds until the group returns to them (None: never)."""
 
     prefer: tuple[str, ...] = ()
     fail_back_seconds: float | None = None
@@ -78,8 +80,8 @@ class Placement:
 class NodeCheck:
     """A check that a node has to pass, again and again, to be fit for a group. `check` names an instance.
 
-    It is asked every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the node
-    unfit, `rise` good ones make it fit again; the first answer after a start counts by itself.
+    The check runs every `interval_seconds` and has `timeout_seconds` to answer. `fall` bad answers in a row make the
+    node unfit, `rise` good ones make it fit again; the first answer after a start counts by itself.
     """
 
     check: str
@@ -119,9 +121,9 @@ class VirtualIP:
     """An address that exactly one node holds.
 
     `interface` is a device name or "auto": the device whose subnet holds the address, else the default route's.
-    `announcers` names instances, outermost first. `options` holds a section per announcer that has something to say
-    of this item. `prefix_length` is that of the subnet that the address is in, where that was written.
-    `moves_group`: whether the group leaves a node that cannot hold this address but can hold others of the group.
+    `announcers` names instances, outermost first. `options` holds a section per announcer that has options for this
+    item. `prefix_length` is the length of the address's subnet, if the user wrote one. `moves_group`: whether the group
+    leaves a node that cannot hold this address but can hold others of the group.
     """
 
     name: str
@@ -136,7 +138,7 @@ class VirtualIP:
 
     @property
     def socket_address(self) -> IPAddress:
-        """The address as sockets need it: a link-local one with its device, on which alone it is this one."""
+        """The address as sockets need it: a link-local address includes its device."""
         if not isinstance(self.address, IPv6Address) or not self.address.is_link_local or self.interface == "auto":
             return self.address
         return IPv6Address(f"{IPv6Address(self.address.packed)}%{self.interface}")
@@ -153,8 +155,8 @@ class VirtualIP:
 class Backend:
     """Where a load balancer sends connections; `url` is set where one was given.
 
-    `weight` is a share, 1-256; 0: it rests, which means that it gets no new connections and keeps those that it has.
-    One that `is_backup` is used while none of the others is up.
+    `weight` is a share, 1-256; 0: the backend gets no new connections, and keeps its open ones. A backend that
+    `is_backup` is used while none of the others is up.
 
     `address` is an IP address or a host name. A proxy that looks a name up makes one backend of each address, with the
     name as `host`.
@@ -206,7 +208,7 @@ class Desired:
     """The desired state of one source, or of all sources together. Names are unique within each tuple.
 
     `members` are the machines that the configuration names, from which a node learns its own name; `node_name` is set
-    where the file itself says who this machine is. `cluster` is the free name of the whole.
+    where the file itself names this node. `cluster` is the free name of the whole.
     """
 
     instances: tuple[Instance, ...] = ()
@@ -218,7 +220,7 @@ class Desired:
     parts: PersistentMap[str, Desired] = field(factory=PersistentMap[str, "Desired"])
     """More desired items, for sources that have thousands.
 
-    A part lists items that refer to nothing but one another and what is listed above; its load balancers are bound. A
+    A part lists items that refer only to one another and to the items above; its load balancers are bound. A
     snapshot that has parts in common with the one before, as the same objects under the same names, costs time only for
     the parts that differ. If two parts share a name or an address by mistake, the items above come first, then the
     parts in the order of their names.
@@ -228,12 +230,11 @@ class Desired:
     form: str = field(default="", eq=False)
     """The source's name for the form of the text ("native"), for people."""
     digest: str = ""
-    """Eight hexadecimal digits that name what all nodes have to want alike; differs between nodes only where that does,
-    whatever else is different in their files."""
+    """Eight hexadecimal digits that name the settings on which all nodes have to agree; other settings do not count."""
     text_digest: str = ""
-    """Names the text that this was read from, by which its source knows it again; "" where there is none."""
+    """A digest of the text behind this snapshot, by which its source recognizes the text; "" where there is none."""
     text: bytes = field(default=b"", eq=False, repr=False)
-    """That text itself, of the configuration file: the node keeps a copy of the last good one."""
+    """The text of the configuration file: the node keeps a copy of the last good text."""
     problems: tuple[Problem, ...] = field(default=(), eq=False)
     """The problems that the source found in its text.
 

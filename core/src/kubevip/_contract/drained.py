@@ -13,7 +13,7 @@ from kubevip._contract.toolbox.latest import Latest
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Mapping
 
-#: So many backends are remembered; those that were enabled again are forgotten first.
+#: So many backends are remembered; enabled backends are forgotten first.
 MOST_BACKENDS = 2000
 LONGEST_NAME = 260
 
@@ -25,12 +25,12 @@ class DrainedBackends:
     """Counts how often `kubevip backend` has drained or enabled each backend; an odd count means drained.
 
     Of two counts the higher one is the newer, so nodes agree without a leader or a clock. An election passes `text` on
-    to its other nodes, gives theirs to `merge`, and sets `is_shared`; one that has a store calls `keep_in`.
+    to its other nodes, gives theirs to `merge`, and sets `is_shared`; an election with a store calls `keep_in`.
     """
 
     def __init__(self) -> None:
         self.text: Latest[str] = Latest("")
-        """All counts as JSON; "" while there is none. Nodes that know the same have the same text."""
+        """All counts as JSON; "" while there is none. Nodes with the same counts have the same text."""
         self.names: frozenset[str] = frozenset()
         """The drained backends, as `str(Backend)` names them."""
         self.is_shared = False
@@ -43,7 +43,7 @@ class DrainedBackends:
         )
 
     def merge(self, text: str) -> None:
-        """Take the newer counts from another node's `text`; ignore anything that is no count."""
+        """Take the newer counts from another node's `text`; ignore malformed entries."""
         if text and text != self.text.value:
             with suppress(ValueError, RecursionError):
                 self._raise_counts(_read_counts(json.loads(text)))

@@ -47,9 +47,9 @@ class Leading:
 class Following:
     """This node does not lead; `leader` is the name of the node that does, if it is known.
 
-    An election that gives leadership away in good order says until when nobody else can have it, a reading of
+    An election that gives leadership away in good order says until when no other node can lead, a reading of
     `anyio.current_time()`: the addresses may answer until the core withdraws them, which it does at once, one after the
-    other. Without it everything falls silent first, and is withdrawn then.
+    other. Otherwise all addresses fall silent first, and are withdrawn then.
     """
 
     leader: str | None = None
@@ -64,17 +64,17 @@ class Candidacy:
     """The core's request that an election stand for one group.
 
     `report` takes each change and each renewal, from the event-loop thread. `fitness` is 0 (unfit) to 100 and changes
-    while standing. `grace_seconds` bounds the release after a cancellation. `withdrawn()` returns when nothing is up
-    any more that was guarded by an earlier report: after reporting `Following`, an election that gives leadership away
-    without being cancelled awaits it before it releases; without it, it waits for the end of the lease.
+    while standing. `grace_seconds` bounds the release after a cancellation. `withdrawn()` returns when no address of an
+    earlier report answers any more: after reporting `Following`, an election that gives leadership away without being
+    cancelled awaits it before it releases; without it, it waits for the end of the lease.
 
     `soonest_takeover()` is in seconds: this node's addresses cannot be silenced in less, should this process hang, so
-    that no other node may take over sooner after the last renewal that was asked for. 0 where a fence sees to it. It
-    may change; an election that cannot keep it says so in its status.
+    that no other node may take over sooner after the last renewal that was asked for. It is 0 where a fence silences
+    them. It may change; an election that cannot keep it says so in its status.
 
     `shares_lease`: whether the core reads `Leading.lease`. Where it does not, each group is renewed by reports.
 
-    `vips()` returns the group's virtual IPs of now; they may change while standing.
+    `vips()` returns the group's current virtual IPs; they may change while standing.
     `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
     """
 

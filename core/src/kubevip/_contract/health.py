@@ -23,12 +23,12 @@ class Level(enum.IntEnum):
 
 @frozen(kw_only=True)
 class Health:
-    """How an announcer or agent does; `reason` is one line for people, empty when all is well."""
+    """The health of an announcer or agent; `reason` is one line for people, empty when all is well."""
 
     level: Level = Level.GOOD
     reason: str = ""
     is_in_use: bool = False
-    """Whether it failed because another machine, program or instance has its address."""
+    """Whether the cause is that another machine, program or instance has the address."""
 
 
 @frozen(kw_only=True)
@@ -50,11 +50,11 @@ class RequestCounts:
 
 @frozen(kw_only=True)
 class BackendHealth:
-    """How one backend does; `reason` says why it is down, `since` from when on (wall-clock seconds, for people).
+    """The health of one backend; `reason` says why it is down, `since` from when on (wall-clock seconds, for people).
 
-    Of a proxy that counts them, `connections` are open now; `accepted` is how many it got since the listener listens,
-    and `transferred_bytes` what went through them, in both directions; `requests` are those that it answered.
-    None: nobody counts.
+    `connections` counts the open connections, and `accepted` all connections since the listener listens.
+    `transferred_bytes` counts their bytes in both directions, and `requests` the answered requests. Each is None if the
+    proxy does not count it.
     """
 
     backend: Backend
@@ -72,8 +72,8 @@ class ListenerHealth:
     """The health of a listener: its open connections (a count), its backends, and its problem (empty: none).
 
     Of the connections, `waiting` wait until a backend has room for them. `accepted` counts all connections since it
-    listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes those that the
-    proxy answered itself; None: it does not read HTTP.
+    listens, `connect_errors` the attempts to connect to a backend that failed. `requests` includes the requests that
+    the proxy answered itself; None: it does not read HTTP.
 
     `is_broken`: the cause of `problem` is in this node, such as workers that keep crashing, so another node would do
     better. The node is then unfit: for the group of a bound listener, or for all groups. A listener that stands by

@@ -29,7 +29,7 @@ class Interface:
     addresses: tuple[IPv4Interface | IPv6Interface, ...] = ()
     is_up: bool = True
     temporary: tuple[IPAddress, ...] = ()
-    """Those without a subnet that go when nobody renews them, as the virtual IPs of a running kubevip do."""
+    """The addresses without a subnet that expire unless they are renewed, as kubevip's virtual IPs do."""
     other_names: tuple[str, ...] = ()
 
 
@@ -93,7 +93,7 @@ class Machine:
         return any(name == device.name and address in own.network for name, own in self._with_subnets)
 
     def without_held(self, addresses: Collection[IPAddress]) -> Machine:
-        """Return the machine without those of `addresses` that a running kubevip has put up."""
+        """Return the machine without each of `addresses` that a running kubevip has raised."""
 
         def without(device: Interface) -> Interface:
             held = {address for address in device.temporary if address in addresses}
@@ -102,7 +102,7 @@ class Machine:
         return evolve(self, interfaces=tuple(map(without, self.interfaces)))
 
     def broadcast_on(self, address: IPAddress) -> str:
-        """Return the device of whose subnet this is the broadcast address; "" if of none. IPv6 has no such address."""
+        """Return the device whose subnet has `address` as its broadcast address; else "". IPv6 has none."""
         return self._broadcasts.get(address, "")
 
 

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 from attrs import field, frozen
 
-#: Where something stands within a value: keys in the user's own spelling and list indices.
+#: The path to an inner value: keys in the user's own spelling and list indices.
 Path = tuple[str | int, ...]
 
 
@@ -18,7 +18,7 @@ def show_path(path: Path) -> str:
 
 
 class Severity(enum.Enum):
-    """How much a problem weighs: an error refuses the object, a warning is told and lived with."""
+    """The weight of a problem: an error refuses the object, and a warning is only reported."""
 
     ERROR = "error"
     WARNING = "warning"
@@ -60,7 +60,7 @@ class Problem:
 class Places:
     """The places of one object and of its inner values, by path relative to the object.
 
-    `inner` may be that of a whole file; then `base` is where in it the object stands.
+    `inner` may cover a whole file; then `base` is the object's path in that file.
     """
 
     root: Place = Place(file="(built in)")
@@ -68,7 +68,7 @@ class Places:
     base: Path = ()
 
     def at(self, *path: str | int) -> Place:
-        """Return the place of `path`; of the nearest enclosing value that has one, if that was not written down itself.
+        """Return the place of `path`; for a value that is not written down, the place of the nearest enclosing one.
 
         The result always bears the full path that was asked for.
         """

@@ -70,7 +70,7 @@ class ServiceStatus:
 
 @frozen(kw_only=True)
 class GroupStatus:
-    """One group: whether this node leads it, who does, and how fit this node is for it (0-100)."""
+    """One group: whether this node leads it, its leader, and how fit this node is for it (0-100)."""
 
     name: str
     election: str
@@ -145,7 +145,7 @@ class Snapshot:
         return tuple(self._listeners.values())
 
     def vips_since(self, before: Snapshot) -> dict[str, VipStatus | None]:
-        """Return the virtual IPs that are otherwise than in `before`, None where one is gone; without their holders.
+        """Return the virtual IPs that differ from `before`, None where one is gone; without their holders.
 
         If one snapshot was derived from the other, the cost depends only on the number of differences.
         """

@@ -1,6 +1,6 @@
 """How long leadership lasts: a lease, which many groups may share, and the tenure of one group.
 
-A renewal of a lease costs the same however many groups hang on it.
+A renewal of a lease costs the same however many groups share it.
 """
 
 from __future__ import annotations
@@ -53,8 +53,8 @@ class Lease:
     def __init__(self, valid_until: float) -> None:
         self._valid_until = valid_until
         self._followers: list[Callable[[float], None]] = []
-        self._timer: CancelScope | None = None  # of the one who sleeps until it is over
-        self._slept: Event | None = None  # for the others who wait for the same
+        self._timer: CancelScope | None = None  # of the task that sleeps until the end
+        self._slept: Event | None = None  # for the other tasks that wait for the end
 
     def __repr__(self) -> str:
         return f"<Lease valid_until={self._valid_until:.3f}>"
@@ -70,16 +70,16 @@ class Lease:
         return self._valid_until - current_time()
 
     def renew(self, valid_until: float) -> bool:
-        """Move the end, and tell the followers. Return False if it is over already: then make a new one, and new terms.
+        """Move the end, and call the followers. Return False if the lease is over: then make a new lease and terms.
 
-        Work that hangs on a lease may have seen that it ran out, and would not begin again.
+        Work that depends on a lease may have seen that it ran out, and would not begin again.
         """
         now = current_time()
         if self._valid_until <= now:
             return False
         self._move(valid_until)
         if self._timer is not None and self._timer.deadline - now < (valid_until - now) / 2:
-            self._timer.deadline = valid_until  # or it would ring in vain; not each time, as that costs a timer
+            self._timer.deadline = valid_until  # or it would fire early; not each time, as that costs a timer
         return True
 
     def follow(self, moved: Callable[[float], None]) -> Callable[[], None]:
@@ -158,7 +158,7 @@ class Tenure:
 
     @property
     def cause(self) -> Cause | None:
-        """Why this node leads, if the election said."""
+        """Why this node leads, if the election gave a cause."""
         return self._cause
 
     @property
@@ -200,7 +200,7 @@ class Tenure:
     def valid_until(self) -> float:
         """The end as known now, in `anyio.current_time()`. May be read from any thread.
 
-        Once leadership has ended it moves no more: minus infinity, or until when its addresses may be withdrawn.
+        Once leadership has ended it moves no more: minus infinity, or the deadline for withdrawing its addresses.
         """
         return min(self._ends_at, self._lease.valid_until)
 
@@ -230,7 +230,7 @@ class Tenure:
         return partial(_remove, self._rank_followers, changed)
 
     def _set_rank(self, rank: int | None, is_draining: bool) -> None:
-        """Change the rank and tell the followers; only the tenure's owner calls this."""
+        """Change the rank and call the followers; only the tenure's owner calls this."""
         if (rank, is_draining) != (self._rank, self._is_draining):
             self._rank, self._is_draining = rank, is_draining
             for changed in tuple(self._rank_followers):
@@ -243,7 +243,7 @@ class Tenure:
             self._stop_following = None
 
     def _move(self, valid_until: float) -> None:
-        """Move the end and tell the followers; only the tenure's owner calls this."""
+        """Move the end and call the followers; only the tenure's owner calls this."""
         if self._has_own_lease:
             self._lease._move(valid_until)
         else:

@@ -1,4 +1,4 @@
-"""Which addresses a machine can hold for others, and which load balancers a proxy can serve."""
+"""Checks that a machine can hold an address for others, and that a proxy can serve a load balancer."""
 
 from __future__ import annotations
 

@@ -57,8 +57,8 @@ class BackendDrain:
     async def change(self, name: str, backends: Collection[Backend], *, is_drained: bool) -> str:
         """Drain or enable the backends that `name` stands for, by address and port or by address; return a report.
 
-        :param backends: all that are configured.
-        :raises ControlError: when it stands for none, or too many are drained.
+        :param backends: all configured backends.
+        :raises ControlError: when `name` stands for no backend, or too many are drained.
         """
         known = {str(backend) for backend in backends} | self.drained.names
         found = {it for it in known if name in (it, it.rpartition(":")[0], it.rpartition(":")[0].strip("[]"))}

@@ -3,8 +3,8 @@
     {"target": {"kind": "election", "name": "raft"}, "verb": "add", "args": {...}}    target: null or absent = the core
     {"result": ...} or {"error": "text for people"}
 
-Root and the daemon's own user may speak; both are asked of the kernel, not of the client. Everything that a client
-can make grow is bounded: the line, the connections, the time.
+Root and the daemon's own user may speak; the kernel names the client's user. All resources of a client are bounded: the
+line, the connections, the time.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 CONNECTION_LIMIT = 16
 BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
-IDLE_SECONDS = 10.0  # a client that has connected says what it wants, and takes the answer, within this
+IDLE_SECONDS = 10.0  # a connected client has so long to send its request, and to read the answer
 ANSWER_SECONDS = 60.0  # the longest that a request may take
 EXHAUSTED_SECONDS = 0.25  # pause after an accept that failed for want of descriptors or memory
 
@@ -46,7 +46,7 @@ _logger = logging.getLogger("kubevip.control")
 
 @frozen(kw_only=True)
 class Request:
-    """A client's request. `kind` and `name` are those of a provider instance; both None: the core itself."""
+    """A client's request. `kind` and `name` name a provider instance; both None: the core itself."""
 
     verb: str
     args: Mapping[str, object] = field(factory=dict[str, object])
@@ -57,7 +57,7 @@ class Request:
 def parse_request(line: bytes) -> Request:
     """Return the request of one line.
 
-    :raises ControlError: naming what is wrong with it.
+    :raises ControlError: naming the fault of the request.
     """
     try:
         message = decode(line)
@@ -109,7 +109,7 @@ def _bound(path: Path) -> socket.socket:
     listening = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     listening.setblocking(False)
     try:
-        with suppress(OSError):  # before bind: the file is never there with more. Linux only; the folder is private
+        with suppress(OSError):  # before bind: the file never has a wider mode. Linux only; the folder is private
             os.fchmod(listening.fileno(), 0o600)
         with reachable(path) as address:
             _remove_stale(path, address)
@@ -232,7 +232,7 @@ async def _answered(
         return {"error": f"{request.verb}: not done within {answer_seconds:g} s"}
     except KubevipError as exc:
         return {"error": str(exc)}
-    except Exception:  # at the edge of what plugins answer: one broken request must not end the daemon
+    except Exception:  # a plugin may answer, and one broken request must not end the daemon
         _logger.exception("a request failed verb=%s kind=%s name=%s", request.verb, request.kind, request.name)
         return {"error": f"{request.verb}: internal error; the daemon's log has it"}
 

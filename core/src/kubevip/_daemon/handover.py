@@ -1,14 +1,14 @@
 """Becomes the version of kubevip that is installed now, without a gap: nothing is withdrawn, closed or released.
 
 1. The new version is tried in a process of its own. If it does not start, or refuses the file, nothing changes.
-2. Each service has what it holds go on by itself for some seconds, in the kernel and in other processes.
+2. Each service extends its leases, addresses or sockets for some seconds, in the kernel and in other processes.
 3. execve(2): this process runs the new version. Its number, its children and the lock of the state directory stay, and
    so do its last wills: if the new version dies before it has taken over, the keeper cleans up as after any death. The
    services' handovers are in a file in memory, whose descriptor `HANDOVER_VARIABLE` names.
 4. An alarm, which outlives execve(2), ends a new version that hangs; `_daemon/upgrades.py` calls it off.
 
-It is one JSON object: {"format": 1, "services": [{"kind", "name", "state", "descriptors"}]}; the core itself is one
-of them. The new version says which formats it reads before anything is handed over (`_daemon/node.py:rehearse`).
+That file is one JSON object: {"format": 1, "services": [{"kind", "name", "state", "descriptors"}]}; the core itself is
+one of them. The new version says which formats it reads before anything is handed over (`_daemon/node.py:rehearse`).
 """
 
 from __future__ import annotations
@@ -42,13 +42,13 @@ logger = logging.getLogger("kubevip.app")
 FORMAT = 1
 LIMIT = 1 << 26  # bytes of the file; ten thousand addresses take some three million
 
-#: How long the new version may take to say that it can start, and how long its start is given for one second of that.
+#: How long the rehearsal of the new version may take, and the time that its start gets for each second of that.
 TRIAL_SECONDS, SECONDS_PER_TRIAL = 40.0, 5.0
 #: The least and the most time for which addresses stay up without this process. A node that loses its power then is
 #: replaced later.
 LEAST_SECONDS, MOST_SECONDS = 8.0, 40.0
 
-#: How long a service may be in the midst of something in the last moment, and how often it is asked again.
+#: How long a service may be busy in the last moment, and how often it is asked again.
 BUSY_SECONDS, LOOK_SECONDS = 1.0, 0.01
 
 #: The key of the core's own handover, as if the core were a service.
@@ -61,7 +61,7 @@ _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
 def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, str], Handover]:
     """Return the previous version's handover to each service, by kind and name; empty without an upgrade.
 
-    :raises ValueError: when it is of another format. The version before asked first, so nobody ever sees that.
+    :raises ValueError: when it is of another format. The previous version's rehearsal rules that out.
     """
     if (fd := environment.pop(HANDOVER_VARIABLE, None)) is None:
         return {}
@@ -82,7 +82,7 @@ def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, s
 def find_handovers(services: Iterable[tuple[Kind, str, ServiceTask]]) -> list[tuple[Kind, str, SupportsHandover]]:
     """Return the open services that support a handover, in the order in which they are asked.
 
-    :raises ControlError: when another one would lose an address or a connection.
+    :raises ControlError: when another service would lose an address or a connection.
     """
     found: list[tuple[Kind, str, SupportsHandover]] = []
     for kind, name, task in services:
@@ -143,8 +143,8 @@ class Successor:
     ) -> NoReturn:
         """Replace this process by the successor.
 
-        :param core: returns what the core leaves to itself.
-        :param pause: gives up what urgency this process has: the new version asks for it anew.
+        :param core: returns the core's own state for the successor.
+        :param pause: gives up the real-time scheduling of this process: the new version asks for it anew.
         :raises KubevipError: when a service cannot be handed over now, or the program cannot be run. Nothing changed.
         """
         async with AsyncExitStack() as stack:
@@ -159,7 +159,7 @@ class Successor:
             while True:
                 try:
                     keeper = link.pass_on()
-                    told = [(kind.value, name, tell()) for kind, name, tell in left]
+                    handovers = [(kind.value, name, describe()) for kind, name, describe in left]
                     break
                 except BlockingIOError as error:
                     if current_time() > began + BUSY_SECONDS:
@@ -167,7 +167,7 @@ class Successor:
                     await sleep(LOOK_SECONDS)
             own = Handover(state={**core(), "until": time.monotonic() + self.seconds})
             pause()
-            self._execute([*told, (*CORE, own)], *keeper)
+            self._execute([*handovers, (*CORE, own)], *keeper)
         raise AssertionError  # the line above does not return
 
     def _execute(
@@ -201,5 +201,5 @@ class Successor:
 
 
 def _rank(kind: Kind) -> int:
-    """Return when a kind is asked: elections first, as all else lasts as long as they have promised."""
+    """Return a kind's place in the handover: elections come first, since all else depends on their promises."""
     return _HOLDING.index(kind) if kind in _HOLDING else len(_HOLDING)

@@ -1,7 +1,8 @@
 """Waits until this machine is one of the configured members, where its address comes late.
 
 A slow DHCP server, a cable that is plugged in later and a bond that needs seconds are no reason to give up. Meanwhile
-the log and `kubevip status` say what is missing, and a change of the file is followed: the mistake may be there.
+the log and `kubevip status` name the missing address, and the node follows changes of the file: the mistake may be
+there.
 """
 
 from __future__ import annotations

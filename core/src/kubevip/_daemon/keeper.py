@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.keeper")
 
-#: How often the event loop tells the keeper that it runs.
+#: How often the event loop sends the keeper a sign of life.
 ALIVE_SECONDS = 2.0
 
 
@@ -86,7 +86,7 @@ class KeeperLink:
     ) -> None:
         """Take over the descriptors; they are closed when `serve` is left.
 
-        :param owed_fds: both ends of the pipe that says that something waits.
+        :param owed_fds: both ends of the pipe that shows the keeper that messages are waiting.
         :param kept: passes descriptors to the keeper; None: the keeper's version cannot hold any.
         :param lock_fd: the descriptor that holds the lock of the state directory; stays open.
         """
@@ -97,7 +97,7 @@ class KeeperLink:
             os.set_inheritable(fd, False)
             os.set_blocking(fd, False)
         self._unsent = b""  # the rest of a line that the pipe took in part
-        self._waiting: dict[object, bytes] = {}  # the newest line on each matter, so it cannot grow without bound
+        self._waiting: dict[object, bytes] = {}  # the newest line on each subject, so it cannot grow without bound
         self._has_waiting = Event()
         self._hang_seconds = protocol.START_HANG_SECONDS
 
@@ -105,8 +105,8 @@ class KeeperLink:
     def from_environment(cls, environment: MutableMapping[str, str] | None = None) -> KeeperLink | None:
         """Return the link that the environment names, or None without a keeper.
 
-        The variables are taken out of the environment, and the descriptors are closed in whatever this process
-        executes, so that no child of it takes itself for the control process.
+        The variables are taken out of the environment, and the descriptors are closed in every program that this
+        process executes, so that no child of it takes itself for the control process.
         """
         environment = os.environ if environment is None else environment
         fds = environment.pop(protocol.KEEPER_VARIABLE, None)
@@ -125,7 +125,7 @@ class KeeperLink:
     def pass_on(self) -> tuple[dict[str, str], tuple[int, ...]]:
         """Return variables and descriptors that make another program this process's successor, for execve(2).
 
-        :raises BlockingIOError: when the keeper has not taken everything that was said yet.
+        :raises BlockingIOError: when the keeper has not read all messages yet.
         """
         if self._unsent or self._waiting:
             raise BlockingIOError("the keeper is busy")
@@ -171,7 +171,7 @@ class KeeperLink:
             self._write_fd = self._read_fd = -1  # later messages go nowhere
 
     def ready(self) -> None:
-        """Say that this node has joined, though it may not lead yet."""
+        """Report that this node has joined, though it may not lead yet."""
         self._hang_seconds = protocol.HANG_SECONDS
         self._send_message("ready", {**protocol.READY, "alive": self._hang_seconds})
 
@@ -200,10 +200,10 @@ class KeeperLink:
         if not self._unsent:
             self._write(encode({"alive": next_within_seconds}))  # so short a line goes whole or not at all (pipe(7))
 
-    def _send_message(self, matter: object, message: Mapping[str, object]) -> None:
+    def _send_message(self, subject: object, message: Mapping[str, object]) -> None:
         line = encode(message)
-        if self._unsent or self._waiting:  # in order: nothing overtakes what waits, but on the same matter
-            self._waiting[matter] = line
+        if self._unsent or self._waiting:  # keep the order, except that a message replaces one on its subject
+            self._waiting[subject] = line
             return
         self._unsent = self._write(line)
         if self._unsent:
@@ -211,7 +211,7 @@ class KeeperLink:
             self._has_waiting.set()
 
     def _write(self, line: bytes) -> bytes:
-        """Write as much as the pipe takes; return the rest."""
+        """Write as many bytes as the pipe takes; return the rest."""
         try:
             return line[os.write(self._write_fd, line) :]
         except BlockingIOError:

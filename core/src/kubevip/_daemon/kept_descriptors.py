@@ -1,9 +1,9 @@
 """Descriptors that the keeper has as well, so that this process can die fast.
 
-A process is reaped when everything it alone had open is released, and before that nobody may say that it is dead. Of
-some sockets (raw ones, those of nf_tables) the release takes the kernel tens of milliseconds. So a copy of each is on
-its way through a socket to the keeper, which holds the other end, never takes anything out of it, and closes it when
-the last wills are carried out. This process has that end as well: it takes descriptors back by reading them from it.
+A process is reaped when the kernel has released all files that it alone had open, and only then may the keeper report
+its death. Releasing a raw socket or a socket of nf_tables takes tens of milliseconds. So a copy of each is on its way
+through a socket to the keeper, which holds the other end, never takes anything out of it, and closes it when the last
+wills are carried out. This process has that end as well: it takes descriptors back by reading them from it.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ class KeptDescriptors:
         return self._sending.fileno(), self._held.fileno()
 
     def keep(self, fd: int) -> Callable[[], None]:
-        """Let the keeper hold a descriptor; return how to end that, which is due before closing it. Never blocks."""
+        """Let the keeper hold a descriptor; return a function to call before closing it. Never blocks."""
         key = object()
         self._fds[key] = fd
         self._send()

@@ -5,7 +5,7 @@
 
 One thread writes the lines, so neither the event loop nor a stop of the process waits for a pager, a hung log collector
 or a full disk. It begins a moment after the first record: a line costs about as much as adding an address, and a
-takeover says a dozen. Warnings are written at once, with all that waited.
+takeover logs a dozen. Warnings are written at once, with all waiting records.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ if TYPE_CHECKING:
 #: For so long records may wait; a takeover is over by then.
 DEFER_SECONDS = 0.02
 
-#: With so many waiting they are written at once; with so many, what comes is lost.
+#: With so many waiting records they are written at once; with so many, new records are dropped.
 MANY_WAITING, MOST_WAITING = 1000, 10_000
 
-#: How long the end of the process may be delayed for what still waits.
+#: How long the end of the process may be delayed for waiting records.
 CLOSE_SECONDS = 0.5
 
 
@@ -43,7 +43,7 @@ class LogThread(logging.Handler):
     def __init__(self, fd: int = STDERR, most_waiting: int = MOST_WAITING) -> None:
         super().__init__()
         self._fd, self._most_waiting = fd, most_waiting
-        self._changed = threading.Condition()  # of what follows
+        self._changed = threading.Condition()  # guards the fields below
         self._waiting: list[logging.LogRecord | str] = []
         self._lost = 0
         self._is_urgent = self._is_writing = False
@@ -88,8 +88,8 @@ class LogThread(logging.Handler):
                 lost, self._lost = self._lost, 0
                 self._is_urgent, self._is_writing = False, True
             if lost:
-                told = "%d lines were lost: nobody read them"
-                pieces.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, told, (lost,), None))
+                message = "%d lines were lost: nobody read them"
+                pieces.append(logging.LogRecord("kubevip.log", logging.WARNING, "", 0, message, (lost,), None))
             self._write("".join(map(self._text, pieces)).encode(errors="backslashreplace"))
 
     def _text(self, piece: logging.LogRecord | str) -> str:
@@ -109,7 +109,7 @@ class LogThread(logging.Handler):
                 poll = select.poll()
                 poll.register(self._fd, select.POLLOUT)
                 poll.poll()
-            except OSError:  # a closed terminal or a full disk: there is nobody to tell
+            except OSError:  # a closed terminal or a full disk: the error cannot be logged
                 return
 
 
@@ -149,8 +149,8 @@ def configure_logging(level: str, form: str, environment: Mapping[str, str]) -> 
     logging.basicConfig(level=logging.WARNING, handlers=[handler], force=True)
     logging.getLogger("kubevip").setLevel(level.upper())
     logging.captureWarnings(True)
-    # Where in the source a record comes from, and in which process, is shown to nobody, and to find it takes a good
-    # part of its time, in the midst of a takeover (logging HOWTO, "Optimization").
+    # No line shows a record's place in the source or its process, and finding them takes much of a record's time, in
+    # the midst of a takeover (logging HOWTO, "Optimization").
     logging._srcfile = None
     logging.logProcesses = logging.logMultiprocessing = False
     return handler

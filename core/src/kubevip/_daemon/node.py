@@ -60,22 +60,22 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.app")
 
 #: A stop that takes longer is cut by the kernel: even if a task hangs, the fence acts, and the lock of the state
-#: directory is free for a successor. Longer than the keeper waits, so this is for a process whose keeper is gone or did
+#: directory is free for a successor. The keeper waits less, so this is for a process whose keeper is gone or did
 #: not ask.
 HARD_STOP_SECONDS = 12
 
 #: How long a thread may keep another from running Python. Python's own 5 ms would be added to a takeover wherever the
-#: event loop hands something to a thread (a kernel lease, a vote that is synced) while it is busy itself.
+#: event loop hands work to a thread (a kernel lease, a vote that is synced) while it is busy itself.
 SWITCH_SECONDS = 0.0005
 
-#: How far a process that holds nothing any more steps back while it stops.
+#: The niceness of a stopping process that holds no address any more.
 STOPPING_NICENESS = 10
 
 
 def run(options: Options) -> int:
     """Run a node until it is asked to stop; return the exit status.
 
-    0 after a stop; 78 when a service is refused for good, 77 when the machine does not permit what it needs.
+    0 after a stop; 78 when a service is refused for good, 77 when the machine denies it a permission.
 
     :raises KubevipError: when the node cannot start; the message is for people.
     """
@@ -141,14 +141,14 @@ class _Node:
             logger.warning("%s", warning)
         self._rng = rng = Random(secrets.randbits(64))
         self._store = StatusStore(node=self._name, instance=options.instance)
-        said = {it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE}
+        files = {it.name: loaded.file for it in loaded.base.instances if it.name == FILE_SOURCE}
         self._sources = Sources(
             loaded.base,
             registry,
             status=self._store.published,
             report=self._store.report_configuration,
             judge_text=ChangeJudge(options=options, registry=registry, node=self._name),
-            loaded=said,
+            loaded=files,
             resolved=first,
         )
         self._observers, self._real_time = Observers(), RealTime()
@@ -200,7 +200,7 @@ class _Node:
             tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
             tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
             logger.info("started node=%s instance=%s", self._name, self._options.instance)
-            await self._upgrades.go_on()  # a stop waits: only who holds an address can give it away
+            await self._upgrades.go_on()  # a stop waits: only the holder of an address can give it away
             await self._stopping.wait()
             signal.alarm(HARD_STOP_SECONDS)  # its default action ends the process, also when the loop is stuck
             await self._reconciler.relieve()
@@ -216,7 +216,7 @@ class _Node:
         await supervise("merging of configurations", self._sources.run, failed=lambda error: None, rng=self._rng)
 
     async def _watch_start(self) -> None:
-        """Say when this node is ready: every service opened, or waits to; end when one is refused for good."""
+        """Report readiness when each service was tried once; stop the node when a service is refused for good."""
         await self._sources.has_published.wait()
         while (refusal := await self._wait_for_services()) is not None:
             what, error = refusal

@@ -161,7 +161,7 @@ async def _ask_announcers(group: str, reconciler: Reconciler) -> dict[str, bool]
     seen: dict[str, bool] = {}
     for kind, _, task in tuple(reconciler.services()):
         if kind is Kind.ANNOUNCER and isinstance(task.service, SupportsRequests):
-            with suppress(KubevipError):  # it cannot look
+            with suppress(KubevipError):  # this announcer cannot see other nodes
                 answer = await task.service.request("look", {"group": group})
                 found = cast("Mapping[str, object]", answer if isinstance(answer, Mapping) else {})
                 seen |= {name: it and seen.get(name, True) for name, it in found.items() if isinstance(it, bool)}

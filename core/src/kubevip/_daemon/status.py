@@ -31,7 +31,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
 
 An election's own status (`SupportsStatus.status()`) goes into its row as it is: `quorum` is text ("3/3"), `waiting`
 is text, and `missing` is {for: 1, members: [{name, address, why}]} while a majority is missing; `waiting` may have that
-form, too. An election that says nothing is shown by its groups.
+form, too. An election without a status is shown by its groups.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def status_of(
     :param refused: the newest configuration that was refused, if no good one has followed.
     :param text_digest: names the whole file; `digest` names only the part that all nodes have to agree on.
     :param drained: the backends that `kubevip backend` has drained.
-    :param now: the time of now; by default the machine's.
+    :param now: the current time; by default the machine's.
     :param up_seconds: how long the control process runs; by default since this module was imported.
     """
     unheard, without_spare = _unheard(services), _without_spare(services)
@@ -168,7 +168,7 @@ def _group(
 
 
 def _without_spare(services: Mapping[tuple[str, str], Mapping[str, object]]) -> dict[str, frozenset[str]]:
-    """Return the groups that only their holder could hold, for each election that knows them."""
+    """Return the groups that no other node could take over, for each election that knows them."""
     return {
         name: frozenset(cast("list[str]", groups))
         for (kind, name), detail in services.items()

@@ -1,7 +1,7 @@
 """A node's part in an upgrade: it goes on where the version before stopped, and makes way for the next one.
 
 A version that cannot go on ends at once, without unwinding. The keeper is still that of the version before: it silences
-the addresses, tells the peers, and starts its own version again.
+the addresses, notifies the peers, and starts its own version again.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Upgrades:
         self._is_in_charge = True
 
     async def upgrade(self, software: str, program: str) -> str:
-        """Become the version that is installed now; return only when it is the one that runs.
+        """Become the version that is installed now; return only if that version runs already.
 
         :param software: the result of `installed_software` in `program`, the interpreter that has that version.
         :raises KubevipError: when that is refused; this version goes on.
@@ -103,7 +103,7 @@ class Upgrades:
             self._is_upgrading = False
 
     def _describe_node(self) -> Mapping[str, object]:
-        if self._stopping.is_set():  # the next version would never hear of it
+        if self._stopping.is_set():  # the next version would not know of the stop
             raise ControlError("the daemon is stopping")
         return {"isDrained": self._reconciler.is_drained, "served": [*self._served()]}
 

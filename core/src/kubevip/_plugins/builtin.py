@@ -1,6 +1,6 @@
 """The core's own plugin: the election "single" of a node that is alone, and the source "static".
 
-The static source says one thing once: for programs that embed kubevip, and for tests.
+The static source publishes one snapshot: for programs that embed kubevip, and for tests.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ class StaticSource:
         feed.publish(self._desired)
 
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
-        """Return the snapshot; there is nothing that could be wrong with it."""
+        """Return the snapshot, which has no warnings."""
         return self._desired, ()
 
 
 #: The tenure ends by itself this long after the process stopped running, and is renewed well before.
 LEASE_SECONDS, RENEW_SECONDS = 2.0, 0.5
 
-#: Terms of this process: one that is opened again must not repeat those of its predecessor.
+#: The terms of this process: an election that is opened again must not repeat a term.
 _terms = count(1)
 
 
@@ -74,7 +74,7 @@ class SingleElection:
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:
-        """Lead for so long without being renewed, while the body runs; see `kubevip.abc.SupportsHandover`."""
+        """Lead for `seconds` without a renewal, while the body runs; see `kubevip.abc.SupportsHandover`."""
         self._lease_seconds = seconds + RENEW_SECONDS
         try:
             await sleep(RENEW_SECONDS)  # each group is renewed once

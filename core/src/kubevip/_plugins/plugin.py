@@ -91,7 +91,7 @@ def built_in() -> Origin:
 def load_plugin(origin: Origin) -> Plugin:
     """Import a plugin, call its hooks and check their results.
 
-    :raises PluginError: for whatever goes wrong with it.
+    :raises PluginError: for any fault of the plugin.
     """
     try:
         module = origin.load()
@@ -99,7 +99,7 @@ def load_plugin(origin: Origin) -> Plugin:
         raise origin.error(f"cannot be imported: {type(exc).__name__}: {exc}") from exc
     _refuse_unmarked(origin, module)
     manager = _manager()
-    for earlier in manager.get_plugins():  # one plugin at a time: whose result it is needs no guessing
+    for earlier in manager.get_plugins():  # one plugin at a time, so each result has a known origin
         manager.unregister(earlier)
     try:
         manager.register(module, origin.name)

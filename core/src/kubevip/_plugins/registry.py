@@ -1,7 +1,7 @@
 """The plugins of a process: the loaded ones, the broken ones, and typed look-ups of their providers.
 
-A plugin that cannot be imported or breaks the interface is set aside and listed. It is fatal only for whoever asks for
-it: by `--plugins`, or by naming something of it in a configuration. The same holds for a name that two plugins provide.
+A plugin that cannot be imported or breaks the interface is set aside and listed. It is fatal only if `--plugins` names
+it, or a configuration names one of its providers. The same holds for a name that two plugins provide.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ log = logging.getLogger("kubevip.plugins")
 
 ROOT_DISTRIBUTION = "kubevip"
 
-#: In this group of entry points that distribution names the extra for each provider: "check.http = checks".
+#: In this group of entry points the distribution `kubevip` names the extra for each provider: "check.http = checks".
 EXTRAS_GROUP = "kubevip.extras"
 
 
@@ -37,18 +37,18 @@ class UnknownPluginError(PluginError):
 
 
 class PluginRegistry:
-    """The providers of the loaded plugins, by kind and name. An object of its own for each process and test."""
+    """The providers of the loaded plugins, by kind and name. Each process and test has its own registry."""
 
     def __init__(
         self, plugins: Sequence[Plugin], broken: Sequence[PluginError] = (), left_out: Sequence[Origin] = ()
     ) -> None:
         self.plugins = tuple(plugins)
         self.left_out = tuple(left_out)
-        """Installed, but not asked for."""
+        """The plugins that are installed, but were not selected."""
         self._installed: set[str] | None = None  # the names of the installed plugins, if it was loaded from them
         self._conflicts = dict(_conflicts(plugins))
         self.broken = (*broken, *self._conflicts.values())
-        """The errors of broken plugins, which perhaps nobody has asked for."""
+        """The errors of broken plugins, which may be unused."""
 
     @classmethod
     def load(
@@ -61,7 +61,7 @@ class PluginRegistry:
     ) -> PluginRegistry:
         """Load plugins.
 
-        :param select: names of entry points; each selects every entry point called so. None: everything installed.
+        :param select: names of entry points; each selects every entry point called so. None: all installed plugins.
         :param also: names that are implied if they are installed ("file" where there is a configuration file).
         :param origins: the plugins to choose from; None: the installed entry points.
         :raises PluginError: when a selected plugin is not installed or broken, or two selected ones provide the same
@@ -94,7 +94,7 @@ class PluginRegistry:
         return registry
 
     def providers(self, kind: Kind) -> Mapping[str, AnyProvider]:
-        """Return the providers of `kind` by name, without those whose name is in conflict."""
+        """Return the providers of `kind` by name, except for names that two plugins provide."""
         return {
             provider.name: provider
             for plugin in self.plugins

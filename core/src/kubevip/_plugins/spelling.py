@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
 
 def nearest(word: str, known: Iterable[str]) -> str:
-    """Return the name in `known` that looks most like `word`, whatever the case; "" when none does."""
+    """Return the name in `known` that looks most like `word`, ignoring case; "" when none does."""
     by_lower = {candidate.lower(): candidate for candidate in known}
     near = difflib.get_close_matches(word.lower(), by_lower, 1)
     return by_lower[near[0]] if near else ""
@@ -25,7 +25,7 @@ def did_you_mean(word: str, known: Iterable[str]) -> str:
 
 
 class Guesses:
-    """Guesses as long as that is quick: of thousands of wrong names only the first get a hint."""
+    """Suggests names within a budget of time: of thousands of wrong names only the first get a hint."""
 
     def __init__(self, comparisons: int = 20_000) -> None:
         self._left = comparisons  # some 10 us each

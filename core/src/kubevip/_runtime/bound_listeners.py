@@ -1,7 +1,7 @@
-"""The listeners of one virtual IP: there for as long as it is wanted, listening while it is held here.
+"""The listeners of one virtual IP: they exist while the address is wanted, and listen while this node holds it.
 
-In a takeover nothing is opened and no other process is woken before the address is announced, where a proxy can stand
-by: then all there is to do is to listen, and clients wait in the socket's queue for the moment until they are relayed.
+If a proxy can stand by, a takeover opens no socket and wakes no other process before the address is announced. The
+sockets only begin to listen, and clients wait in their queues until the proxy relays.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class BoundListener:
 class BoundListeners:
     """Keeps a task for each of `wanted`, which may change at any time.
 
-    :param report: told how the listener of a name does; None: it is gone, or no longer wanted.
+    :param report: receives a listener's name and health; None: the listener is gone, or no longer wanted.
     """
 
     def __init__(
@@ -54,7 +54,7 @@ class BoundListeners:
         self.wanted = wanted
         self._vip, self._context, self._report = vip, context, report
         self._running: dict[str, tuple[BoundListener, ListenerTask]] = {}
-        self._leaving: dict[ListenerTask, Event] = {}  # which drain, and what is set when one has ended
+        self._leaving: dict[ListenerTask, Event] = {}  # the draining listeners, each with an event for its end
         self._tenure: Tenure | None = None
         self._is_relaying = False
         self._is_running = Event()
@@ -107,8 +107,8 @@ class BoundListeners:
         if self.wanted.value and not self._is_running.is_set():
             await self._is_running.wait()
         self.unattended_in = None
-        if self._tenure is not tenure:  # else they do already
-            if self._tenure is not None or self._closing.locked():  # it ended before anybody held the address
+        if self._tenure is not tenure:  # else they listen already
+            if self._tenure is not None or self._closing.locked():  # the last tenure ended before the address was held
                 await self.close()
             self._listen(tenure)
         tasks = [task for _, task in self._running.values()]
@@ -133,14 +133,14 @@ class BoundListeners:
     async def close(self) -> None:
         """Stop all listening and relaying; return when both have stopped, also when cancelled.
 
-        Draining connections are cut and waited for as well: clients must hear of it while the address is there to say
-        it.
+        Draining connections are cut and waited for as well: clients must get their resets while the address can still
+        send.
         """
         self._tenure, self.unattended_in, self._is_relaying = None, None, False
         if not self.has_any:
             return
         self._cut()
-        with CancelScope(shield=True):  # bounded by each proxy, which kills what does not obey
+        with CancelScope(shield=True):  # bounded by each proxy, which kills a worker that does not obey
             async with self._closing, create_task_group() as tg:
                 for _, task in self._running.values():
                     tg.start_soon(task.close)

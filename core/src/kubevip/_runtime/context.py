@@ -1,4 +1,4 @@
-"""The objects that all tasks of the core share, among them the observers. A failing observer harms nobody else."""
+"""The objects that all tasks of the core share, among them the observers. A failing observer harms no other."""
 
 from __future__ import annotations
 

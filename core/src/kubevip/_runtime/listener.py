@@ -1,7 +1,7 @@
 """One listener: a socket that a proxy serves, kept open for as long as it is wanted.
 
 Unbound ones listen all the time, on every node. Bound ones belong to a virtual IP and listen while this node holds it
-(`bound_listeners.py`); where their proxy can stand by, everything but that is done long before.
+(`bound_listeners.py`); where their proxy can stand by, all other work is done long before.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ class ListenerTask:
         self._draining: Serving | None = None
         self._drains_until = -math.inf
         self._health = ListenerHealth()
-        self._breaks: ProxyError | None = None
+        self._refusal: ProxyError | None = None
         self._broken = CancelScope()
         self._is_down = self._is_relaying = self._is_leaving = False
 
@@ -94,9 +94,9 @@ class ListenerTask:
             self._forget()
 
     def leave(self, longest_drain_seconds: float = math.inf) -> None:
-        """Stop listening; open connections drain, because the address stays, but for no longer than was said.
+        """Stop listening; open connections drain, because the address stays, for `longest_drain_seconds` at most.
 
-        From now on it says nothing any more: a successor of the same name may listen while it drains.
+        From now on the listener reports nothing: a successor of the same name may listen while it drains.
         """
         self._forget()
         self._is_leaving = True
@@ -108,7 +108,7 @@ class ListenerTask:
         self._scope.cancel()
 
     def cut(self, longest_drain_seconds: float = 0.0) -> None:
-        """Let one that is leaving drain for no longer than this from now on: its address goes, or the process does."""
+        """Shorten the drain of a listener that is leaving, because its address or the process goes."""
         if self._draining is not None:
             left = max(0.0, self._drains_until - current_time())
             self._draining.set_drain(min(left, longest_drain_seconds))
@@ -116,20 +116,20 @@ class ListenerTask:
     # Tenures
 
     def listen(self, tenure: Tenure) -> None:
-        """Listen from now on, if it is ready; else as soon as it is: `settled` tells."""
+        """Listen in `tenure`, at once if the listener is ready; `settled` is set when it listens or has failed."""
         self.settled, self._health = Event(), ListenerHealth()
         self._tenures.put(tenure)
         if self._standby is not None:
             self._listen_now(self._standby, tenure)
         elif self._is_down:
-            self.settled.set()  # it is tried again in a while; nobody is to wait for that
+            self.settled.set()  # the address must not wait for the next try
 
     def relay(self) -> None:
         """Serve the clients that come: the address is there."""
         self._is_relaying = True
         if self._standby is not None and self._serving is not None:
             self._standby.relay()
-            self._serves()  # not before: logging earlier would lengthen the outage
+            self._report_serving()  # not before: logging earlier would lengthen the outage
 
     async def close(self) -> None:
         """Stop listening and relaying for the tenure; both have stopped when this returns."""
@@ -149,7 +149,7 @@ class ListenerTask:
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
         backends = self.backends.value
-        self._broken, self._breaks, self._health = CancelScope(), None, ListenerHealth()
+        self._broken, self._refusal, self._health = CancelScope(), None, ListenerHealth()
         async with proxy.stand_by(self._listener(backends, None), self._report) as standby:
             self._standby, self._is_down = standby, False
             if not self._health.is_broken:  # the proxy may have said so while it was entered
@@ -160,18 +160,18 @@ class ListenerTask:
                         self._listen_now(standby, tenure)
                         if self._is_relaying:
                             self.relay()
-                    await self._pass_on(backends, standby)
+                    await self._follow_backends(backends, standby)
             finally:
                 self._standby = self._serving = None
                 self._show(is_listening=False, health=ListenerHealth())
-        if self._breaks is not None:
-            raise self._breaks
+        if self._refusal is not None:
+            raise self._refusal
 
     def _listen_now(self, standby: Standby, tenure: Tenure) -> None:
         try:
             standby.listen(tenure)
         except ProxyError as error:
-            self._breaks = error
+            self._refusal = error
             self._broken.cancel()
             self._failed(error)
             return
@@ -185,20 +185,20 @@ class ListenerTask:
         self._health = ListenerHealth()
         async with proxy.serve(self._listener(backends, tenure), self._report) as serving:
             self._serving, self._is_down = serving, False
-            self._serves()
+            self._report_serving()
             try:
-                await self._pass_on(backends, serving)
+                await self._follow_backends(backends, serving)
             finally:
                 self._serving = None
                 self._show(is_listening=False, health=ListenerHealth())
 
-    def _serves(self) -> None:
+    def _report_serving(self) -> None:
         level = logging.DEBUG if self._address is not None and self._store.has_many_addresses else logging.INFO
         logger.log(level, "serving listener=%r on=%s proxy=%s", self._balancer.name, self._on, self._balancer.proxy)
-        self._report(self._health)  # it may have said something while it was entered
+        self._report(self._health)  # the proxy may have reported while it was entered
         self.settled.set()
 
-    async def _pass_on(self, backends: tuple[Backend, ...], serving: Serving) -> None:
+    async def _follow_backends(self, backends: tuple[Backend, ...], serving: Serving) -> None:
         while True:
             backends = await self.backends.wait_for_change(backends)
             serving.set_backends(backends)
@@ -216,7 +216,7 @@ class ListenerTask:
             health_check=check if isinstance(check := self._balancer.health_check, BackendCheck) else None,
         )
 
-    # Telling
+    # Reporting
 
     def _report(self, health: ListenerHealth) -> None:
         self._health = health
@@ -243,7 +243,7 @@ class ListenerTask:
         if self._is_leaving:
             return
         if self._address is not None and self._tenure is None and not health.problem:
-            self._forget()  # it is elsewhere, and ready to come
+            self._forget()  # the address is on another node, and the listener is ready
             return
         self._store.listeners[self._balancer.name, self._on] = ListenerStatus(
             name=self._balancer.name, on=self._on, proxy=self._balancer.proxy, is_listening=is_listening, health=health

@@ -1,11 +1,11 @@
 """Plans which units to start, stop and update to reach the desired state. Pure: no clock, no I/O, no order of events.
 
-A unit is anything that runs by itself: an instance of a provider, the candidacy for a group, a virtual IP, an unbound
+A unit runs in a task of its own: an instance of a provider, the candidacy for a group, a virtual IP, an unbound
 listener, an agent. Units find one another through slots that outlive them (`slot.py`), so restarting one never means
 restarting another: a unit that depends on it unwinds and waits until it is back.
 
-A part of a configuration lists the instances and groups that it needs, as others do; such a unit runs while anything
-needs it. A change of the configuration costs what it touches.
+A part of a configuration lists the instances and groups that it needs, as others do; such a unit runs while any part
+needs it. A change of the configuration costs time only for the units that it touches.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ Key = tuple[str, ...]
 
 @frozen(kw_only=True)
 class GroupUnit:
-    """The candidacy for a group. It begins when `announcers`, those of its virtual IPs, are open.
+    """The candidacy for a group. It begins when the `announcers` of its virtual IPs are open.
 
     The group's node check is a unit of its own, so that a changed interval costs no node an address.
     """
@@ -75,7 +75,7 @@ class Plan:
     start: tuple[Key, ...] = ()
 
 
-#: Services start first and stop last; candidacies start last, when everything that they may call for is there.
+#: Services start first and stop last; candidacies start last, when all units that they need are there.
 _START_ORDER = {"service": 0, "agent": 1, "check": 1, "listener": 1, "vip": 1, "group": 2}
 _STOP_ORDER = {"vip": 0, "listener": 0, "agent": 0, "group": 1, "check": 1, "service": 2}
 
@@ -170,7 +170,7 @@ class Units:
         self.wanted: dict[Key, Unit] = {}
         self._seen = Resolved()
         self._of: dict[PartName | None, dict[Key, Unit]] = {}
-        """The units that each part needs; under None, those outside all parts."""
+        """The units that each part needs; under None, the units outside all parts."""
         self._needed: Counter[Key] = Counter()
         self._announcers: defaultdict[Key, Counter[str]] = defaultdict(Counter)
         self._vips: dict[str, dict[Key, VirtualIP]] = {}  # by group
@@ -180,9 +180,9 @@ class Units:
         return self._vips.get(group, {}).values()
 
     def apply_resolved(self, resolved: Resolved) -> Iterator[Key]:
-        """Replace `wanted` by the units of `resolved`; yield the keys that this touches, some perhaps for nothing.
+        """Replace `wanted` by the units of `resolved`; yield the keys of the units that may have changed.
 
-        The caller takes all of it, and may let others have their turn in between.
+        The caller has to exhaust the iterator, and may let other tasks run in between.
         """
         before, self._seen = self._seen, resolved
         if _frame(resolved) != _frame(before):

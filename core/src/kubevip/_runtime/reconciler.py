@@ -1,7 +1,7 @@
 """Makes the running units equal to the wanted ones: one task each, started, stopped and updated by `plan.py`.
 
-Nothing here knows what a unit does. Slots, standings and the list of bound listeners are kept by name and outlive the
-tasks that use them, so a unit can be restarted without its neighbours noticing more than that it was away.
+This module does not know a unit's work. Slots, group states and the lists of bound listeners are kept by name and
+outlive the tasks that use them, so a unit's restart restarts none of its neighbours.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ logger = logging.getLogger("kubevip.reconcile")
 #: How long a replaced virtual IP waits for its successor to come up before it goes all the same.
 REPLACE_SECONDS = 3.0
 
-#: How long others may take to take over, when everything stops, before it is withdrawn all the same. Many groups go in
-#: parts, and have longer.
+#: How long other nodes may take to take over from a stopping node, before it withdraws its addresses all the same. Many
+#: groups go in parts, and have longer.
 TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP = 1.5, 0.001
 
-#: How long connections of unbound listeners may drain when everything stops: within the time that the keeper gives a
+#: How long connections of unbound listeners may drain when the node stops: within the time that the keeper gives a
 #: stop, or they would be cut all the same and the stop count as failed.
 STOP_DRAIN_SECONDS = 5.0
 
@@ -95,9 +95,9 @@ class Running:
 class Reconciler:
     """Runs the wanted units.
 
-    `inside(instance_kind, name)` supplies what a service runs while it is open (sources and agents do, others wait).
-    `released` is called when everything is stopping and no address is held nor stood for any more. `applied` is the
-    configuration of which everything was started. `is_drained`: whether this node makes room for others.
+    `inside(instance_kind, name)` returns the function that a service runs while it is open; sources and observers have
+    one. `released` is called when the stopping node has no address and no candidacy any more. `applied` is the last
+    configuration whose units were all started. `is_drained`: whether this node makes room for others.
     """
 
     def __init__(
@@ -112,7 +112,7 @@ class Reconciler:
         self._host, self._context, self._inside, self._released = host, context, inside, released
         self._units = Units()
         self._running: dict[Key, Running] = {}
-        self._leaving: list[Running] = []  # listeners that nobody wants any more, and whose connections drain
+        self._leaving: list[Running] = []  # removed listeners whose connections drain
         self._slots: defaultdict[Key, Slot[Any]] = defaultdict(lambda: Slot(context.queue))  # Any: each kind's own
         self._takeovers = Takeovers(context.queue, context.adopting)
         self._states = GroupStates(self._takeovers)
@@ -142,7 +142,7 @@ class Reconciler:
                 units: TaskGroup | None = None
                 with CancelScope(shield=True):  # bounded: one turn
                     units = await tg.start(host_units)
-                assert units is not None  # nobody cancels that scope
+                assert units is not None  # that scope is never cancelled
                 resolved: Resolved | None = None
                 while True:
                     resolved = await wanted.wait_for_change(resolved)
@@ -184,7 +184,7 @@ class Reconciler:
     async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
         """Start services, then their users, then candidacies. Of many units each stage waits for the one before.
 
-        Beside the work for thousands of addresses an election would find its disk slow, and lose what it has won.
+        Beside the work for thousands of addresses an election would find its disk slow, and lose its groups.
         """
         for _, keys in groupby(sorted(units, key=start_stage), start_stage):
             tasks = [self._start(tg, key, units[key]).task async for key in in_turns(keys, TASKS_PER_TURN)]
@@ -212,7 +212,7 @@ class Reconciler:
         self._states.report_for_all(part, Health(level=Level.FAILED, reason=reason) if reason else Health())
 
     def _report_unbound(self, name: str, health: Health) -> None:
-        """An unbound listener serves every address, so a broken one makes the node unfit for all."""
+        """Make the node unfit for all groups while an unbound listener is broken: it serves every address."""
         self.report_failure(f"listener {name}", health.reason if health.level is Level.FAILED else "")
 
     def _report_failed_service(self, instance: ResolvedInstance, reason: str) -> None:
@@ -303,7 +303,7 @@ class Reconciler:
                 raise AssertionError(f"{key} is never updated in place")
 
     async def _replace(self, tg: TaskGroup, key: Key, unit: Unit) -> None:
-        """New address up, then the old one down; the group's candidacy goes on all the while."""
+        """Raise the new address, then withdraw the old one; the group's candidacy goes on all the while."""
         old = self._running.pop(key)
         assert isinstance(unit, VipUnit)
         assert isinstance(old.task, VirtualIPTask)
@@ -316,7 +316,7 @@ class Reconciler:
                 with move_on_after(REPLACE_SECONDS):
                     await new.task.settled.wait()
         finally:
-            await old.stop()  # also when everything is stopped meanwhile: nobody else knows of it any more
+            await old.stop()  # also if the node stops meanwhile: `_stop_all` does not know the old task
 
     async def _stop_all(self) -> None:
         """Stop candidacies, which silences and releases; then addresses, unbound listeners, which drain, services."""

@@ -1,7 +1,7 @@
 """The two kinds of long-running plugin code: an instance of a provider, and an agent.
 
-An instance is opened, restarted when it fails, and closed when nobody uses it any more. An agent runs on every node, or
-on the node that leads its group.
+An instance is opened, restarted when it fails, and closed when no item uses it any more. An agent runs on every node,
+or on the node that leads its group.
 """
 
 from __future__ import annotations
@@ -38,9 +38,8 @@ _LOOK_SECONDS = 0.01
 class ServiceTask:
     """Keep an instance open and in its slot until cancelled.
 
-    `settled` is set when it opened, failed for the first time or ended; `refused` is the error if trying again cannot
-    help.
-    `inside(service)` is what to run while it is open; by default nothing but waiting.
+    `settled` is set when the service opened, failed for the first time or ended; `refused` is the error if trying again
+    cannot help. `inside(service)` runs while the service is open; by default the task only waits.
     `report_failure(reason)` is called after each failure.
     """
 
@@ -91,7 +90,7 @@ class ServiceTask:
             self._store.touch()
 
     async def _open(self) -> None:
-        """Open the service and stay; its own tasks run until its users have let go, also when this is cancelled."""
+        """Keep the service open; its own tasks run until its users have let go, also when this is cancelled."""
         scope = CancelScope()
         async with create_task_group() as tg:
             tg.start_soon(self._stay_open, scope)

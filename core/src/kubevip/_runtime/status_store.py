@@ -27,7 +27,7 @@ V = TypeVar("V")
 #: Changes that come closer together than this are published as one.
 PUBLISH_SECONDS = 0.1
 
-#: The board publishes the changes of a takeover when it is over: no reader needs them sooner.
+#: The store publishes the changes of a takeover when it is over: no reader needs them sooner.
 SETTLE_SECONDS = 0.01
 
 #: A snapshot looks at every group. With thousands it waits longer, and so takes a small part of the time.

@@ -16,14 +16,14 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.supervise")
 
-#: How often to look for what is awaited.
+#: The pause between two tries after an `Awaited` error.
 LOOK_SECONDS = 1.0
 
 
 def causes(error: BaseException) -> list[BaseException]:
     """Return the errors inside nested ExceptionGroups, or the error itself."""
     if isinstance(error, BaseExceptionGroup):
-        inner = cast("BaseExceptionGroup[BaseException]", error)  # isinstance tells nothing of what is inside
+        inner = cast("BaseExceptionGroup[BaseException]", error)  # isinstance cannot check the type argument
         return [cause for one in inner.exceptions for cause in causes(one)]
     return [error]
 
@@ -52,10 +52,10 @@ async def supervise(
 
     A permanent error is final: it is reported and then nothing happens until cancelled. After an `Awaited` error the
     body is tried once a second; else pauses grow, until a run outlasts the next one. The same error in a row is logged
-    once; after such a run it is logged again. An error while being cancelled is told and goes no further.
+    once; after such a run it is logged again. An error while being cancelled is logged and not raised.
 
-    :param what: the thing, as logs name it: "vip api4".
-    :param failed: told each failure, before the pause; the thing is down from then on.
+    :param what: the task's name in the log: "vip api4".
+    :param failed: receives each error, before the pause; the task is down from then on.
     """
     backoff, last = Backoff(), ""
     while True:

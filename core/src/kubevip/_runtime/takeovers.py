@@ -74,7 +74,7 @@ class ReadyAddress:
     raised_in: Tenure | None = None
     """The last tenure in which all announcers raised it."""
     raised_at: Sequence[float] = ()
-    """When each of them had done that."""
+    """The time at which each announcer had raised it."""
 
 
 _Led = tuple[ReadyAddress, "Tenure"]
@@ -176,7 +176,7 @@ class Takeovers:
 
     async def _keep_raising(self, tasks: TaskGroup) -> None:
         async def raise_slow(slow: Sequence[_Led]) -> None:
-            left_out = await self._raise(slow, len(slow))  # together, as all of them wait for the same
+            left_out = await self._raise(slow, len(slow))  # together, as all of them wait for probes
             self._queue.call_now_or_soon(partial(self._start_holding, *each) for each in left_out)
 
         while True:
@@ -298,7 +298,7 @@ class Takeovers:
         self._note_silent(tenure)
 
     def _note_silent(self, tenure: Tenure) -> None:
-        tenure._move(-math.inf)  # others may lead from now on: nothing may defend what they announce
+        tenure._move(-math.inf)  # others may lead from now on: no announcer here may defend the addresses
         ended = self._silencing[tenure.group]
         ended.pop(tenure).set()
         if not ended:

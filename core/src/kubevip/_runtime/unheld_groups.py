@@ -1,8 +1,8 @@
-"""Logs the addresses without a holder, the reason, and the end of the vacancy.
+"""Logs the addresses without a holder, the reason, and the end of that state.
 
-Clients notice it, so it is a warning. A holder that lost a group says so a moment later, when it is known which peers
-are heard. That no holder is known is told when it lasts: most takeovers are over in a moment. Groups that have the same
-fate at the same time share one line.
+Clients notice it, so it is a warning. A holder that lost a group logs that a moment later, when it knows which peers it
+hears. An unknown holder is logged only when that lasts: most takeovers are over in a moment. Groups with the same
+outcome at the same time share one line.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ logger = logging.getLogger("kubevip.leadership")
 #: A lost group is logged after this time: dead peers have missed some heartbeats by then.
 LOST_SECONDS = 0.4
 
-#: That no holder is known is told when it has lasted for so long.
+#: A group is logged when no holder has been known for so long.
 UNKNOWN_SECONDS = 5.0
 
 #: The reason logged for a lost group when its election gives none.
@@ -42,9 +42,9 @@ class _UnheldGroup:
     since: float
     explain: Callable[[], str]
     is_lost: bool
-    """Whether this node held it, and did not mean to give it away."""
+    """Whether this node held the group, and did not mean to give it away."""
     cause: str = ""
-    """Why this node lost it, if that was known at the time."""
+    """Why this node lost the group, if that was known at the time."""
     holder: str | None = None
     """The new holder, if it was known before anything was logged."""
     is_logged: bool = False
@@ -56,9 +56,9 @@ class _UnheldGroup:
 
 @frozen(kw_only=True)
 class Outcome:
-    """The fate of some groups: `holder` has them now (None: unknown); `reason` may be empty.
+    """The outcome for some groups: `holder` has them now (None: unknown); `reason` may be empty.
 
-    `seconds` is set when it is over: so long no holder was known.
+    `seconds` is set when a holder is known again: for so long there was none.
     """
 
     is_lost: bool = False
@@ -131,7 +131,7 @@ class UnheldGroupsLog:
 
 
 def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
-    """Return the line that `node` logs for groups that had the same fate; `addresses` are those of each group."""
+    """Return the line that `node` logs for groups with the same outcome; `addresses` has each group's addresses."""
     what = (
         _listed([address for group in groups for address in addresses.get(group, ())], "addresses") or "its leadership"
     )

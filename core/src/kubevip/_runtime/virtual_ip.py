@@ -48,8 +48,8 @@ logger = logging.getLogger("kubevip.vip")
 class VirtualIPTask:
     """Hold one virtual IP in every tenure of its group, until cancelled.
 
-    `listeners` may change while it is held. `settled` is set when it was raised or failed for the first time in a
-    tenure, `prepared` when it got ready for one or failed to.
+    `listeners` may change while the address is held. `settled` is set when the address was raised or failed for the
+    first time in a tenure, `prepared` when it got ready for one or failed to.
     """
 
     def __init__(
@@ -108,7 +108,7 @@ class VirtualIPTask:
                 self._fitness.forget(self._part)
 
     def retire(self) -> None:
-        """Leave the board and the group's fitness to the successor of the same name, from now on."""
+        """Leave the status and the group's fitness to the successor of the same name, from now on."""
         self._is_retired = True
 
     def forget(self) -> None:
@@ -178,8 +178,8 @@ class VirtualIPTask:
         """Hold the address until cancelled. Its announcers raise it now, if its batch has left it out."""
         announcing, is_over = CancelScope(shield=True), False
 
-        async def see_to_the_end() -> None:
-            """Hear a cancellation in place of the announcers: the listeners close while the address is still there."""
+        async def close_listeners_first() -> None:
+            """Take a cancellation in place of the announcers, so the listeners close while the address is there."""
             nonlocal is_over
             try:
                 await sleep_forever()
@@ -193,7 +193,7 @@ class VirtualIPTask:
         try:
             self._is_in_tenure = True
             async with create_task_group() as tg:
-                tg.start_soon(see_to_the_end)
+                tg.start_soon(close_listeners_first)
                 with announcing:  # in this task, so that a takeover need not wait for another one to begin
                     await self._bound.listen(tenure)
                     async with AsyncExitStack() as stack:  # one task enters and leaves it, so the order is fixed
@@ -212,7 +212,7 @@ class VirtualIPTask:
         except* AnnounceError:
             if self._is_leading(tenure):
                 raise
-            # it was not raised because the tenure ended meanwhile, which is nobody's fault
+            # the address was not raised because the tenure ended meanwhile, which is no failure
         finally:
             if self._is_held:
                 self._campaign.flush_reports()
@@ -254,7 +254,7 @@ class VirtualIPTask:
 
     @property
     def _log_level(self) -> int:
-        """Of many addresses that move together the log has one line for all."""
+        """The level of one address's lines; many addresses that move together share one line at INFO."""
         return logging.DEBUG if self._store.has_many_addresses else logging.INFO
 
     def _is_late(self, tenure: Tenure) -> bool:
@@ -301,7 +301,7 @@ class VirtualIPTask:
         self._store.touch()
 
     def _report_listener(self, name: str, health: Health | None) -> None:
-        """Let a listener count for the group by how it does; no longer, when it is gone."""
+        """Count a listener's health for the group's fitness; None: the listener is gone."""
         part = f"listener {name} of {self._part}"  # the load balancer may be bound to a sibling, too
         if self._is_retired:
             return

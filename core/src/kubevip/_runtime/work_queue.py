@@ -27,18 +27,18 @@ class WorkQueue:
     def __init__(self) -> None:
         self._urgent: deque[Call] = deque()
         self._deferred: deque[tuple[Call, int]] = deque()  # each with its cost, in cheap calls
-        self._deferred_at = -math.inf  # when they go on
+        self._deferred_at = -math.inf  # when the deferred calls go on
         self._changed = Event()
 
     def call_now_or_soon(self, calls: Iterable[Call]) -> None:
-        """Make calls that the network waits for; the first ones at once, unless others are waiting."""
+        """Make calls that the network waits for; the first calls at once, unless others are waiting."""
         was_empty = not self._urgent
         self._urgent.extend(calls)
         if was_empty:
             self._call_urgent()
 
     def call_later(self, calls: Iterable[Call], *, is_cheap: bool = False) -> None:
-        """Queue deferred calls. One that is not cheap wakes a task."""
+        """Queue deferred calls. A call that wakes a task is not cheap."""
         cost = 1 if is_cheap else CHEAP_PER_TURN // PER_TURN
         self._deferred.extend((call, cost) for call in calls)
         self._changed.set()

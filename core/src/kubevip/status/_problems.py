@@ -18,7 +18,7 @@ MOST_OF_A_SERVICE = 30  # problems that one service reports of its objects
 DIGEST_LENGTH = 8
 
 
-class ProblemDetail(NamedTuple):  # not of attrs: importing that would be half of what `kubevip status` takes
+class ProblemDetail(NamedTuple):  # not of attrs: that import would double the time of `kubevip status`
     """One problem of a node. Programs decide by `kind` and `objects`; the texts are for people, and may change.
 
     A service reports problems of its own as `status()["problem_details"]`, a list of `ProblemDetail._asdict()`.
@@ -154,7 +154,7 @@ def _of_vips(status: Row) -> Iterator[ProblemDetail]:
         elif level != "good":
             verb = "is" if len(names) == 1 else "are"
             yield ProblemDetail("vip-degraded", tuple(names), f"{which} {verb} {level}: {reason}")
-        elif reason:  # nothing that another node would do better
+        elif reason:  # another node would do no better
             yield ProblemDetail("vip-warning", tuple(names), f"{which}: {reason}")
     if vacant := tuple(text(it, "name") for it in vips if not text(it, "holder") and text(it, "group") not in shared):
         message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"

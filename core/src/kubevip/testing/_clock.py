@@ -36,7 +36,7 @@ class _JumpingSelector(selectors.BaseSelector):
         self._real.close()
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        if timeout is None:  # nothing is timed: wait for the world, but not for ever
+        if timeout is None:  # nothing is timed: wait for input, but not for ever
             if not (events := self._real.select(5.0)):
                 raise RuntimeError("virtual time: every task waits for something that cannot happen")
             return events

@@ -25,7 +25,7 @@ def require(kept: bool, duty: str, seen: str) -> None:
 
 @contextmanager
 def plain_failures() -> Generator[None]:
-    """Raise a failure by itself that task groups have wrapped into ExceptionGroups."""
+    """Unwrap an AssertionError from the ExceptionGroups of task groups, and raise it alone."""
     try:
         yield
     except BaseExceptionGroup as group:

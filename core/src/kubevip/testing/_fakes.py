@@ -33,7 +33,7 @@ class Recorder:
         self.entries: list[tuple[float, str]] = []
 
     def __call__(self, what: str) -> None:
-        """Record the word `what` with the time of now."""
+        """Record the word `what` with the current time."""
         self.entries.append((current_time(), what))
 
     @property
@@ -203,7 +203,7 @@ class _FakeStandby(_FakeServing):
 
 
 async def _spend_time(seconds: float) -> None:
-    """Let cleaning up take a while, as it does in life."""
+    """Let a clean-up take a while, as a real one does."""
     with CancelScope(shield=True):
         if seconds:
             await sleep(seconds)
@@ -212,7 +212,7 @@ async def _spend_time(seconds: float) -> None:
 
 
 class ManualTenure(Tenure):
-    """A leadership that lasts for as long as the test says; announcers and proxies cannot tell it from a real one."""
+    """A tenure that the test moves and ends; to announcers and proxies it looks like a real one."""
 
     def __init__(
         self, *, group: str = "check", term: int = 1, seconds: float = 60.0, needs_probes: bool = False

@@ -1,4 +1,4 @@
-"""Ports for tests that have to name one before anything listens there."""
+"""Finds a free port for a test that has to name it before a server listens there."""
 
 from __future__ import annotations
 
@@ -6,8 +6,8 @@ import secrets
 import socket
 from contextlib import ExitStack
 
-#: Below those that the kernel gives to outgoing connections and to binds of port 0 (ip_local_port_range): of these
-#: another test may have one the moment after it was found free.
+#: Below the ports that the kernel gives to outgoing connections and to binds of port 0 (ip_local_port_range): another
+#: test may get one of these right after it was found free.
 _PORTS = range(12_000, 32_000)
 
 

@@ -40,7 +40,7 @@ if TYPE_CHECKING:
         SourceProvider,
     )
 
-#: The source that says what the test wants.
+#: The source that publishes the test's desired state.
 TEST_SOURCE = "desired-by-the-test"
 
 
@@ -83,7 +83,7 @@ class RunningApp:
     async def wait_until(self, test: Callable[[Snapshot], bool], *, seconds: float = 10.0) -> Snapshot:
         """Wait until `test` accepts the status.
 
-        :raises AssertionError: with the status of then, when it does not within `seconds`.
+        :raises AssertionError: with the last status, when `test` accepts none within `seconds`.
         """
         with move_on_after(seconds):
             return await self._board.published.wait_until(test)
@@ -107,9 +107,9 @@ async def running_app(
 ) -> AsyncGenerator[RunningApp]:
     """Run the core on `desired` until left; then it withdraws, releases and closes, in order.
 
-    Besides the given providers there are those that the core has itself: election "single", source "static".
+    Besides the given providers there are the core's own: election "single", source "static".
 
-    :param state_dir: an existing folder for what instances keep.
+    :param state_dir: an existing folder for the instances' files.
     """
     given: tuple[tuple[Kind, Iterable[AnyProvider]], ...] = (
         (Kind.ELECTION, elections),
@@ -135,7 +135,7 @@ async def running_app(
     section = Section(provider=TEST_SOURCE)
     base = Desired(instances=(Instance(kind=Kind.SOURCE, name=TEST_SOURCE, section=section),))
     store = StatusStore(node=node_name, instance="test")
-    told = Observers()
+    notified = Observers()
     followed = Sources(
         base,
         PluginRegistry([load_plugin(built_in()), plugin]),
@@ -147,10 +147,10 @@ async def running_app(
         if kind is Kind.SOURCE:
             return lambda source: followed.follow(name, source)
         if kind is Kind.OBSERVER:
-            return lambda observer: told.follow(name, observer)
+            return lambda observer: notified.follow(name, observer)
         return None
 
-    context = Context(store=store, observers=told, rng=Random(seed))
+    context = Context(store=store, observers=notified, rng=Random(seed))
 
     async def status() -> Mapping[str, object]:
         services = {(kind.value, name): task.status() for kind, name, task in reconciler.services()}

@@ -22,7 +22,7 @@ _LEVELS = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 class Log:
     """Writes lines to a descriptor, stderr by default; never raises, never waits.
 
-    Lines for which there is no room are counted, and the next one that finds some is preceded by their number.
+    Lines for which there is no room are counted, and their number precedes the next line that fits.
     """
 
     def __init__(
@@ -40,7 +40,7 @@ class Log:
         return cls(is_json=form == "json", has_priorities=is_journal(environment), level=level)
 
     def info(self, message: str, *args: object) -> None:
-        """Say that a state changed."""
+        """Log a change of state."""
         self._write("info", message, args)
 
     def warning(self, message: str, *args: object) -> None:
@@ -71,10 +71,10 @@ class Log:
 
 
 class Outlet:
-    """Writes to a descriptor: a pipe, the journal's socket, a terminal or a file.
+    """Writes to a pipe, the journal's socket, a terminal or a file, without waiting for the reader.
 
-    A pipe or terminal is opened once more, because the mode of a descriptor is shared with all who inherited it. Where
-    that is refused it is asked each time whether there is room, and waited for if somebody else takes it first.
+    A pipe or terminal is opened once more, because the mode of a descriptor is shared with all processes that inherited
+    it. Where that is refused, each write polls for room first; it waits only if another process takes that room.
     """
 
     def __init__(self, fd: int) -> None:

@@ -1,4 +1,4 @@
-"""Telling the service manager how the daemon does: sd_notify(3), without its library."""
+"""Reports the daemon's state to the service manager: sd_notify(3), without its library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The number of a start of the control process. It never repeats for a state directory, whatever crashes when."""
+"""The number of a start of the control process. It never repeats for a state directory, even after a crash."""
 
 from __future__ import annotations
 

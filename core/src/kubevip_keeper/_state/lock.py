@@ -48,7 +48,7 @@ class Lock:
         return lock
 
     def write_pids(self, pids: Iterable[int]) -> None:
-        """Write down who holds it, for the message that a second process prints."""
+        """Write the holders' pids into the file, for the message that a second process prints."""
         text = " ".join(map(str, pids)).encode() + b"\n"
         os.pwrite(self.fd, text, 0)
         os.ftruncate(self.fd, len(text))
@@ -59,6 +59,6 @@ def _is_alive(pid: int) -> bool:
         os.kill(pid, 0)
     except ProcessLookupError:
         return False
-    except OSError:  # alive, and somebody else's
+    except OSError:  # alive, and another user's
         return True
     return True

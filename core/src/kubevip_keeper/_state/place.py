@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 DEFAULT_INSTANCE = "default"
 INSTANCE_LIMIT = 12  # characters: labels and table names are made of it
-#: Where a container finds the namespace that it is in, and the variables of those that need no other name.
+#: The file with a container's namespace, and the variables that mark a container which is named after its namespace.
 NAMESPACE_FILE = "/var/run/secrets/kubernetes.io/serviceaccount/namespace"
 NAMESPACE_VARIABLES = ("vip_interface", "vip_configmap")
 _INSTANCE_CHARACTERS = frozenset("abcdefghijklmnopqrstuvwxyz0123456789-")
@@ -64,7 +64,7 @@ def _own_namespace(environment: Mapping[str, str]) -> str:
 def state_dir_path(given: str | None, environment: Mapping[str, str], instance: str) -> str:
     """Return the state directory: `given` (the command line), else KUBEVIP_STATE_DIR, else the default of `instance`.
 
-    It is absolute; nothing is looked at.
+    The path is absolute; the disk is not read.
     """
     chosen = given or environment.get("KUBEVIP_STATE_DIR")
     if chosen:
@@ -96,7 +96,7 @@ def describe_trouble(path: str, error: OSError) -> str:
 
 
 def make_state_dir(path: str) -> None:
-    """Make the state directory, mode 0700, with its parents; one that exists has to be private enough.
+    """Make the state directory, mode 0700, with its parents; an existing one has to be private enough.
 
     :raises PlaceError: status 77 when the machine does not permit it, 78 when others own the directory or
         may write to it.
@@ -115,7 +115,7 @@ def make_state_dir(path: str) -> None:
     mode = status.st_mode
     if not stat.S_ISDIR(mode):
         raise PlaceError(REFUSED, f"state directory {path} is not a directory; name another with --state-dir")
-    if status.st_uid not in (0, os.geteuid()):  # its owner may plant files in it, whatever its mode
+    if status.st_uid not in (0, os.geteuid()):  # its owner may plant files in it, regardless of its mode
         raise PlaceError(
             REFUSED,
             f"state directory {path} belongs to another user (uid {status.st_uid}, this process has {os.geteuid()}); "

@@ -28,7 +28,7 @@ class _NotRunning(Exception):
 
 
 class ProcessCheck:
-    """Passes while a process of the name runs, or the one that the pid file names."""
+    """Passes while a process of the name runs, or the process that the pid file names."""
 
     def __init__(self, config: ProcessConfig) -> None:
         self._config, self._name = config, os.fsencode(config.name)[:NAME_BYTES]

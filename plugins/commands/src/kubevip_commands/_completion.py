@@ -1,6 +1,6 @@
 """`kubevip completion SHELL`: a script that lets a shell complete commands and options.
 
-The script has all words in it, those of the installed plugins too, so that no Python starts when somebody presses Tab.
+The script has all words in it, the installed plugins' too, so that no Python starts when the user presses Tab.
 The shell completes everything else, such as the name of a file, as it always does.
 """
 

@@ -1,4 +1,4 @@
-"""`kubevip doctor` lists the problems of this machine and of all it reaches, each with its consequence and remedy."""
+"""`kubevip doctor` lists the problems of this machine and of its connections, each with its consequence and remedy."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def _clock(file: str) -> Iterator[Finding]:
         saved = Path(file).stat().st_mtime
     except OSError:  # standard input, or the environment
         return
-    now = time.time()  # noqa: TID251 -- it is what is examined
+    now = time.time()  # noqa: TID251 -- the clock itself is examined
     if now < saved - DAY_SECONDS:
         yield Finding(
             fact=f"the clock says {date(now)}, and {file} was saved later",

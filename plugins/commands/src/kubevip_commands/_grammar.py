@@ -1,7 +1,7 @@
 """Describes the commands and options of `kubevip`, read off its parsers: for completions and the manual page.
 
-argparse has no public way to list what a parser knows; the attributes used here are those that argcomplete, shtab and
-sphinx-argparse read as well.
+argparse has no public way to list a parser's arguments; argcomplete, shtab and sphinx-argparse read the same private
+attributes as this module.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Syntax:
 
 
 def read_grammar() -> tuple[Syntax, ...]:
-    """Return the syntax of the whole command, then that of each subcommand, those of plugins included."""
+    """Return the syntax of the whole command, then of each subcommand, the plugins' included."""
     return tuple(_read_syntaxes(whole_parser(), ("kubevip",)))
 
 

@@ -61,6 +61,6 @@ def _argument(argument: Argument) -> Iterator[str]:
 
 
 def _text(text: str) -> str:
-    """Write text so that nothing in it is a command of roff."""
+    """Escape text so that roff finds no command in it."""
     escaped = text.replace("\\", "\\e").replace("-", "\\-").replace("`", "\\(ga")
     return "\n".join(f"\\&{line}" if line[:1] in (".", "'") else line for line in escaped.splitlines())

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from kubevip.control import Client
 
-#: How long the new version may take until it holds what the old one held, and the pause between two questions.
+#: How long the new version may take until it holds the old version's addresses, and the pause between two requests.
 TAKEOVER_SECONDS, LOOK_SECONDS = 85.0, 0.1
 
 _STOPPED = "the daemon was stopped during the upgrade"
@@ -36,8 +36,8 @@ def upgrade(client: Client) -> str:
         raise ControlError("the version that runs is too old for an upgrade without a gap: restart it") from None
     try:
         said = client.request("upgrade", {"software": installed_software(), "program": sys.executable})
-    except HungUpError:  # that is how one becomes another
-        said = _wait_for_successor(client, before)  # it has read the file, perhaps with a plugin more
+    except HungUpError:  # the daemon hangs up when it becomes the new version
+        said = _wait_for_successor(client, before)  # the new version reads the file by itself
     except ControlError as error:
         client.request("reload")
         raise ControlError(f"no upgrade, kubevip {before['version']} goes on: {error}") from None
@@ -57,7 +57,7 @@ def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
         time.sleep(LOOK_SECONDS)  # noqa: TID251 -- there is no event loop here
         try:
             now = _describe_process(client)
-        except (NoDaemonError, HungUpError) as error:  # it starts
+        except (NoDaemonError, HungUpError) as error:  # the new version is starting
             if not client.path.exists() and why == _STOPPED:  # twice: a start replaces the file, too
                 raise ControlError(_STOPPED) from None
             why = str(error) if client.path.exists() else _STOPPED

@@ -34,7 +34,7 @@ MOST_RUNNING = 8
 
 @define(eq=False)
 class _Group:
-    """How far the commands of one group have come."""
+    """The progress of one group's commands."""
 
     addresses: list[str] = field(factory=list[str])
     users: int = 0
@@ -42,7 +42,7 @@ class _Group:
     outcome: str | None = None
     """Why `before` failed, or "" if it succeeded; None if it has yet to run."""
     needs_after: bool = True
-    """True at the start as well: a control process that crashed has not run it."""
+    """True at the start as well: a control process that crashed has not run `after`."""
     turn: Lock = field(factory=Lock)
 
 
@@ -88,7 +88,7 @@ class CommandAnnouncer:
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[None]:
-        """Know the address while the body runs, and clean up once after an earlier process."""
+        """Remember the address while the body runs, and clean up once after an earlier process."""
         group = self._groups[vip.group]
         group.addresses.append(str(vip.address))
         try:

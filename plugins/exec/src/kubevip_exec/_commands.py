@@ -29,7 +29,7 @@ POLL_SECONDS, PIPE_BYTES = 0.02, 65536
 #: So much of the end of the output is kept, for the message of a failure.
 KEPT_BYTES = 200
 
-#: How long a killed command is waited for. One that hangs in the kernel is left behind.
+#: How long a killed command is waited for. A command that hangs in the kernel is left behind.
 KILL_SECONDS = 1.0
 
 

@@ -24,7 +24,7 @@ class Hooks:
 
     def __init__(self, config: HookConfig, host: Host) -> None:
         self._config, self._host = config, host
-        self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script was told
+        self._states: dict[str, str] = {}  # the last of keepalived's states that each group's script got
 
     async def deliver(self, change: Change) -> None:
         """Run the commands for `change`, the second one even if the first fails.

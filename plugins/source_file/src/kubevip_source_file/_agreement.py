@@ -15,7 +15,7 @@ from kubevip import Kind
 if TYPE_CHECKING:
     from kubevip import Desired, Group, LoadBalancer, VirtualIP
 
-#: Hexadecimal digits; it is shown in a table and told to peers every second.
+#: Hexadecimal digits; the digest is shown in a table and sent to peers every second.
 LENGTH = 8
 
 
@@ -34,8 +34,8 @@ def digest_of_agreement(desired: Desired) -> str:
 
 def _group(group: Group, provider: str) -> list[str]:
     placement = group.placement
-    wish = [",".join(placement.prefer), str(placement.fail_back_seconds), str(placement.weight)]
-    return [group.name, group.election, provider, *wish]
+    preference = [",".join(placement.prefer), str(placement.fail_back_seconds), str(placement.weight)]
+    return [group.name, group.election, provider, *preference]
 
 
 def _virtual_ip(vip: VirtualIP) -> list[str]:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 #: Top-level keys that only the native format has.
 _ONLY_NATIVE = frozenset({*KINDS, "cluster", "groups", "virtualIPs"})
-#: And those that only the original one has, in lower case.
+#: Top-level keys that only the original format has, in lower case.
 _ONLY_ORIGINAL = frozenset(key.lower() for key in KEYS[()]) - {"loadbalancers"}
 
 _POOLS_ADVICE = (
@@ -50,7 +50,7 @@ def read_format(
 ) -> tuple[Desired, tuple[Problem, ...]]:
     """Return the desired state in a file of either format, and warnings.
 
-    :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
+    :raises ConfigError: with all problems of the file, and its readable part.
     """
     version = data.get("apiVersion")
     if version == API_VERSION:

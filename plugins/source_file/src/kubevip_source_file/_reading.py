@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip import Places
 
 
-#: Tells the states of a file apart: device, inode, time of the last change, and size. Symbolic links are followed.
+#: Distinguishes the states of a file: device, inode, time of the last change, and size. Symbolic links are followed.
 Identity = tuple[int, int, int, int]
 
 
@@ -33,7 +33,7 @@ def _identity(status: os.stat_result) -> Identity:
 
 
 def look_at(path: Path) -> Identity | None:
-    """Return the identity of the file now; None when there is none that can be looked at."""
+    """Return the identity of the file now; None when it is missing or inaccessible."""
     try:
         return _identity(os.stat(path))
     except OSError:
@@ -67,8 +67,8 @@ def digest_of_text(data: bytes) -> str:
 def read_configuration(data: bytes, file: str, environment: Mapping[str, str]) -> tuple[Desired, tuple[Problem, ...]]:
     """Return the desired state in the text of a file, and warnings.
 
-    :param file: how messages call it.
-    :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
+    :param file: the file's name in messages.
+    :raises ConfigError: with all problems of the file, and its readable part.
     """
     refuse_foreign(data, file)
     document = read_yaml(data, file)

@@ -15,7 +15,7 @@ def unit() -> str:
     program = Path(sys.executable).with_name("kubevip")
     text = UNIT.read_text()
     advised = re.search(r"^ExecStart=(\S+)", text, re.MULTILINE)
-    assert advised is not None  # it is a unit
+    assert advised is not None  # every unit has that line
     if not program.exists() or (Path(advised[1]).exists() and program.samefile(advised[1])):
         return text  # the link to the version in use outlives an upgrade
     linked = program.parent.parent.parent / "current/bin/kubevip"

@@ -1,9 +1,9 @@
 """Watches a file and publishes its desired state.
 
-Looking is a stat of the path once a second, which sees a file that is replaced by renaming, written in place, or
+The source calls stat on the path once a second, which notices a file that is replaced by renaming, written in place, or
 reached through symbolic links that are swapped (as the kubelet does with ConfigMaps), on every file system. A change
-is read when it was seen twice the same, so that a file is not read while it is being written; one that never rests is
-read all the same.
+is read when it was seen twice the same, so that a file is not read while it is being written; a file that never rests
+is read all the same.
 """
 
 from __future__ import annotations
@@ -34,12 +34,12 @@ log = logging.getLogger("kubevip.file")
 
 LOOK_SECONDS = 1.0
 
-#: A file that is another one at so many looks in a row changes all the time: then a quick second look has to do, and
+#: A file that has changed at so many looks in a row changes all the time: then a quick second look has to do, and
 #: after so many more it is read as it is.
 SLOW_LOOKS, MOST_LOOKS = 3, 30
 QUICK_LOOK_SECONDS = 0.1
 
-#: The path that stands for what is piped into `kubevip check` and `plan`; nobody can follow it.
+#: The path that stands for the standard input of `kubevip check` and `plan`; a daemon cannot follow it.
 STANDARD_INPUT = "-"
 
 
@@ -54,7 +54,7 @@ class FileSource:
     def load(self) -> tuple[Desired, tuple[Problem, ...]]:
         """Read the file once; return its desired state, and warnings.
 
-        :raises ConfigError: with everything that is wrong with it.
+        :raises ConfigError: with all problems of the file.
         """
         if str(self._path) == STANDARD_INPUT:
             return read_configuration(sys.stdin.buffer.read(LARGEST_BYTES + 1), "standard input", self._environment)
@@ -75,8 +75,8 @@ class FileSource:
     async def run(self, feed: Feed) -> None:
         """Publish the desired state now, after each change of the file, and when `feed.reload` grows; until cancelled.
 
-        A file that is refused or gone changes nothing: its problems go to `feed.reject`. One that still is what
-        `feed.known` names is not parsed again.
+        A file that is refused or gone changes nothing: its problems go to `feed.reject`. A file whose digest is still
+        `feed.known` is not parsed again.
         """
         asked = feed.reload.value
         known = await self._read(feed, feed.known)

@@ -29,7 +29,7 @@ class FileConfig:
 
 @asynccontextmanager
 async def open_file(config: FileConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Open the file's source; nothing is read before it is asked to."""
+    """Open the file's source; the file is not read yet."""
     from kubevip_source_file._source import FileSource
 
     yield FileSource(config.path)

@@ -1,6 +1,6 @@
 """The converter that structures plain values into configuration classes: cattrs with strict hooks.
 
-A hook takes a value and the type that is due; types are Any here, being type forms.
+A hook takes a value and the expected type. Types are annotated as Any, because they are type forms.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ def _mapping_hook(wanted: Any, converter: Converter) -> _Hook:
     def hook(value: object, due: Any) -> Any:
         if not isinstance(value, Mapping):
             raise Unexpected("a mapping", value)
-        return inner(value, due)  # pyright: ignore[reportUnknownArgumentType] - of whatever it is a mapping
+        return inner(value, due)  # pyright: ignore[reportUnknownArgumentType] - its types are unknown
 
     return hook
 
@@ -139,7 +139,7 @@ _SCALARS: Mapping[type, Callable[[object], object]] = {
 
 
 def _scalar_hook(parse: Callable[[object], object]) -> _Hook:
-    """Take `parse` for the class itself; a hook of a class is also asked for its subclasses, StrEnum and IntEnum."""
+    """Use `parse` for the class itself; cattrs also calls a class's hook for its subclasses StrEnum and IntEnum."""
     return lambda value, due: scalars.parse_enum(value, due) if scalars.is_enum(due) else parse(value)
 
 

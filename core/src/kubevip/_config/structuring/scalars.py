@@ -86,10 +86,10 @@ def phrase(wanted: Any) -> str:  # Any: a type form, for which there is no type 
     return "a list" if get_origin(wanted) is tuple else "a value"
 
 
-def parse_address(value: object, wanted: Any = IPAddress) -> Any:  # Any: a type form, and what it is the form of
-    """Read an IP address as people write it; no prefix, no zone, no leading zeros, not IPv4 in IPv6 clothing.
+def parse_address(value: object, wanted: Any = IPAddress) -> Any:  # Any: a type form, and a value of that type
+    """Read an IP address as people write it; no prefix, no zone, no leading zeros, not IPv4-mapped.
 
-    :raises Unexpected: with what was expected and why `value` is not it.
+    :raises Unexpected: with the expected form, and the mistake in `value`.
     """
     if not isinstance(value, str):
         raise Unexpected(phrase(wanted), value)

@@ -39,7 +39,7 @@ def structure(section: Section, cls: type[T]) -> T:
     """
     try:
         return _converter().structure(section.data, cls)
-    except (BaseValidationError, ValueError) as error:  # a group holds whatever the class's own checks raised
+    except (BaseValidationError, ValueError) as error:  # a group holds the errors of the class's own checks
         found = (_at_its_key(section.data, path, message) for path, message in _walk(error, ()))
         problems = [section.places.problem(message, *path) for path, message in found]
         raise ConfigError(in_file_order(problems)) from None
@@ -59,7 +59,7 @@ def _walk(error: BaseException, path: Path) -> Iterator[tuple[Path, str]]:
         mistyped = _mistyped(error)
         for inner in error.exceptions:
             if isinstance(inner, KeyError) and inner.args[0] in mistyped:
-                continue  # it is there, with a typing mistake that is told
+                continue  # the key is there with a typo, which is reported
             yield from _walk(inner, path + _step(inner, error.cl))
     elif isinstance(error, ForbiddenExtraKeysError):
         known = [key_of(field) for field in attrs.fields(error.cl) if field.init]
@@ -68,7 +68,7 @@ def _walk(error: BaseException, path: Path) -> Iterator[tuple[Path, str]]:
                 yield (*path, start), f'a space is missing behind "{start}:"'
             else:
                 yield (*path, key), f"unknown key{did_you_mean(key, known)}"
-    elif isinstance(error, KeyError):  # how a generated function meets a key that is not there
+    elif isinstance(error, KeyError):  # cattrs' generated functions raise it for a missing key
         yield path[:-1], f'missing required key "{path[-1]}"' if path else f"missing {error}"
     elif isinstance(error, ValueError | TypeError) and str(error):
         yield path, str(error)

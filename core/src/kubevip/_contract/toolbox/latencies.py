@@ -11,14 +11,14 @@ BOUNDS_SECONDS = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 
 
 
 class Latencies:
-    """A histogram of constant size. An election shows that of its renewals as "renewals" in its status."""
+    """A histogram of constant size. An election shows the histogram of its renewals as "renewals" in its status."""
 
     def __init__(self) -> None:
         self._counts = [0] * (len(BOUNDS_SECONDS) + 1)
         self._sum_seconds = 0.0
 
     def add(self, seconds: float) -> None:
-        """Count one answer."""
+        """Count one answer that took `seconds`."""
         self._counts[bisect_left(BOUNDS_SECONDS, seconds)] += 1
         self._sum_seconds += seconds
 

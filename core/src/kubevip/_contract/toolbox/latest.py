@@ -1,7 +1,7 @@
 """A cell that holds the latest value.
 
 Readers see the newest value, never a queue of old ones: between two looks any number of values may have been
-replaced. A reader's first value is the value of now, not the next change, so nothing is missed between looking and
+replaced. A reader's first value is the current value, not the next change, so nothing is missed between looking and
 waiting.
 """
 
@@ -28,7 +28,7 @@ class Latest(Generic[T]):
 
     @property
     def value(self) -> T:
-        """The value of now."""
+        """The current value."""
         return self._value
 
     def set(self, value: T) -> None:
@@ -58,8 +58,8 @@ class Latest(Generic[T]):
         A checkpoint comes first and nothing is awaited after the accepted test, so the value returned is still the
         value of the cell when the caller goes on. Values that are replaced before the reader runs are not seen.
 
-        :param test: must not raise, wait, or change anything: the task that sets a value calls it, so that a value
-            that nobody waits for wakes nobody.
+        :param test: must not raise, wait, or change anything: the task that sets a value calls it, so that a value that
+            fails the test wakes no task.
         """
         await checkpoint()
         while not test(self._value):

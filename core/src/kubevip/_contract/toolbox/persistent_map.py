@@ -1,7 +1,7 @@
 """An immutable mapping: a change makes a new map that shares all other entries with the old one.
 
 So a snapshot of thousands of things is handed on in constant time, and a reader that has the previous snapshot finds
-the differences without looking at the rest. This is what keeps the cost of one change independent of how much there is.
+the differences without looking at the rest. So the cost of one change does not depend on the size of the map.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ _BRANCHES = _LEAVES = 64
 
 
 @frozen(kw_only=True)
-class _Held(Generic[V]):
+class _Entry(Generic[V]):
     """A value; `order` is the place of its key among the others."""
 
     value: V
     order: int
 
 
-_Leaf = dict[Any, _Held[Any]]  # Any: of the keys and values of the map
+_Leaf = dict[Any, _Entry[Any]]  # Any: of the keys and values of the map
 _Branch = tuple[_Leaf, ...]
 
 _NO_LEAF: _Leaf = {}
@@ -44,7 +44,7 @@ class PersistentMap(Mapping[K, V]):
     _next: int = field(default=0, alias="next")
 
     def __getitem__(self, key: K) -> V:
-        branch, leaf = _way(key)
+        branch, leaf = _position(key)
         held: V = self._branches[branch][leaf][key].value
         return held
 
@@ -70,20 +70,20 @@ class PersistentMap(Mapping[K, V]):
         return f"PersistentMap({dict(self)!r})"
 
     def with_item(self, key: K, value: V) -> PersistentMap[K, V]:
-        """Return a map in which `key` has `value`; this one where it has it already, as the same object."""
-        branch, leaf = _way(key)
+        """Return a map in which `key` has `value`; this map itself if it has that very object already."""
+        branch, leaf = _position(key)
         old = self._branches[branch][leaf]
         held = old.get(key)
         if held is not None and held.value is value:
             return self
         order = held.order if held is not None else self._next
-        new = {**old, key: _Held(value=value, order=order)}
+        new = {**old, key: _Entry(value=value, order=order)}
         size = self._size + (held is None)
         return PersistentMap(self._grown(branch, leaf, new), size, self._next + (held is None))
 
     def without(self, key: K) -> PersistentMap[K, V]:
-        """Return a map without `key`; this one where it is not in it."""
-        branch, leaf = _way(key)
+        """Return a map without `key`; this map itself if it lacks the key."""
+        branch, leaf = _position(key)
         old = self._branches[branch][leaf]
         if key not in old:
             return self
@@ -112,7 +112,7 @@ def _value(leaf: _Leaf, key: object) -> object:
     return held.value if held is not None else _ABSENT
 
 
-def _way(key: object) -> tuple[int, int]:
+def _position(key: object) -> tuple[int, int]:
     """Return the branch and the leaf of a key."""
     leaf, branch = divmod(hash(key), _BRANCHES)
     return branch, leaf % _LEAVES

@@ -6,7 +6,7 @@ FEW = 4
 #: With more addresses a node starts in stages, without real time and with fewer garbage collections.
 MANY = 200
 
-#: So many items are handled in one turn: those that take 0.1 ms or wake a task; those that take 0.01 ms; and tasks that
+#: So many items are handled in one turn: items that take 0.1 ms or wake a task; items that take 0.01 ms; and tasks that
 #: start or stop, which goes on for several turns.
 PER_TURN, CHEAP_PER_TURN, TASKS_PER_TURN = 20, 200, 10
 

@@ -1,4 +1,4 @@
-"""Going through many items without keeping others waiting."""
+"""Iterates over many items without keeping other tasks waiting."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def in_turns(items: Iterable[T], per_turn: int = PER_TURN) -> AsyncIterator[T]:
 
 
 class _Turns(Generic[T]):
-    """No asynchronous generator: those have to be closed when a loop is left early."""
+    """An iterator class, because an asynchronous generator has to be closed when a loop is left early."""
 
     def __init__(self, items: Iterable[T], per_turn: int) -> None:
         self._items, self._per_turn, self._left = iter(items), per_turn, per_turn

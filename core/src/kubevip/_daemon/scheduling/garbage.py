@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.app")
 
-#: Objects that are looked through at once. By Python's rule, 700, it would be a tenth of what a node does at rest; ten
+#: Objects that are looked through at once. By Python's rule, 700, it would be a tenth of a resting node's work; ten
 #: thousand take a millisecond or two, and some megabytes if all of them are garbage. Python looks at the
 #: survivors once more, with the next lot: ten lots at once, as by its own rule, would stop a takeover for 50 ms.
 _YOUNG = 10_000
@@ -86,7 +86,7 @@ class GarbageCollection:
         if self._resident() > self._limit + _GROWTH * _ITEM_BYTES * self._items():
             _logger.info("looking for garbage: %d MB are used", self._resident() // 1_000_000)
             self.collect_all()
-        elif gc.isenabled():  # else a large start is under way, and all that it made is young
+        elif gc.isenabled():  # else a large start is under way, and all its objects are young
             gc.collect(1)
             if gc.get_count()[2] > _FEW_LOTS or _count_objects(0, 1, 2) > _YOUNG:  # frozen objects do not count
                 gc.freeze()
@@ -102,7 +102,7 @@ class GarbageCollection:
             gc.collect(1)
 
     async def keep_settling(self) -> None:
-        """Do both again and again, until cancelled."""
+        """Call `collect_overdue` and `settle` at their intervals, until cancelled."""
         while True:
             with move_on_after(_SETTLE_SECONDS):
                 while True:

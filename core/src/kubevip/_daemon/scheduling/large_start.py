@@ -19,8 +19,8 @@ _CALM_PART, _CALM_SECONDS, _LONGEST_SECONDS = 0.15, 1.0, 20.0
 async def ease_large_start(real_time: RealTime, started: Event) -> None:
     """Do without real time until all tasks are `started`, and without looking for garbage until the node is calm.
 
-    In real time that work would starve the node's own new threads; afterwards it has leases to keep. Nearly all that it
-    makes lives on.
+    In real time that work would starve the node's own new threads; afterwards it has leases to keep. Nearly all objects
+    of the start live on.
     """
     with without_collection(), move_on_after(_LONGEST_SECONDS):
         with real_time.postponed():

@@ -1,20 +1,20 @@
 """Real-time scheduling of this process: before all ordinary processes, but never for long at a time.
 
-An election whose heartbeat waits behind other people's work loses what it holds although nothing is wrong. So one that
-counts in milliseconds has the control process scheduled in real time, at the lowest priority that is before everything
-ordinary, where the machine permits it. Four things are not as they seem:
+An election whose heartbeat waits for a processor loses its groups although nothing is wrong. So an election that counts
+in milliseconds asks for real time, at the lowest priority above all ordinary processes, where the machine permits it.
+Four things are not as they seem:
 
 - All threads count, as they share the interpreter's lock: one that has it and waits for a processor holds up the rest.
-  A thread inherits nothing of what is reset on fork, so those that are there get it, and are looked for again.
-  One that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
-- Nothing that this process starts inherits it (SCHED_RESET_ON_FORK). It does inherit the soft RLIMIT_RTTIME, so a
+  A new thread does not inherit real time, so each existing thread gets it, and new threads are looked for. A thread
+  that computes for long has to pause (`kubevip.in_background`), or it keeps the processor from the rest.
+- No child process inherits real time (SCHED_RESET_ON_FORK). A child does inherit the soft RLIMIT_RTTIME, so a
   program that makes itself real-time has to raise that.
 - A thread keeps its processor from its equals until it waits: from the one that renews the fence, from the one that
-  saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel is to tell (RLIMIT_RTTIME) when
+  saves a vote, from another instance. SCHED_RR shares only after 100 ms. So the kernel signals (RLIMIT_RTTIME) when
   a thread was at work for SLICE_SECONDS without waiting for anything; then the main thread waits for a moment.
-- A real-time process could take a machine of one processor away from everybody: reading 5,000 Services is seconds of
-  work. So after BURST_SECONDS without any other waiting those moments grow to a quarter of the time, and after
-  LONGEST_SECONDS the process is ordinary until the next look. Only the main thread is held back like this.
+- A real-time process could take a machine of one processor away from all other programs: reading 5,000 Services is
+  seconds of work. So after BURST_SECONDS without any other waiting those moments grow to a quarter of the time, and
+  after LONGEST_SECONDS the process is ordinary until the next look. Only the main thread is held back like this.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ BURST_SECONDS, LONGEST_SECONDS = 0.1, 0.5
 #: The kernel counts a slice in ticks, and rounds up. A shorter pause may be over before the thread has left.
 SLICE_SECONDS, _SHORT_PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.008, 0.0001, 0.004
 
-#: How often to look for new threads, and to be urgent again after too much work.
+#: How often to look for new threads, and to return to real time after too much work.
 LOOK_SECONDS = 2.0
 
 #: Where real time is refused this may be granted (RLIMIT_NICE): a processor sooner, though not at once.
@@ -63,9 +63,9 @@ class RealTime:
 
     @asynccontextmanager
     async def held(self, priority: int) -> AsyncGenerator[bool]:
-        """Be urgent while the body runs; yields whether that is real time. The body runs in any case.
+        """Run in real time while the body runs; yields whether that is permitted. The body runs in any case.
 
-        :param priority: of SCHED_FIFO, 1 to 99; 1 is before everything ordinary.
+        :param priority: of SCHED_FIFO, 1 to 99; 1 is above all ordinary processes.
         """
         if self._is_over or (not self._priorities and _is_real_time()):
             yield not self._is_over  # the program that started this process chose real time
@@ -91,7 +91,7 @@ class RealTime:
 
     @contextmanager
     def postponed(self) -> Generator[None]:
-        """Do not become urgent while the body runs, but after it."""
+        """Postpone real time until the body has ended."""
         self._is_postponed = True
         try:
             yield
@@ -101,16 +101,16 @@ class RealTime:
             self._be_real_time()
 
     def end(self) -> None:
-        """Be ordinary from now on, for good."""
+        """Give up real time for good."""
         self._is_over = True
         _be_ordinary()
 
     def pause(self) -> None:
-        """Be ordinary until the next look."""
+        """Give up real time until the next look for new threads."""
         self._is_resting = True
         _be_ordinary()
 
-    async def _keep(self, be_urgent: Callable[[], bool]) -> None:
+    async def _keep(self, apply_priority: Callable[[], bool]) -> None:
         while True:
             await sleep(LOOK_SECONDS)
             if self._is_over:
@@ -119,7 +119,7 @@ class RealTime:
                 logger.debug("was at work for %g s without a pause, and ordinary since", LONGEST_SECONDS)
                 self._is_resting = False
             if not self._is_postponed:
-                be_urgent()
+                apply_priority()
 
     def _be_real_time(self) -> bool:
         try:
@@ -142,7 +142,7 @@ class RealTime:
         pause = _SHORT_PAUSE_SECONDS if worked < BURST_SECONDS else _LONG_PAUSE_SECONDS
         time.sleep(pause)  # noqa: TID251 -- the thread has to leave its processor
         self._waits = _count_waits()
-        with suppress(OSError, ValueError):  # whatever was interrupted must not see an error
+        with suppress(OSError, ValueError):  # the interrupted code must not see an error
             _limit_slices()
 
 
@@ -184,7 +184,7 @@ def _raise_priority() -> bool:
 
 
 def _be_ordinary() -> None:
-    with suppress(OSError):  # nothing of it is ever refused; where there is no /proc there was nothing
+    with suppress(OSError):  # this is never refused; without /proc no thread was changed
         for thread in _threads():
             _schedule(thread)
 
@@ -198,10 +198,10 @@ def _threads() -> list[int]:
 
 
 def _schedule(thread: int, *, priority: int = 0, niceness: int = 0) -> None:
-    """Schedule a thread so, if it is still there.
+    """Set a thread's scheduling, if the thread still exists.
 
-    :param priority: of SCHED_FIFO; 0: of what is ordinary, with this niceness.
-    :raises PermissionError: when it may not be.
+    :param priority: of SCHED_FIFO; 0: ordinary scheduling, with this niceness.
+    :raises PermissionError: when the machine refuses that.
     """
     if sys.platform == "linux":
         policy = os.SCHED_FIFO if priority else os.SCHED_OTHER

@@ -1,8 +1,8 @@
 """Leadership: the tenure that is made of an election's reports, and the campaign that keeps the order.
 
-Promise: work that is guarded by a tenure has unwound before the election releases, whatever ended it: cancellation, a
-lapse of the lease, a loss, an error of the guarded work. An error of the election itself is the exception that the
-Election contract names: it raises without releasing, and the core unwinds.
+Promise: work that is guarded by a tenure has unwound before the election releases, however the tenure ended:
+cancellation, a lapse of the lease, a loss, an error of the guarded work. An error of the election itself is the
+exception that the Election contract names: it raises without releasing, and the core unwinds.
 
 One decision may move a thousand groups. So a report wakes no task of its campaign until the network has seen all.
 """
@@ -33,10 +33,9 @@ if TYPE_CHECKING:
 
 
 class Campaign:
-    """The standing of this node in one group; outlives restarts of the work that it guards and of the election.
+    """This node's candidacy for one group; outlives restarts of the work that it guards and of the election.
 
-    `tenure` changes when leadership begins or ends, never on a renewal. `leadership` is what the election last
-    reported.
+    `tenure` changes when leadership begins or ends, never on a renewal. `leadership` is the election's last report.
 
     :param takeovers: raises and silences the group's addresses; None: the group has none.
     """
@@ -44,7 +43,7 @@ class Campaign:
     def __init__(self, group: str, takeovers: Takeovers | None = None) -> None:
         self._group, self.takeovers = group, takeovers or Takeovers(WorkQueue())
         self.flush_reports: Callable[[], None] = lambda: None
-        """Reports the queued changes of leadership now: people hear of a leadership before its addresses."""
+        """Reports the queued changes of leadership now: the log shows a leadership before its addresses."""
         self._tenures: Slot[Tenure] = Slot()
         self._stop_timer: Callable[[], None] | None = None
         self._tasks: TaskGroup | None = None  # while this node stands
@@ -52,7 +51,7 @@ class Campaign:
 
     @property
     def tenure(self) -> Latest[Tenure | None]:
-        """The tenure of now, if this node leads."""
+        """The current tenure, if this node leads."""
         return self._tenures.content
 
     @property
@@ -135,7 +134,7 @@ class Campaign:
                 held._move(now.valid_until)  # renewed, shortened, or (in the past) ended
                 if held.shares_lease:
                     self._set_timer(held)
-            return  # an expired tenure is over even before its timer rings: its users have given up by now
+            return  # an expired tenure is over even before its timer fires: its users have given up by now
         self._end(now.valid_until if isinstance(now, Following) else -math.inf)
         if isinstance(now, Leading) and now.valid_until > current_time():
             begun = Tenure(
@@ -149,7 +148,7 @@ class Campaign:
     def _end(self, valid_until: float = -math.inf) -> None:
         """End the tenure for good: a late renewal makes a new one. Guarded work unwinds, by `valid_until` at best."""
         if (held := self.tenure.value) is not None:
-            # first: a kernel lease need not wait for thousands to be told
+            # first: a kernel lease need not wait until thousands of tasks are woken
             held._move(min(held.valid_until, valid_until))
             self._put(None)
             self.takeovers.end(held)
@@ -167,6 +166,6 @@ class Campaign:
             self._stop_timer = (self.takeovers.expiries or Expiries(self._tasks)).watch(tenure, self._end)
 
     async def _wait_until_silent(self) -> None:
-        """Return, also under cancellation, when nothing answers any more that an earlier report guarded."""
+        """Return, also under cancellation, when no address of an earlier tenure answers any more."""
         await self.takeovers.wait_until_silent(self._group)
         await self._tenures.unwound()

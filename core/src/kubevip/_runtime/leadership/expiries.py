@@ -22,7 +22,7 @@ class Expiries:
         self._timers: dict[tuple[Lease, float], tuple[CancelScope, dict[Tenure, Callable[[], None]]]] = {}
 
     def watch(self, tenure: Tenure, expired: Callable[[], None]) -> Callable[[], None]:
-        """Call `expired()` when the lease runs out, or at the tenure's `ends_at` of now; return how to stop.
+        """Call `expired()` when the lease runs out, or at the tenure's current `ends_at`; return how to stop.
 
         The caller stops once in any case, at the latest within `expired`.
         """

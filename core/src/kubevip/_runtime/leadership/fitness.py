@@ -1,12 +1,12 @@
 """This node's fitness for one group, from the reports of its parts and health checks, with hysteresis.
 
-A fall counts at once, because somebody else may do better. A rise counts only after it has lasted, so that a part
+A fall counts at once, because another node may do better. A rise counts only after it has lasted, so that a part
 that flaps does not drag the addresses back and forth.
 
 An address that fails says little of the node: as a rule it would fail everywhere. So a part of the node itself that
 fails makes the node unfit, and an address makes it less fit as long as another of its group can be held. An address
-that failed here while it was up, or was to go up, is believed to be well again ever more slowly: nobody can know before
-it is tried once more, and each trial moves the group.
+that failed here during a tenure is presumed well again after ever longer delays: only another try can show its health,
+and each try moves the group.
 """
 
 from __future__ import annotations
@@ -20,8 +20,8 @@ from kubevip._contract.toolbox.latest import Latest
 #: A part that was unwell must be well for this long before the node counts as fit again.
 RISE_SECONDS = 3.0
 
-#: An address that fails again soon after it was believed to be well must be so many times longer, up to a limit; not
-#: any more when it has been up for a while.
+#: An address that fails again soon has to be well so many times longer, up to a limit. The delay is reset when the
+#: address has been up for a while.
 GROWTH, LONGEST_RISE_SECONDS, STEADY_SECONDS = 4.0, 600.0, 60.0
 
 #: How fit a node is that cannot hold one address of several: a node that can hold them all is preferred.
@@ -53,9 +53,9 @@ class Fitness:
         self.reason = ""
         self.is_drained = Latest(False)
         self._addresses: dict[str, int] = {}  # with the fitness that each leaves while it cannot be held
-        self._down: set[str] = set()  # those that count as down
+        self._down: set[str] = set()  # the addresses that count as down
         self._counted: dict[str, _Part] = {}
-        self._unwell: dict[tuple[int, bool], dict[str, _Part]] = {}  # those that keep it down, by rank
+        self._unwell: dict[tuple[int, bool], dict[str, _Part]] = {}  # the parts that lower the fitness, by rank
         self._rising: dict[str, list[tuple[float, _Part]]] = {}  # since when a part is at least so well, upwards
         self.rises = Latest(0)
         """Changes when a part gets better: `run` has nothing to do before that."""
@@ -64,7 +64,7 @@ class Fitness:
         self._rise_delays: dict[str, float] = {}  # how long an address that is not up has to be well before it counts
 
     def expect(self, address: str, *, moves_group: bool = True) -> None:
-        """Say that the part `address` is an address of the group, and whether its failure is a reason to move."""
+        """Note that the part `address` is an address of the group, and whether its failure is a reason to move."""
         self._addresses[address] = PARTLY_FIT if moves_group else int(Level.DEGRADED)
         self._sum_up()
 
@@ -81,8 +81,8 @@ class Fitness:
     def refuse(self, address: str, reason: str, *, is_foreseen: bool) -> None:
         """Count an address that cannot be held here.
 
-        :param is_foreseen: known before it was tried, as it is to every other node of itself. Else nobody can know
-            whether another one fares better, and what else is held here stays.
+        :param is_foreseen: whether the failure was known before a try, as other nodes know their own. Otherwise another
+            node may fare no better, so the group's other addresses stay here.
         """
         if not is_foreseen:
             self._lengthen_rise_delay(address)
@@ -140,7 +140,7 @@ class Fitness:
             return
         steps, since = self._rising.setdefault(part, []), current_time()
         while steps and steps[-1][1].rank >= now.rank:
-            since, _ = steps.pop()  # it fell back, and was at least as well as now all the while
+            since, _ = steps.pop()  # the part fell back, and was at least as well as now all the while
         steps.append((since, now))
         self.rises.set(self.rises.value + 1)
 
@@ -159,7 +159,7 @@ class Fitness:
                 del self._unwell[before.rank]
 
     def _sum_up(self) -> None:
-        """Take the first of the worst: thousands may be unwell, and each of them says so."""
+        """Set the fitness from the first of the worst parts, without a look at all: thousands may be unwell."""
         self.reason, level = "", int(Level.GOOD)
         if self._unwell:
             part, worst = next(iter(self._unwell[min(self._unwell)].items()))

@@ -35,11 +35,11 @@ logger = logging.getLogger("kubevip.leadership")
 #: How long an election may take to release after its addresses are gone.
 GRACE_SECONDS = 1.0
 
-#: How long an unfit leader stands aside so that somebody else can take over.
+#: How long an unfit leader stands aside so that another node can take over.
 ASIDE_SECONDS = 2.0
 
-#: An unfit leader that got the group back, because nobody took it, holds it for so long before it offers it again:
-#: somebody must hold when nobody is fit, and each offer is a silence.
+#: An unfit leader that got the group back, because no other node took it, holds it for so long before it offers it
+#: again: an unfit holder is better than none, and each offer silences the addresses.
 HOLD_SECONDS = 60.0
 
 
@@ -52,7 +52,7 @@ class GroupState:
 
 
 class GroupStates(dict[str, GroupState]):
-    """The standing in each group, by name; a missing one is made when it is looked up."""
+    """The state of each group, by name; a missing state is made when it is looked up."""
 
     def __init__(self, takeovers: Takeovers) -> None:
         self._takeovers = takeovers
@@ -96,7 +96,7 @@ class GroupTask:
         self._unheld_groups, self._queue, self._vips = context.unheld_groups, context.queue, vips
         self._problem = ""
         self.is_stopping = False
-        """Set by the reconciler before it cancels this: the end of the leadership is no news then."""
+        """Set by the reconciler before it cancels this: the end of the leadership is not logged then."""
         self._reported: Leadership = Following()
         self._unreported: list[tuple[Leadership, str]] = []  # each with why this node stopped standing, if it did
         self._store.groups[group.name] = self._status
@@ -118,7 +118,7 @@ class GroupTask:
                 stop_reporting = self._state.campaign.leadership.follow(self._note_leadership)
                 stop_reporting_fitness = fitness.value.follow(self._report_fitness)
                 try:
-                    for announcer in self._announcers:  # each has removed what an earlier process left
+                    for announcer in self._announcers:  # each has removed the leftovers of an earlier process
                         if announcer.content.value is None:
                             await announcer.content.wait_until(lambda service: service is not None)
                     if not self._group.has_many_holders:
@@ -234,7 +234,7 @@ class GroupTask:
         self._store.touch()
 
     def _follow_holder(self, before: Leadership, now: Leadership, why_left: str) -> None:
-        """Pass the holder to the log of vacancies, which reports a group without a holder, or a lost one."""
+        """Pass the holder to `UnheldGroupsLog`, which logs a group without a holder, or a lost one."""
         holder = self._store.node if isinstance(now, Leading) else now.leader
         is_planned = isinstance(now, Following) and math.isfinite(now.valid_until)
         is_lost = isinstance(before, Leading) and not is_planned
@@ -251,7 +251,7 @@ class GroupTask:
 
     @property
     def _log_level(self) -> int:
-        """Of many groups that move together the log has one line for all."""
+        """The level of one group's lines; many groups that move together share one line at INFO."""
         return logging.DEBUG if len(self._store.groups) > FEW else logging.INFO
 
     def _failed(self, error: BaseException) -> None:

@@ -23,12 +23,12 @@ logger = logging.getLogger("kubevip.health")
 #: The pause before a stale result is replaced. Without it, results that are stale at once would keep the loop busy.
 STALE_SECONDS = 0.005
 
-#: The node itself; the check's own configuration says what to ask there.
+#: The node itself; the check's own configuration names the real target.
 HERE = Target(address="127.0.0.1", port=0)
 
 
 class Tally:
-    """Counts answers. `verdict` is what holds: None before the first answer, which counts by itself.
+    """Counts answers. `verdict` is None before the first answer, which counts by itself.
 
     After that `fall` bad answers in a row turn it, and `rise` good ones turn it back.
     """
@@ -52,7 +52,7 @@ class Tally:
 class NodeCheckTask:
     """Check the node for `group` until cancelled.
 
-    A check that is being opened again, or set otherwise, changes nothing until it has an answer.
+    A check that is being opened again, or reconfigured, changes nothing until it has an answer.
     """
 
     def __init__(

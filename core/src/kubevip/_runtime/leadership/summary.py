@@ -26,13 +26,13 @@ class Summary:
 
     def add_group(self, name: str, *, is_taking: bool) -> None:
         """Note a group that this node leads now, or leads no longer."""
-        self._go_on(is_taking)
+        self._continue_takeover(is_taking)
         self._groups.append(name)
 
     def add_addresses(self, count: int, began: float, *, is_taking: bool) -> None:
         """Note that so many addresses were raised, or silenced, between `began` and now."""
         if count:
-            self._go_on(is_taking)
+            self._continue_takeover(is_taking)
             self._addresses, self._began, self._ended = self._addresses + count, min(self._began, began), current_time()
 
     async def run(self) -> None:
@@ -59,7 +59,7 @@ class Summary:
             logger.info("%s %d addresses in %.0f ms", raised, self._addresses, 1000 * (self._ended - self._began))
         self._groups, self._addresses, self._began = [], 0, math.inf
 
-    def _go_on(self, is_taking: bool) -> None:
+    def _continue_takeover(self, is_taking: bool) -> None:
         if is_taking != self._is_taking:  # the log keeps the order
             self._write()
             self._is_taking = is_taking

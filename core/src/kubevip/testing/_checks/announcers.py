@@ -40,7 +40,7 @@ class Wire:
     count_sent: Callable[[], int] | None = None
     """How many frames or renewals there were so far; None: that cannot be counted."""
     disturb: Callable[[], Awaitable[None]] | None = None
-    """Take away what the announcer holds, as a network manager would; it has to put it back. None: nothing can."""
+    """Removes the address, as a network manager would; the announcer has to restore it. None: that is impossible."""
 
 
 @frozen(kw_only=True)
@@ -68,8 +68,8 @@ class _Rig:
         )
 
 
-class _Stay:
-    """One time that the address is announced, in a task of its own; `cancel` stops it as the core does."""
+class _Announcement:
+    """One announcement of the address, in a task of its own; `cancel` stops it as the core does."""
 
     def __init__(self, rig: _Rig, tenure: ManualTenure) -> None:
         self.entered = Event()
@@ -124,10 +124,10 @@ async def check_announcer(
     behind its back; disturbs it. It waits for the announcer to leave, so give the test a timeout.
 
     :param make: opens an instance, once.
-    :param wire: how the test sees what the announcer does.
+    :param wire: the test's view of the announcer's effects.
     :param impossible: an address that cannot be raised here, say on a device that does not exist; None: skip that.
     :param grace_seconds: how long leaving may take.
-    :param quiet_seconds: how long to listen for what must not be sent; longer than the announcer's own interval.
+    :param quiet_seconds: how long to listen for forbidden frames; longer than the announcer's own interval.
     :raises AssertionError: naming the duty of `kubevip.abc.Announcer` that is broken.
     """
     with plain_failures():
@@ -154,21 +154,21 @@ async def check_announcer(
         await rig.gone("after the announcer was closed")
 
 
-async def _enter(rig: _Rig, stay: _Stay, seconds: float) -> None:
+async def _enter(rig: _Rig, announcement: _Announcement, seconds: float) -> None:
     with move_on_after(seconds):
-        await stay.entered.wait()
-    require(stay.entered.is_set(), IN_AND_OUT, f"{rig.vip.name} was not announced within {seconds:g} s")
+        await announcement.entered.wait()
+    require(announcement.entered.is_set(), IN_AND_OUT, f"{rig.vip.name} was not announced within {seconds:g} s")
     require(await rig.wire.is_reachable(), IN_AND_OUT, f"{rig.vip.name} does not answer although it was entered")
 
 
 async def _hold(rig: _Rig, enter_within_seconds: float) -> float:
     """Announce, disturb, withdraw; return how long entering took."""
-    stay = _Stay(rig, make_tenure(group=rig.vip.group, seconds=3600))
+    announcement = _Announcement(rig, make_tenure(group=rig.vip.group, seconds=3600))
     took = 0.0
     async with create_task_group() as tg:
         began = current_time()
-        tg.start_soon(stay.run)
-        await _enter(rig, stay, enter_within_seconds)
+        tg.start_soon(announcement.run)
+        await _enter(rig, announcement, enter_within_seconds)
         took = current_time() - began
         if rig.wire.disturb is not None:
             await rig.wire.disturb()
@@ -176,45 +176,45 @@ async def _hold(rig: _Rig, enter_within_seconds: float) -> float:
                 while not await rig.wire.is_reachable():
                     await sleep(rig.repair_within_seconds / 100)  # polls, because it watches from outside
             require(not limit.cancelled_caught, REPAIR, f"{rig.vip.name} was taken away and did not come back")
-        await stay.cancel("while it was held")
+        await announcement.cancel("while it was held")
         await rig.quiet("after it was withdrawn")
     return took
 
 
 async def _cancel_while_entering(rig: _Rig, *, passes: int = 0, seconds: float = 0.0) -> None:
-    stay = _Stay(rig, make_tenure(group=rig.vip.group))
+    announcement = _Announcement(rig, make_tenure(group=rig.vip.group))
     async with create_task_group() as tg:
-        tg.start_soon(stay.run)
+        tg.start_soon(announcement.run)
         for _ in range(passes):
             await checkpoint()
         if seconds:
             await sleep(seconds)
-        await stay.cancel(f"after {passes} scheduler passes and {seconds * 1000:.1f} ms")
+        await announcement.cancel(f"after {passes} scheduler passes and {seconds * 1000:.1f} ms")
 
 
 async def _outlive_tenure(rig: _Rig, enter_within_seconds: float) -> None:
     """End the tenure and cancel no task, as for a process that was frozen meanwhile."""
     tenure = make_tenure(group=rig.vip.group, seconds=3600)
-    stay = _Stay(rig, tenure)
+    announcement = _Announcement(rig, tenure)
     async with create_task_group() as tg:
-        tg.start_soon(stay.run)
-        await _enter(rig, stay, enter_within_seconds)
+        tg.start_soon(announcement.run)
+        await _enter(rig, announcement, enter_within_seconds)
         tenure.end()
-        await sleep(rig.quiet_seconds / 5)  # another thread may be sending what it was allowed to a moment ago
+        await sleep(rig.quiet_seconds / 5)  # another thread may still send a frame that was allowed
         await rig.quiet("after its tenure ended")
-        await stay.cancel("after its tenure ended")
+        await announcement.cancel("after its tenure ended")
 
 
 async def _enter_too_late(rig: _Rig) -> None:
     """Enter with a tenure that is over: refuse, or do nothing; but send nothing."""
     tenure = make_tenure(group=rig.vip.group)
     tenure.end()
-    stay = _Stay(rig, tenure)
+    announcement = _Announcement(rig, tenure)
     before = rig.wire.count_sent() if rig.wire.count_sent is not None else 0
 
     async def run() -> None:
         try:
-            await stay.run()
+            await announcement.run()
         except AnnounceError:
             pass  # a good answer, too
 
@@ -223,7 +223,7 @@ async def _enter_too_late(rig: _Rig) -> None:
         await sleep(rig.quiet_seconds)
         seen = f"{rig.vip.name} was made reachable in a tenure that was over"
         require(not await rig.wire.is_reachable(), TENURE, seen)
-        await stay.cancel("in a tenure that was over")
+        await announcement.cancel("in a tenure that was over")
     if rig.wire.count_sent is not None:
         require(rig.wire.count_sent() == before, TENURE, f"{rig.vip.name} was announced in a tenure that was over")
 
@@ -239,6 +239,6 @@ async def _refuse(rig: _Rig, impossible: VirtualIP) -> None:
         except ExceptionGroup as group:
             raise AssertionError(f"{REFUSAL}: it raised {group!r}, not an AnnounceError by itself") from group
     require(refusal is not None, REFUSAL, f"{impossible.name} on {impossible.interface!r} was accepted")
-    told = str(refusal)
-    named = any(word in told for word in (impossible.name, str(impossible.address)))
-    require(named, REFUSAL, f"{told!r} names neither {impossible.name} nor {impossible.address}")
+    message = str(refusal)
+    named = any(word in message for word in (impossible.name, str(impossible.address)))
+    require(named, REFUSAL, f"{message!r} names neither {impossible.name} nor {impossible.address}")

@@ -34,13 +34,13 @@ class Edits:
     """The test's ways to edit the source's input; each is called from the event loop. None: it cannot be done."""
 
     change: Callable[[], None] | None = None
-    """Make it want something else than before, each time."""
+    """Changes the input's desired state, each time anew."""
     touch: Callable[[], None] | None = None
-    """Write the same again."""
+    """Writes the same input again."""
     spoil: Callable[[], None] | None = None
-    """Make it unreadable."""
+    """Makes the input unreadable."""
     mend: Callable[[], None] | None = None
-    """Make it readable again, as it was before it was spoilt."""
+    """Restores the input as it was before `spoil`."""
 
 
 class _Watch:
@@ -83,8 +83,8 @@ async def check_source(
 
     :param make: opens an instance; it is opened twice.
     :param edits: the ways to edit the input; None: it never changes.
-    :param notice_within_seconds: how long an edit may take to show, without anybody asking to read again.
-    :raises AssertionError: naming what is broken.
+    :param notice_within_seconds: how long an edit may take to show, without a reload.
+    :raises AssertionError: naming the broken duty.
     """
     edits = edits if edits is not None else Edits()
     with plain_failures():
@@ -107,9 +107,9 @@ async def check_source(
                 await ended.wait()
                 took = current_time() - asked
                 require(took <= grace_seconds + SLACK_SECONDS, END, f"it went on for {took:.2f} s when cancelled")
-            told = len(watch.published.value)
+            count = len(watch.published.value)
             await sleep(SLACK_SECONDS)
-            require(len(watch.published.value) == told, END, "it published after it had ended")
+            require(len(watch.published.value) == count, END, "it published after it had ended")
             require(not watch.is_foreign, PUBLISH, "it told something from a thread that is not the event loop's")
         async with make() as again:
             if edits.spoil is not None and edits.mend is not None:
@@ -149,7 +149,7 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         before, published, rejected = watch.last, len(watch.published.value), len(watch.rejected.value)
         edits.spoil()
         with move_on_after(seconds):
-            await watch.rejected.wait_until(lambda told: len(told) > rejected)
+            await watch.rejected.wait_until(lambda all_rejected: len(all_rejected) > rejected)
         require(len(watch.rejected.value) > rejected, REJECT, f"nothing was rejected within {seconds:g} s")
         problems = watch.rejected.value[-1]
         require(bool(problems), REJECT, "it rejected without saying why")
@@ -157,7 +157,7 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         require(len(watch.published.value) == published, REJECT, "it published something unreadable")
         edits.mend()
         with move_on_after(seconds):
-            await watch.published.wait_until(lambda told: len(told) > published)
+            await watch.published.wait_until(lambda snapshots: len(snapshots) > published)
         # published again also when it is equal: that is how the core knows that the refusal is over
         require(len(watch.published.value) > published, PUBLISH, "the source did not publish its mended input")
         require(watch.last == before, PUBLISH, "the mended input gave another snapshot than before")
@@ -169,7 +169,7 @@ async def _changes(watch: _Watch, change: Callable[[], None], seconds: float) ->
     before = watch.last
     change()
     with move_on_after(seconds):
-        await watch.published.wait_until(lambda told: told[-1] != before)
+        await watch.published.wait_until(lambda snapshots: snapshots[-1] != before)
     require(watch.last != before, PUBLISH, f"a change was not published within {seconds:g} s")
 
 
@@ -183,7 +183,7 @@ async def _asked(watch: _Watch, seconds: float) -> None:
 
 
 async def _refused_at_start(source: ConfigSource, seconds: float) -> None:
-    """Start on unreadable input: it is told, and nothing is published."""
+    """Start the source on unreadable input: it has to reject the input, and publish nothing."""
     if isinstance(source, SupportsLoad):
         try:
             source.load()

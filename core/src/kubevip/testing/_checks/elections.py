@@ -41,8 +41,8 @@ class _Limits:
     renewals: int
 
 
-class _Stand:
-    """One candidacy, observed. `terms` are those of the group on this node so far; new ones are added."""
+class _Candidate:
+    """One candidacy, observed. `terms` lists the group's terms on this node so far; new ones are added."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class _Stand:
         group: str,
         terms: list[int],
         limits: _Limits,
-        changed: Callable[[_Stand], None] = lambda stand: None,
+        changed: Callable[[_Candidate], None] = lambda stand: None,
     ) -> None:
         self.name, self.group = name, group
         self.last: Latest[Leadership | None] = Latest(None)
@@ -64,7 +64,7 @@ class _Stand:
 
     @property
     def is_holding(self) -> bool:
-        """Whether its last report lets this node hold the group now, and the core has not let go."""
+        """Whether the election's last report lets this node hold the group now, and the core has not let go."""
         now = self.last.value
         return isinstance(now, Leading) and now.valid_until > current_time() and not self._scope.cancel_called
 
@@ -140,11 +140,11 @@ class _Stand:
     async def _after(self, held: Leading) -> Leadership | None:
         """Return the report that follows `held` before its end, if there is one."""
 
-        def is_news(now: Leadership | None) -> bool:
+        def is_newer(now: Leadership | None) -> bool:
             return not isinstance(now, Leading) or now.term != held.term or now.valid_until > held.valid_until
 
         with CancelScope(deadline=held.valid_until):
-            return await self.last.wait_until(is_news)
+            return await self.last.wait_until(is_newer)
         return None
 
     async def stop(self) -> None:
@@ -159,8 +159,8 @@ class _Stand:
 
 
 @asynccontextmanager
-async def _standing(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Stand]:
-    stand = _Stand("this node", group, terms, limits)
+async def _standing(election: Election, group: str, terms: list[int], limits: _Limits) -> AsyncGenerator[_Candidate]:
+    stand = _Candidate("this node", group, terms, limits)
     async with create_task_group() as tg:
         tg.start_soon(stand.run, election)
         yield stand
@@ -181,7 +181,7 @@ async def check_election(
     Stands twice in each of two openings, then in two groups side by side. Run it on asyncio and on trio: their clocks
     differ, so a `valid_until` from another clock shows. It waits for `campaign` to return, so give the test a timeout.
 
-    :param make: opens an instance; the second opening finds what the first has left.
+    :param make: opens an instance; the second opening finds the state that the first has left.
     :param lead_within_seconds: how long this node may take to lead, also right after it released.
     :param longest_lease_seconds: no `valid_until` is further away than this.
     :param renewals: how many renewals to wait for.
@@ -233,19 +233,19 @@ async def check_handover(
         grace_seconds=grace_seconds,
         renewals=1,
     )
-    leader: Latest[_Stand | None] = Latest(None)
+    leader: Latest[_Candidate | None] = Latest(None)
     both: list[str] = []
-    stands: dict[str, _Stand] = {}
+    stands: dict[str, _Candidate] = {}
     terms: dict[str, list[int]] = {}
 
-    def changed(stand: _Stand) -> None:
+    def changed(stand: _Candidate) -> None:
         if stand.is_holding:
             others = [other.name for other in stands.values() if other.is_holding and other is not stand]
             both.extend(f"{other} and {stand.name}" for other in others)
             leader.set(stand)
 
-    async def led_by_another(than: _Stand | None) -> _Stand:
-        found: _Stand | None = None
+    async def led_by_another(than: _Candidate | None) -> _Candidate:
+        found: _Candidate | None = None
         with move_on_after(lead_within_seconds):
             found = await leader.wait_until(lambda stand: stand is not None and stand is not than and stand.is_holding)
         for stand in stands.values():
@@ -262,7 +262,7 @@ async def check_handover(
             async with create_task_group() as tg:
 
                 def stand_again(name: str) -> None:
-                    stands[name] = _Stand(name, group, terms.setdefault(name, []), limits, changed)
+                    stands[name] = _Candidate(name, group, terms.setdefault(name, []), limits, changed)
                     tg.start_soon(stands[name].run, nodes[name])
 
                 for name in nodes:

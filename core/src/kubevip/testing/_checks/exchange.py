@@ -1,4 +1,4 @@
-"""One request and its answer over a relay, and a backend that answers when it is told to.
+"""One request and its answer over a relay, and a backend whose answers the test can delay.
 
 The bytes are HTTP/1.1, so that the same exchange goes through a proxy that only relays bytes and through one that
 understands HTTP.
@@ -108,9 +108,9 @@ class Client:
 
 @asynccontextmanager
 async def connected(host: str, port: int) -> AsyncGenerator[Client]:
-    """Connect.
+    """Connect a client.
 
-    :raises OSError: when nobody listens.
+    :raises OSError: when no server listens.
     """
     async with await connect_tcp(host, port) as stream:
         yield Client(stream)

@@ -36,8 +36,8 @@ async def check_health_check(
     :param spoil: makes the target ill; it may be called again.
     :param mend: makes the target well.
     :param hang: makes the target silent without an end; None: it cannot be done.
-    :param answer_within_seconds: how long a probe of a target may take that is not silent.
-    :raises AssertionError: naming what is broken.
+    :param answer_within_seconds: how long the probe of a target that answers may take.
+    :raises AssertionError: naming the broken duty.
     """
     with plain_failures():
         async with make() as check:
@@ -61,7 +61,7 @@ async def _expect(check: Check, target: Target, is_well: bool, seconds: float) -
     except TimeoutError:
         require(False, PROBE, f"there was no answer within {seconds:g} s")
         return
-    except Exception as error:  # that is what is looked for
+    except Exception as error:  # the check looks for this fault
         require(False, PROBE, f"it raised {type(error).__name__}: {error}")
         return
     require(isinstance(result, CheckResult), PROBE, f"it returned {result!r}, which is no CheckResult")

@@ -41,9 +41,9 @@ print("\\n".join(sorted(set(sys.modules) - before)))
 def check_plugin(module: ModuleType) -> Plugin:
     """Check an entry module: its hooks, their results, each provider, and the modules that its import loads.
 
-    Starts a Python process of its own to see what an import loads. Return what the plugin provides.
+    Starts a Python process of its own to list those modules. Returns the plugin, with its providers and commands.
 
-    :raises AssertionError: naming what is broken.
+    :raises AssertionError: naming the broken rule.
     """
     name = module.__name__
     try:
@@ -67,10 +67,10 @@ def check_plugin(module: ModuleType) -> Plugin:
 def check_provider(provider: AnyProvider) -> None:
     """Check a provider's fields; opens nothing.
 
-    Its configuration classes compare by value (or each reload would restart the instance), refuse what they do not
-    know, and say below each field what it means.
+    Its configuration classes compare by value (or each reload would restart the instance), refuse unknown keys, and
+    have a docstring below each field.
 
-    :raises AssertionError: naming what is broken.
+    :raises AssertionError: naming the broken rule.
     """
     _one_line(provider.name, provider.summary)
     for cls in filter(None, (provider.config, provider.options)):

@@ -45,7 +45,7 @@ LOOPBACK = IPv4Address("127.0.0.1")
 #: An address that is on no machine (TEST-NET-1, RFC 5737).
 NOWHERE = IPv4Address("192.0.2.1")
 
-#: A drain that is short enough to be waited for, and how often to look for what comes from other processes.
+#: A drain that is short enough to be waited for, and how often to poll for the effects of other processes.
 DRAIN_SECONDS, POLL_SECONDS = 0.5, 0.01
 ANSWERS_IN_A_ROW = 6
 
@@ -79,7 +79,7 @@ class _Rig:
     async def answers(self, port: int, who: str, duty: str, host: str = "127.0.0.1") -> None:
         """Ask until the backend `who` answers some times in a row; "" for no backend: the connection ends at once.
 
-        Every new connection must go there soon; not every worker of a proxy hears of it in the same moment.
+        Every new connection must go there soon; the workers of a proxy get a change at different moments.
         """
         said: str | None = None  # in time
         in_a_row = 0
@@ -112,7 +112,7 @@ async def _accepts(port: int) -> bool:
 
 
 def _ignore(health: ListenerHealth) -> None:
-    """Reports are not looked at."""
+    """Ignore a report."""
 
 
 async def check_proxy(
@@ -128,7 +128,7 @@ async def check_proxy(
     It waits for the proxy to let go, so give the test a timeout.
 
     :param make: opens an instance, once.
-    :param protocol: one that the provider lists.
+    :param protocol: a protocol that the provider lists.
     :param options: the provider's options of an item; None: its defaults.
     :param obey_within_seconds: how long new backends, a reset or a refusal may take to show.
     :param backend_host: an address of this machine for the backends, where the proxy has no use for loopback.
@@ -165,11 +165,11 @@ class _Service:
             self._left.set()
 
     def start_leaving(self) -> None:
-        """Leave, and do not wait."""
+        """Ask the listener to leave, and do not wait."""
         self._leave.set()
 
     async def leave(self) -> float:
-        """Leave; return how long that took, in seconds."""
+        """Leave the listener; return how long that took, in seconds."""
         asked = current_time()
         self._leave.set()
         await self._left.wait()
@@ -208,7 +208,7 @@ async def _relay(rig: _Rig, one: EchoBackend, two: EchoBackend) -> None:
 
 
 async def _reset_bound(rig: _Rig, one: EchoBackend) -> None:
-    """A bound listener ends its connections when it is left: clients must hear that while the address is there."""
+    """A bound listener ends its connections when it is left: clients must get a reset while the address is there."""
     port = free_port()
     async with _served(rig, rig.listener(port, one.backend, tenure=make_tenure(seconds=3600))) as (_, service):
         await rig.answers(port, "one", ENTERED)
@@ -263,22 +263,22 @@ async def _refuse_taken(rig: _Rig) -> None:
         other.bind(("127.0.0.1", 0))
         other.listen()
         port: int = other.getsockname()[1]
-        told = await _refusal(rig, rig.listener(port))
-    require(told is not None, REFUSAL, f"127.0.0.1:{port} was entered although another process listens there")
-    named = told is not None and "127.0.0.1" in told and str(port) in told
-    require(named, REFUSAL, f"{told!r} does not name 127.0.0.1 and {port}")
+        refusal = await _refusal(rig, rig.listener(port))
+    require(refusal is not None, REFUSAL, f"127.0.0.1:{port} was entered although another process listens there")
+    named = refusal is not None and "127.0.0.1" in refusal and str(port) in refusal
+    require(named, REFUSAL, f"{refusal!r} does not name 127.0.0.1 and {port}")
 
 
 async def _refuse_ended(rig: _Rig) -> None:
     """A bound listener asks its tenure before it binds."""
     tenure, port = make_tenure(), free_port()
     tenure.end()
-    told = await _refusal(rig, rig.listener(port, tenure=tenure))
-    require(told is not None, ENTERED, "a listener was opened in a tenure that was over")
+    refusal = await _refusal(rig, rig.listener(port, tenure=tenure))
+    require(refusal is not None, ENTERED, "a listener was opened in a tenure that was over")
 
 
 async def _stand_by(rig: _Rig, proxy: SupportsStandby, one: EchoBackend) -> None:
-    """A standby listens each time it is told to, and never in a tenure that is over."""
+    """A standby listens after each call of `listen`, and never in a tenure that is over."""
     port, over = free_port(), make_tenure()
     over.end()
     async with proxy.stand_by(rig.listener(port, one.backend), _ignore) as standby:

@@ -49,7 +49,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-#: The address of a virtual IP whose own cannot be read; it never comes about.
+#: The address of a virtual IP whose own address cannot be read; it is never raised.
 NOWHERE = IPv4Address(0)
 
 #: By type, the proxy whose options a load balancer may have without naming it.
@@ -59,7 +59,7 @@ _USUAL_PROXIES = {"udp": "nft"}
 def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tuple[Problem, ...]]:
     """Return the desired state in a native file, and warnings.
 
-    :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
+    :raises ConfigError: with all problems of the file, and its readable part.
     """
     data, places, problems = spell_sections(data, places)
     reader = _Reader(places)
@@ -77,8 +77,8 @@ class _Reader:
         self.places = places
         self.problems: list[Problem] = []
         self.members: dict[str, tuple[Member, ...]] = {}
-        self.listing: list[str] = []  # the elections that list any, be they wrong
-        self.checks: list[Instance] = []  # those that groups spell out, named like the group: "web", "web#2"
+        self.listing: list[str] = []  # the elections that list members, even wrong ones
+        self.checks: list[Instance] = []  # the groups' checks, named like the group: "web", "web#2"
         self.incomplete: set[tuple[str, str]] = set()
 
     def desired(self, data: Mapping[str, object]) -> Desired:
@@ -131,7 +131,7 @@ class _Reader:
                 if kind is Kind.AGENT:
                     data.pop("group", None)
                 if kind is Kind.ELECTION and file.cluster and isinstance(data.get("members"), list):
-                    data.setdefault("cluster", file.cluster)  # machines that elect among themselves are of the whole
+                    data.setdefault("cluster", file.cluster)  # the members of an election belong to the cluster
                 if not isinstance(provider, str):
                     self._problem("expected the name of a provider", key, name, "type")
                     continue
@@ -184,7 +184,7 @@ class _Reader:
             yield from self._health_check(f"{group}#{index + 1}" if index else group, data, *path, index)
 
     def _health_check(self, name: str, data: Mapping[str, object], *path: str | int) -> Iterator[NodeCheck]:
-        """Read `{type: apiserver, interval: 2s, ...}`: an instance called `name`, and when to ask it."""
+        """Read `{type: apiserver, interval: 2s, ...}`: an instance called `name`, and its timing."""
         shared = {key: value for key, value in data.items() if key in HEALTH_CHECK_KEYS}
         if (check := self._structured(shared, NativeHealthCheck, *path)) is None:
             return

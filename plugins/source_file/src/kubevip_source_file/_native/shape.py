@@ -54,7 +54,7 @@ class NativeGroup:
 
     @property
     def placement(self) -> Placement:
-        """Where the group would rather be held."""
+        """The group's preferred nodes, and its weight."""
         seconds = None if self.fail_back == "never" else float(self.fail_back)
         return Placement(prefer=self.prefer, fail_back_seconds=seconds, weight=self.weight)
 

@@ -1,7 +1,7 @@
 """The environment variables of kube-vip's first year, which override a file of its format.
 
-Each is written into the file's data where the key stands that it overrides, before anything is checked, so that it is
-checked like the file, under its own name. `lb_...` act on the first load balancer, which is made if there is none.
+Each variable replaces its key in the file's data before the checks, so it is checked like the file, under its own name.
+`lb_...` act on the first load balancer, which is made if there is none.
 """
 
 from __future__ import annotations
@@ -71,17 +71,17 @@ OVERRIDES: Mapping[str, tuple[Path, Callable[[str], object]]] = {
     "lb_backends": (("loadBalancers", 0, "backends"), _backends),
 }
 
-#: Where kube-vip is told the prefix length of the address; the first that is set counts.
+#: The variables that give kube-vip the prefix length of the address; the first that is set counts.
 PREFIX_VARIABLES = ("vip_subnet", "vip_cidr")
 
-#: Variables of that time that mean nothing here, and what does instead.
+#: Variables of that time that mean nothing here, each with its replacement.
 OBSOLETE: Mapping[str, str] = {
     "vip_loglevel": "use --log-level or KUBEVIP_LOG_LEVEL",
     "vip_configmap": "it stands for a source where there is no file; here write sources: {k8s: {mode: configmap}}",
     "vip_remotepeers": "kube-vip never read it; use vip_peers",
 }
 
-#: Variables by which a later kube-vip is told all that it does.
+#: Variables that configure a later kube-vip, which needs no file.
 _OF_MANAGER = ("address", "cp_enable", "svc_enable")
 
 

@@ -53,7 +53,7 @@ def read_original(
 ) -> tuple[Desired, tuple[Problem, ...]]:
     """Return the desired state in a file of the original format and the environment, and warnings.
 
-    :raises ConfigError: with everything that is wrong with it, and what it wants apart from that.
+    :raises ConfigError: with all problems of the file, and its readable part.
     """
     reader = _Reader(data, places, environment)
     desired = reader.desired()
@@ -216,7 +216,7 @@ class _Reader:
         return Places(root=self.places.at("vip"), inner=inner)
 
     def _places_of_raft(self, peers: list[tuple[OriginalPeer, Places]]) -> Places:
-        """Let each key of the section of raft stand where the key stands that it comes from."""
+        """Give each key of raft's section the place of the original key that it comes from."""
         inner: dict[tuple[str | int, ...], Place] = {
             ("members",): self.places.at("remotePeers"),
             ("standFirst",): self.places.at("startAsLeader"),
@@ -282,7 +282,7 @@ class _Reader:
         return LoadBalancer(name=name, protocol=protocol, proxy=protocol, port=0, places=places)
 
     def _places_of_load_balancer(self, index: int) -> Places:
-        """Let `bindTo` stand where `bindToVip` does."""
+        """Give `bindTo` the place of `bindToVip`."""
         places = self.places.below("loadBalancers", index)
         place = places.at("bindToVip")
         inner: dict[tuple[str | int, ...], Place] = {("bindTo",): place, ("bindTo", 0): place}
@@ -321,7 +321,7 @@ class _Reader:
     def _backend(self, data: Mapping[str, object], *path: str | int) -> Backend | None:
         """Read a backend; kube-vip's documentation writes URLs as addresses, so they may stand there.
 
-        Its samples print "" and 0 for what is not given.
+        Its samples print "" and 0 for missing values.
         """
         written = {key: value for key, value in data.items() if value != "" and (value != 0 or value is False)}
         given = self._structured(written, OriginalBackend, *path)

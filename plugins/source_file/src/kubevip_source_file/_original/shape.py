@@ -53,7 +53,7 @@ class OriginalLoadBalancer:
     port: Port
     bind_to_vip: bool = False
     backend_port: int = 0
-    """Where the peers listen that `addPeersAsBackends` adds; 0, which samples print, is as good as nothing."""
+    """The port of the peers that `addPeersAsBackends` adds; 0, which samples print, means unset."""
     backends: tuple[Mapping[str, object], ...] = ()
     http: Mapping[str, object] | None = None
     """Options of the HTTP proxy, as in the native format: the one key here that kube-vip does not know."""
@@ -107,7 +107,7 @@ KEYS: Mapping[Path, tuple[str, ...]] = {
 def spell_keys(data: Mapping[str, object], places: Places) -> tuple[dict[str, object], Places, list[Problem]]:
     """Return `data` with known keys spelt as in `KEYS`, without null values; places still show the user's spelling.
 
-    kube-vip's own samples spell them in several ways and print null for what is empty.
+    kube-vip's own samples spell them in several ways and print null for empty values.
     """
     speller = _Speller(places)
     spelt = cast("dict[str, object]", speller.spell(data, (), (), ()))

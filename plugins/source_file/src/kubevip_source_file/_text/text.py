@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: A line of a text that counts from 1, and what is wrong with it.
+#: A line of a text that counts from 1, and its problem.
 Finding = tuple[int, str]
 
 _FENCE = re.compile(r"\s*(```|~~~)")
@@ -36,7 +36,7 @@ _EXPLANATIONS: tuple[tuple[str, str], ...] = (
 
 
 class EncodingError(ValueError):
-    """Bytes that are no text; `line` is where."""
+    """Bytes that are no text; `line` is their line."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)

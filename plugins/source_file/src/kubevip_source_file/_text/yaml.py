@@ -2,7 +2,7 @@
 
 YAML 1.2 core schema: `yes` is a string, `010` is ten, 52:54:00:12:34:56 is no number. One document that is not empty;
 keys are strings and unique; tags other than the schema's own are refused. Merge keys (`<<`) work as in YAML 1.1.
-Aliases are allowed but counted as what they stand for, so a document cannot unfold into more than it may hold.
+Aliases are allowed but counted as the values that they stand for, so a document cannot unfold beyond the limit.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 #: Where a value stands: keys and indices.
 Path = tuple[str | int, ...]
-#: The line of each value in a mapping or list, and those of what is in it; an alias shares them.
+#: The line of each value in a mapping or list, and the lines of its inner values; an alias shares them.
 Lines = dict[str | int, "tuple[int, Lines]"]
 
 #: A thousand load balancers with 30 backends each, written out, are 1.2 MB and 100,000 values.
@@ -108,8 +108,8 @@ def _paths(above: Path, lines: Lines) -> Iterator[Path]:
 def read_yaml(data: bytes, file: str) -> Document:
     """Read one YAML document.
 
-    :param file: how messages call it.
-    :raises ConfigError: with every duplicate key, or with what keeps it from being read.
+    :param file: the file's name in messages.
+    :raises ConfigError: with every duplicate key, or with the reason why the text cannot be read.
     """
     if len(data) > LARGEST_BYTES:
         raise _refusal(file, (0, f"larger than {LARGEST_BYTES >> 20} MiB, which no configuration is"))

@@ -23,7 +23,7 @@ _BROADCAST = IPv4Address("255.255.255.255")
 DEFAULT_PORTS = {"http": 80, "https": 443}
 
 
-def is_for_one_host(address: IPAddress) -> str:
+def why_not_one_host(address: IPAddress) -> str:
     """Return why `address` cannot be that of one machine; "" if it can."""
     if address.is_unspecified:
         return f"{address} means any address; name one"
@@ -42,7 +42,7 @@ def virtual_address(_: object, attribute: Attribute[Any], address: IPAddress) ->
 
 def host_address(_: object, attribute: Attribute[Any], address: IPAddress | None) -> None:
     """Validate the address of a member or backend: one machine, which may be this one."""
-    if address is not None and (why := is_for_one_host(address)):
+    if address is not None and (why := why_not_one_host(address)):
         raise ValueError(why)
 
 
@@ -120,5 +120,5 @@ def _check_host(host: str, text: str) -> None:
         if not _HOST_NAME.fullmatch(host) or host.replace(".", "").isdigit():
             raise ValueError(f'expected a host in the URL, got "{text[:80]}"') from None
         return
-    if why := is_for_one_host(address):
+    if why := why_not_one_host(address):
         raise ValueError(why)

@@ -29,7 +29,7 @@ def split_prefix(data: Mapping[str, object], key: str) -> tuple[Mapping[str, obj
 def prefix_length(address: IPAddress, text: str) -> int | None:
     """Return the length that `text` says, None for an address that stands for itself alone.
 
-    :raises ValueError: when it is none, or makes the address that of the subnet itself, or its broadcast address.
+    :raises ValueError: when `text` is no prefix length, or makes the address the subnet's own or its broadcast address.
     """
     if not text:
         return None
