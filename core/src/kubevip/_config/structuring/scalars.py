@@ -28,7 +28,10 @@ _DURATION = re.compile(r"(?:[0-9]{1,9}(?:\.[0-9]{1,9})?(?:us|ms|s|m|h))+")
 _DURATION_PART = re.compile(r"([0-9.]+)(us|ms|s|m|h)")
 
 #: The words that YAML 1.1 reads as true or false, each with the word that we suggest instead.
-_BOOLEANS = dict.fromkeys(("yes", "on", "y", "true"), "true") | dict.fromkeys(("no", "off", "n", "false"), "false")
+_BOOLEANS: Mapping[str, str] = {
+    **dict.fromkeys(("yes", "on", "y", "true"), "true"),
+    **dict.fromkeys(("no", "off", "n", "false"), "false"),
+}
 
 #: The phrase that follows "expected" for each type.
 _PHRASES: Mapping[object, str] = {
