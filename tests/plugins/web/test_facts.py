@@ -111,7 +111,7 @@ def test_filter_finds_rows_by_all_of_its_words() -> None:
     assert [it.name for it in found.addresses.rows] == ["vip2", "vip5", "vip8"]
     assert found.balancers.rows == ()
     found = seen(status(listeners=[listener(1, [backend("db:1"), backend("x:1")])]), words="db")
-    assert [it.name for it in found.balancers.rows[0].servers] == ["db:1"]
+    assert [it["name"] for it in found.balancers.rows[0].servers] == ["db:1"]
 
 
 def test_holder_of_another_node_is_known_since_it_was_seen() -> None:

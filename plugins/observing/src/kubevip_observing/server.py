@@ -30,10 +30,7 @@ ANSWER_SECONDS = 10.0  # and so long until it has read the answer
 MOST_REQUESTS = 8  # are worked on at a time; more are turned away
 MOST_AWAITED = 32  # clients that are waited for; one more takes the place of the slowest
 PARTING_SECONDS = 1.0  # for a client to read why it is turned away while it is still sending
-PARTING_READS, PARTING_BYTES = (
-    256,
-    65536,
-)  # so many pieces of this size are read meanwhile, and dropped
+PARTING_READS, PARTING_BYTES = 256, 65536  # so many pieces of this size are read meanwhile, and dropped
 
 
 @frozen(kw_only=True)

@@ -8,26 +8,15 @@ from attrs import evolve, frozen
 
 from kubevip.status import number, part, problems_of, rows, text
 from kubevip_web._facts.report import Problem
-from kubevip_web._facts.rows import (
-    Address,
-    Balancer,
-    Member,
-    Router,
-    Service,
-    address,
-    balancer,
-    member,
-    router,
-    service,
-)
+from kubevip_web._facts.rows import Address, Balancer, address, balancer, integer, is_up
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
     from kubevip_web._facts.history import Led, Takeover
     from kubevip_web._facts.report import Report
+    from kubevip_web._facts.rows import Row
 
-    Row = Mapping[str, object]
     Listening = tuple[str, Row, Sequence[int]]  # a node, a listener there, and its connections from time to time
 
 T = TypeVar("T")
@@ -78,8 +67,8 @@ class Overview:
     problems: tuple[Problem, ...]
     addresses: Table[Address]
     held: int
-    members: tuple[Member, ...]
-    routers: tuple[Router, ...]
+    members: Sequence[Row]
+    routers: Sequence[Row]
     balancers: Table[Balancer]
     backends: int
     backends_up: int
@@ -87,7 +76,7 @@ class Overview:
     connections_since: float
     takeovers: tuple[Takeover, ...]
     watched_since: float
-    parts: tuple[Service, ...]
+    parts: Sequence[Row]
     silent: tuple[str, ...]
 
 
@@ -107,9 +96,7 @@ def overview(
     config, now = part(status, "config"), number(status, "time") or 0.0
     told = {(report.node, text(it, "name")): it for report in reports for it in report.vips}
     vips = [told.get((text(it, "holder"), text(it, "name")), it) for it in rows(status, "vips")]  # by its holder
-    members = tuple(
-        member(election, it, node) for election in rows(status, "elections") for it in rows(election, "members")
-    )
+    members = [it for election in rows(status, "elections") for it in rows(election, "members")]
     listening = [
         (report.node, it, report.samples[place] if place < len(report.samples) else ())
         for report in reports
@@ -119,7 +106,7 @@ def overview(
     for _, listener, _ in listening:
         for it in rows(listener, "backends"):
             key = text(listener, "name"), text(it, "name")
-            backends[key] = backends.get(key, True) and it.get("is_up") is True
+            backends[key] = backends.get(key, True) and is_up(it)
     unheld = problems_of({"vips": vips, "groups": rows(status, "groups")})
     shared = {text(it, "name") for it in rows(status, "groups") if it.get("has_many_holders") is True}
     heard = {it.node for it in reports}
@@ -142,7 +129,7 @@ def overview(
         ),
         held=sum(bool(text(it, "holder")) for it in vips),
         members=members,
-        routers=tuple(map(router, rows(status, "peers"))),
+        routers=rows(status, "peers"),
         balancers=_table(
             listening,
             row_filter,
@@ -154,13 +141,13 @@ def overview(
         backends_up=sum(backends.values()),
         connections=(
             *_sum([it.connections for it in reports]),
-            sum(int(number(it, "connections") or 0) for _, it, _ in listening),
+            sum(integer(it, "connections") for _, it, _ in listening),
         ),
         connections_since=max(reports, key=lambda it: len(it.connections)).sampled_since,
         takeovers=_merged(reports, takeovers),
         watched_since=own.began_at,
-        parts=tuple(service(it) for it in (*rows(status, "services"), *rows(status, "agents"))),
-        silent=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in heard)),
+        parts=(*rows(status, "services"), *rows(status, "agents")),
+        silent=tuple(dict.fromkeys(name for it in members if (name := text(it, "name")) and name not in heard)),
     )
 
 
@@ -213,13 +200,13 @@ def _listener_texts(listening: Listening) -> Sequence[str]:
 
 def _is_listener_troubled(listening: Listening) -> bool:
     _, listener, _ = listening
-    return bool(text(listener, "problem")) or any(it.get("is_up") is not True for it in rows(listener, "backends"))
+    return bool(text(listener, "problem")) or not all(map(is_up, rows(listener, "backends")))
 
 
 def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:
     node, listener, samples = listening
     most = FEW_SERVERS if row_filter.most == FEW_ROWS else max(FEW_SERVERS, MOST_SERVERS // count)
-    return balancer(node, listener, tuple(samples), row_filter.fits, most)
+    return balancer(node, listener, samples, row_filter.fits, most)
 
 
 def _sum(series: Sequence[Sequence[int]]) -> tuple[int, ...]:

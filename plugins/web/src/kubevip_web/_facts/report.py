@@ -16,12 +16,11 @@ from kubevip_web._facts.history import Takeover
 from kubevip_web._facts.rows import numbers
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
 
     from kubevip.status import ProblemDetail
     from kubevip_web._facts.history import Past
-
-    Row = Mapping[str, object]
+    from kubevip_web._facts.rows import Row
 
 SPARKS = 50  # listeners whose connections are told over time
 MOST_BYTES = 1 << 24

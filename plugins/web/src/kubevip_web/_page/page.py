@@ -7,6 +7,7 @@ from urllib.parse import urlencode
 
 from kubevip_web._facts.history import counted
 from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS
+from kubevip_web._facts.rows import is_heard
 from kubevip_web._facts.words import moment, span
 from kubevip_web._page import tables
 from kubevip_web._page.graphs import bars, legend, line
@@ -60,8 +61,9 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
         nothing="None listens here. A load balancer that is bound to an address listens on its holder.",
     )
     most = MOST_TAKEOVERS if seen.row_filter.most == FEW_ROWS else MOST_ROWS
-    yield _section("takeovers", "Takeovers", _takeovers(seen, pages, most), seen, note=legend())
-    yield _section("members", "Members", tables.members(seen.members, pages) if seen.members else None, seen)
+    takeovers = tables.takeovers(seen.takeovers[-most:], seen.now, pages) if seen.takeovers else None
+    yield _section("takeovers", "Takeovers", takeovers, seen, note=legend())
+    yield _section("members", "Members", tables.members(seen.members, seen.node, pages) if seen.members else None, seen)
     if seen.routers:
         yield _section("routers", "Routers", tables.routers(seen.routers, seen.now), seen)
     yield _parts(seen)
@@ -114,7 +116,7 @@ def _header(seen: Overview) -> Markup:
 
 
 def _verdict(seen: Overview, verdict: str, state: str) -> Markup:
-    heard = sum(it.is_heard for it in seen.members)
+    heard = sum(map(is_heard, seen.members))
     facts = [
         ("addresses held", "#addresses", f"{seen.held:,} of {seen.addresses.all:,}"),
         ("members heard", "#members", f"{heard} of {len(seen.members)}") if seen.members else None,
@@ -194,10 +196,6 @@ def _graphs(seen: Overview) -> Markup:
 def _figure(what: str, when: str, graph: Markup, begin: str) -> Markup:
     axis = element("div", element("span", begin), element("span", "now"), class_="axis", aria_hidden="true")
     return element("figure", element("figcaption", element("b", what), " ", when), graph, axis)
-
-
-def _takeovers(seen: Overview, pages: Mapping[str, str], most: int) -> Markup | None:
-    return tables.takeovers(seen.takeovers[-most:], seen.now, pages) if seen.takeovers else None
 
 
 def _section(

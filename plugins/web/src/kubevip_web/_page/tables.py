@@ -4,152 +4,129 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kubevip.status import number, part, text
+from kubevip_web._facts.rows import integer, is_heard, is_up
 from kubevip_web._facts.words import millis, moment, span
 from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Iterable, Mapping, Sequence
 
     from kubevip_web._facts.history import Takeover
-    from kubevip_web._facts.rows import Address, Balancer, Member, Requests, Router, Server, Service
+    from kubevip_web._facts.rows import Address, Balancer, Row
+
+    Line = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
 
 
-def addresses(rows: Iterable[Address], now: float, pages: Mapping[str, str]) -> Markup:
+def addresses(rows: Sequence[Address], now: float, pages: Mapping[str, str]) -> Markup:
     """Return the table of addresses: the holder of each, since when and why."""
-    found = tuple(rows)
-    longest = max((it.outage_total_ms or 0 for it in found), default=0)
-    return table(
-        ("Address", "Held by", "Since", "Why", "Last outage"),
-        (
-            _row(
-                [
-                    join(element("b", it.address, class_="code"), _aside(it.name)),
-                    _holder(it, pages),
-                    ago(it.since, now, is_older=it.is_older),
-                    it.why or None,
-                    outage(it.outage_ms, it.outage_total_ms, longest),
-                ],
-                is_bad=not it.holder and not it.is_shared,
-            )
-            for it in found
-        ),
-    )
+    longest = max((it.outage_total_ms or 0 for it in rows), default=0)
+
+    def line_of(it: Address) -> Line:
+        name, since = (
+            join(element("b", it.address, class_="code"), _aside(it.name)),
+            ago(it.since, now, is_older=it.is_older),
+        )
+        cells = [name, _holder(it, pages), since, it.why or None, outage(it.outage_ms, it.outage_total_ms, longest)]
+        return cells, not it.holder and not it.is_shared
+
+    return table(("Address", "Held by", "Since", "Why", "Last outage"), map(line_of, rows))
 
 
 def _holder(address: Address, pages: Mapping[str, str]) -> Markup:
     if not address.holder:
         return badge("not this node", "quiet") if address.is_shared else badge("nobody", "bad")
-    trouble = element("span", address.trouble, class_="trouble") if address.trouble else None
     here = badge("this node", "here") if address.is_here else None
-    return join(node(address.holder, pages), here, _aside("and every other fit node" * address.is_shared), trouble)
+    others = _aside("and every other fit node" * address.is_shared)
+    return join(node(address.holder, pages), here, others, _trouble(address.trouble))
 
 
 def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -> Markup:
     """Return the table of takeovers, with how long clients waited for each; the newest first."""
     longest = max((it.total_ms or 0 for it in found), default=0)
-    return table(
-        ("When", "What", "To", "Why", "Outage"),
-        (
-            _row(
-                [
-                    ago(it.at, now, suffix=" ago"),
-                    join(element("b", ", ".join(it.groups)), _and_more(it.count - len(it.groups))),
-                    node(it.holder, pages),
-                    it.why or None,
-                    outage(it.outage_ms, it.total_ms, longest),
-                ]
-            )
-            for it in reversed(found)
-        ),
-    )
+
+    def line_of(it: Takeover) -> Line:
+        more = it.count - len(it.groups)
+        groups = join(element("b", ", ".join(it.groups)), f" and {more:,} more" if more else None)
+        waited = outage(it.outage_ms, it.total_ms, longest)
+        return [ago(it.at, now, suffix=" ago"), groups, node(it.holder, pages), it.why or None, waited], False
+
+    return table(("When", "What", "To", "Why", "Outage"), map(line_of, reversed(found)))
 
 
-def members(rows: Iterable[Member], pages: Mapping[str, str]) -> Markup:
-    """The machines that elect a holder, and how this node hears them."""
-    return table(
-        ("Member", "State", "Last heard", "Round trip", "Version"),
-        (
-            _row(
-                [
-                    join(node(it.name or it.address, pages), _aside(it.address if it.name else "")),
-                    join(
-                        badge(it.state or "unknown", "good" if it.is_heard else "bad"),
-                        element("span", it.trouble, class_="trouble") if it.trouble else None,
-                    ),
-                    "this node" if it.is_this else (f"{millis(it.heard_ms)} ago" if it.heard_ms is not None else None),
-                    millis(it.round_trip_ms) or None,
-                    it.version or None,
-                ],
-                is_bad=not it.is_heard,
-            )
-            for it in rows
-        ),
-    )
+def members(rows: Iterable[Row], own: str, pages: Mapping[str, str]) -> Markup:
+    """Return the table of the machines that elect a holder, and how the node `own` hears them."""
+
+    def line_of(it: Row) -> Line:
+        name, address, heard_ms = text(it, "name"), text(it, "address"), number(it, "heard_ms")
+        state = text(it, "state") + (", witness" if it.get("is_witness") is True else "")
+        return [
+            join(node(name or address, pages), _aside(address if name else "")),
+            join(_state(state, is_well=is_heard(it)), _trouble(text(it, "problem"))),
+            "this node" if name == own else (f"{millis(heard_ms)} ago" if heard_ms is not None else None),
+            millis(number(it, "rtt_ms")) or None,
+            text(it, "version") or None,
+        ], not is_heard(it)
+
+    return table(("Member", "State", "Last heard", "Round trip", "Version"), map(line_of, rows))
 
 
-def routers(rows: Iterable[Router], now: float) -> Markup:
+def routers(rows: Iterable[Row], now: float) -> Markup:
     """Return the table of this node's BGP peers."""
-    return table(
-        ("Router", "State", "Since", "BFD", "Routes sent"),
-        (
-            _row(
-                [
-                    join(element("b", it.name), _aside(f"{it.address}, AS {it.asn}")),
-                    join(
-                        badge(it.state or "unknown", "good" if it.state == "established" else "bad"),
-                        element("span", it.trouble, class_="trouble") if it.trouble else None,
-                    ),
-                    ago(it.since, now),
-                    it.bfd or None,
-                    f"{it.routes_sent:,}",
-                ],
-                is_bad=it.state != "established",
-            )
-            for it in rows
-        ),
-    )
+
+    def line_of(it: Row) -> Line:
+        is_well = text(it, "state") == "established"
+        return [
+            join(element("b", text(it, "name")), _aside(f"{text(it, 'address')}, AS {text(it, 'asn')}")),
+            join(_state(text(it, "state"), is_well=is_well), _trouble(text(it, "problem"))),
+            ago(number(it, "since"), now),
+            text(it, "bfd") or None,
+            f"{integer(it, 'routes_sent'):,}",
+        ], not is_well
+
+    return table(("Router", "State", "Since", "BFD", "Routes sent"), map(line_of, rows))
 
 
 def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) -> Markup:
-    """Load balancers with their connections and backends."""
-    return table(
-        ("Load balancer", "On", "Connections", "Backends"),
-        (
-            _row(
-                [
-                    join(element("b", it.name), _aside(f"{it.on} {it.proxy}")),
-                    node(it.node, pages),
-                    _connections(it),
-                    _servers(it, now),
-                ],
-                is_bad=bool(it.trouble) or (it.count > 0 and not it.up),
-            )
-            for it in rows
-        ),
-    )
+    """Return the table of load balancers, with their connections and backends."""
+
+    def line_of(it: Balancer) -> Line:
+        name, on, proxy, problem = (text(it.listener, key) for key in ("name", "on", "proxy", "problem"))
+        cells = [
+            join(element("b", name), _aside(f"{on} {proxy}")),
+            node(it.node, pages),
+            _connections(it.listener, it.samples),
+            _servers(it, now),
+        ]
+        return cells, bool(problem) or (it.count > 0 and not it.up)
+
+    return table(("Load balancer", "On", "Connections", "Backends"), map(line_of, rows))
 
 
-def _connections(balancer: Balancer) -> Markup:
-    if not balancer.is_listening:
-        return join(badge("stands by", "quiet"), element("span", balancer.trouble, class_="trouble"))
-    is_used = len(balancer.samples) > 1 and any(balancer.samples)
+def _connections(listener: Row, samples: Sequence[int]) -> Markup:
+    if not listener.get("is_listening"):
+        return join(badge("stands by", "quiet"), element("span", text(listener, "problem"), class_="trouble"))
+    is_used = len(samples) > 1 and any(samples)
+    waiting, errors = integer(listener, "waiting"), integer(listener, "connect_errors")
     return join(
-        element("b", f"{balancer.connections:,}"),
-        element("span", line(balancer.samples, "open connections over time"), class_="spark") if is_used else None,
-        _aside(f"{balancer.accepted:,} since it listens"),
-        _aside(balancer.waiting and f"{balancer.waiting:,} wait for a backend"),
-        _aside(balancer.connect_errors and f"connect errors: {balancer.connect_errors:,}"),
-        _requests(balancer.requests),
-        element("span", balancer.trouble, class_="trouble") if balancer.trouble else None,
+        element("b", f"{integer(listener, 'connections'):,}"),
+        element("span", line(samples, "open connections over time"), class_="spark") if is_used else None,
+        _aside(f"{integer(listener, 'accepted'):,} since it listens"),
+        _aside(waiting and f"{waiting:,} wait for a backend"),
+        _aside(errors and f"connect errors: {errors:,}"),
+        _requests(part(listener, "requests")),
+        _trouble(text(listener, "problem")),
     )
 
 
-def _requests(requests: Requests | None) -> Markup | None:
-    if requests is None:
+def _requests(requests: Row) -> Markup | None:
+    """Return the HTTP requests of a listener or a backend: counts by class of status, and the mean latency."""
+    if not (count := integer(requests, "count")):
         return None
-    classes = ", ".join(f"{code}: {count:,}" for code, count in requests.by_class)
-    return _aside(f"{requests.count:,} requests ({classes}), {millis(requests.mean_ms)} on average")
+    by_class, seconds = part(requests, "by_class"), number(part(requests, "latency"), "sum_seconds") or 0.0
+    classes = ", ".join(f"{code}: {integer(by_class, code):,}" for code in by_class if integer(by_class, code))
+    return _aside(f"{count:,} requests ({classes}), {millis(1000 * seconds / count)} on average")
 
 
 def _servers(balancer: Balancer, now: float) -> Markup | None:
@@ -168,63 +145,48 @@ def _servers(balancer: Balancer, now: float) -> Markup | None:
     )
 
 
-def _server(server: Server, now: float) -> Markup:
-    name, requests = f"{server.name} (drained)" if server.is_drained else server.name, _requests(server.requests)
-    if server.is_up:
+def _server(backend: Row, now: float) -> Markup:
+    name = text(backend, "name") + (" (drained)" if number(backend, "weight") == 0 else "")
+    requests, since, reason = _requests(part(backend, "requests")), number(backend, "since"), text(backend, "reason")
+    if is_up(backend):
         return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
-    how_long = f" {span(now - server.since)}" if server.since is not None else ""
-    why = f": {server.reason}" if server.reason else ""
+    how_long = f" {span(now - since)}" if since is not None else ""
+    why = f": {reason}" if reason else ""
     return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
 
 
-def parts(rows: Iterable[Service]) -> Markup:
-    """The services and agents that this node consists of."""
-    return table(
-        ("Service", "Plugin", "State"),
-        (
-            _row(
-                [f"{it.kind} {it.name}", it.provider, badge(it.state or "unknown", "good" if it.is_well else "bad")],
-                is_bad=not it.is_well,
-            )
-            for it in rows
-        ),
-    )
+def parts(rows: Iterable[Row]) -> Markup:
+    """Return the table of the services and agents that this node consists of."""
+
+    def line_of(it: Row) -> Line:
+        kind, name, provider, state = (text(it, key) for key in ("kind", "name", "provider", "state"))
+        is_well = state in ("open", "running")
+        return [f"{kind} {name}", provider, _state(state, is_well=is_well)], not is_well
+
+    return table(("Service", "Plugin", "State"), map(line_of, rows))
 
 
-def table(columns: Sequence[str], rows: Iterable[Callable[[Sequence[str]], Markup]]) -> Markup:
-    """Return a table. Roles are said expressly, as browsers forget them where a table is laid out otherwise."""
+def table(columns: Sequence[str], lines: Iterable[Line]) -> Markup:
+    """Return a table. Each element names its role, as browsers forget roles where a table is laid out otherwise."""
     head = (element("th", it, scope="col", role="columnheader") for it in columns)
     return element(
         "table",
         element("thead", element("tr", *head, role="row"), role="rowgroup"),
-        element("tbody", *(row(columns) for row in rows), role="rowgroup"),
+        element("tbody", *(_row(columns, cells, is_bad=is_bad) for cells, is_bad in lines), role="rowgroup"),
         role="table",
     )
 
 
-def _row(cells: Sequence[Content], *, is_bad: bool = False) -> Callable[[Sequence[str]], Markup]:
-    """Return a function that makes a row of a table with these columns."""
+def _row(columns: Sequence[str], cells: Sequence[Content], *, is_bad: bool) -> Markup:
+    header = element("th", cells[0], scope="row", role="rowheader", data_label=columns[0])
+    others = (_cell(column, it) for column, it in zip(columns[1:], cells[1:], strict=True))
+    return element("tr", header, *others, role="row", class_="bad" if is_bad else None)
 
-    def made(columns: Sequence[str]) -> Markup:
-        first, *others = zip(columns, cells, strict=True)
-        return element(
-            "tr",
-            element("th", first[1], scope="row", role="rowheader", data_label=first[0]),
-            *(
-                element(
-                    "td",
-                    element("span", "-", class_="quiet") if it is None else it,
-                    role="cell",
-                    data_label=column,
-                    class_="empty" if it is None else None,
-                )
-                for column, it in others
-            ),
-            role="row",
-            class_="bad" if is_bad else None,
-        )
 
-    return made
+def _cell(column: str, content: Content) -> Markup:
+    if content is None:
+        return element("td", element("span", "-", class_="quiet"), role="cell", data_label=column, class_="empty")
+    return element("td", content, role="cell", data_label=column)
 
 
 def node(name: str, pages: Mapping[str, str]) -> Markup:
@@ -232,9 +194,9 @@ def node(name: str, pages: Mapping[str, str]) -> Markup:
     return element("a", name, href=pages[name]) if name in pages else element("span", name)
 
 
-def badge(text: str, kind: str) -> Markup:
+def badge(word: str, kind: str) -> Markup:
     """Return a word that its colour explains, too: "good", "warn", "bad", "here" or "quiet"."""
-    return element("span", text, class_=f"badge {kind}")
+    return element("span", word, class_=f"badge {kind}")
 
 
 def ago(at: float | None, now: float, *, is_older: bool = False, suffix: str = "") -> Markup | None:
@@ -254,9 +216,13 @@ def outage(parts: Sequence[float], total: float | None, longest: float) -> Marku
     return join(millis(total), element("span", phases(parts, longest), class_="phases") if parts else None)
 
 
-def _and_more(count: int) -> str | None:
-    return f" and {count:,} more" if count else None
+def _state(state: str, *, is_well: bool) -> Markup:
+    return badge(state or "unknown", "good" if is_well else "bad")
 
 
-def _aside(text: str | int) -> Markup | None:
-    return element("small", text) if text else None
+def _trouble(problem: str) -> Markup | None:
+    return element("span", problem, class_="trouble") if problem else None
+
+
+def _aside(remark: str | int) -> Markup | None:
+    return element("small", remark) if remark else None
