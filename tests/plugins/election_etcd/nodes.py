@@ -13,8 +13,7 @@ from anyio.lowlevel import checkpoint
 from kubevip import Candidacy, Duration, Following, Latest, Leadership, Leading, Placement
 from kubevip.testing import make_host
 from kubevip_election_etcd._config import EtcdConfig
-from kubevip_election_etcd._driver.election import EtcdElection
-from kubevip_election_etcd._driver.instance import open_instance
+from kubevip_election_etcd._driver.election import EtcdElection, open_instance
 
 
 class Node:

@@ -16,7 +16,7 @@ from kubevip_election_etcd._client.connection import MOST_WRITES, Connection, co
 from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.endpoint import parse_endpoint
 from kubevip_election_etcd._client.errors import CompactedError, EtcdError, LeaseNotFoundError
-from kubevip_election_etcd._client.values import Delete, Deleted, Put, Written
+from kubevip_election_etcd._client.values import Delete, Deleted, KeyValue, Put
 
 pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
 
@@ -87,9 +87,9 @@ async def test_watch_tells_what_changes_from_a_revision_on(etcd_server: Member, 
         (key,) = await written(connection, f"{prefix(tmp_path)}/a")
         async with connection.watching(name, before.revision + 1) as next_changes:
             (change,) = await next_changes()
-            assert isinstance(change, Written)
-            assert change.key == (await connection.list(name)).keys[0]
-            await connection.write([Delete(key=key, created=change.key.created)])
+            assert isinstance(change, KeyValue)
+            assert change == (await connection.list(name)).keys[0]
+            await connection.write([Delete(key=key, created=change.created)])
             assert await next_changes() == (Deleted(key=key),)
 
 

@@ -18,7 +18,7 @@ from tests.plugins.election_etcd.servers import Member
 from kubevip import Following
 from kubevip.testing import free_port, make_host
 from kubevip_election_etcd._config import EtcdConfig
-from kubevip_election_etcd._driver.instance import open_instance
+from kubevip_election_etcd._driver.election import open_instance
 from kubevip_election_etcd._will import goodbye
 from kubevip_keeper._wills import FIRST_NOTICE
 

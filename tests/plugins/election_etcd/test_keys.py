@@ -23,13 +23,13 @@ def test_key_says_which_group_it_is_about(group: str, lease: int) -> None:
         group.encode()
     except UnicodeEncodeError:
         return
-    assert KEYS.place(KEYS.candidate(group, lease)) == Subject(group=group, is_move=False)
-    assert KEYS.place(KEYS.move(group)) == Subject(group=group, is_move=True)
+    assert KEYS.subject_of(KEYS.candidate(group, lease)) == Subject(group=group, is_move=False)
+    assert KEYS.subject_of(KEYS.move(group)) == Subject(group=group, is_move=True)
 
 
 @pytest.mark.parametrize("key", [b"/kubevip/", b"/kubevip/api", b"/kubevip/api/", b"\xff\xfe"])
 def test_keys_of_others_mean_nothing(key: bytes) -> None:
-    assert KEYS.place(key) is None
+    assert KEYS.subject_of(key) is None
 
 
 @pytest.mark.parametrize(

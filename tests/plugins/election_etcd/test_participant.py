@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from kubevip import Placement
-from kubevip_election_etcd._client.values import Deleted, KeyValue, Written
+from kubevip_election_etcd._client.values import Deleted, KeyValue
 from kubevip_election_etcd._election.keys import Keys
 from kubevip_election_etcd._election.participant import (
     GO_BACK_SECONDS,
@@ -39,7 +39,7 @@ class Store:
         self.revision += 1
         key = KEYS.candidate("api", LEASES[node])
         found = KeyValue(key=key, value=(said or node).encode(), created=self.revision, lease=LEASES[node])
-        assert self.table.change(Written(key=found)) == "api"
+        assert self.table.change(found) == "api"
         return self.revision
 
     def leave(self, node: str) -> None:
@@ -47,7 +47,7 @@ class Store:
 
     def ask_for(self, node: str) -> None:
         key = KeyValue(key=KEYS.move("api"), value=node.encode(), created=1, lease=LEASES["n9"])
-        assert self.table.change(Written(key=key)) == "api"
+        assert self.table.change(key) == "api"
 
 
 def test_node_holds_when_all_before_it_have_left() -> None:
@@ -122,7 +122,7 @@ def test_unfit_holder_gives_the_group_to_a_fitter_one_at_times() -> None:
     store.join("n2", "n2 0")
     store.mine.decide(0)
     store.mine.fitness = 0
-    store.table.change(Written(key=KeyValue(key=KEYS.candidate("api", 1), value=b"n1 0", created=mine, lease=1)))
+    store.table.change(KeyValue(key=KEYS.candidate("api", 1), value=b"n1 0", created=mine, lease=1))
     assert store.mine.decide(1) == Stay()  # nobody is any better
     store.join("n3")
     assert store.mine.decide(1) == Stay()  # n2 is next, and has to go back first

@@ -8,7 +8,7 @@ from random import Random
 import pytest
 
 from kubevip import Placement
-from kubevip_election_etcd._client.values import Change, Delete, Deleted, KeyValue, Put, Write, Written
+from kubevip_election_etcd._client.values import Change, Delete, Deleted, KeyValue, Put, Write
 from kubevip_election_etcd._election.keys import Keys, write_value
 from kubevip_election_etcd._election.participant import HandOver, Join, Leave
 from kubevip_election_etcd._election.table import GroupTable
@@ -31,7 +31,7 @@ class Store:
             created = before.created if before is not None else self.revision
             after = KeyValue(key=write.key, value=write.value, created=created, lease=write.lease)
             self.keys[write.key] = after
-            return Written(key=after)
+            return after
         if before is None or before.created != write.created:
             return None
         del self.keys[write.key]

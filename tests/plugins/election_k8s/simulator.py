@@ -141,7 +141,7 @@ class Machine:
             else:
                 candidate.apply_written(lease, sent_at, now)
         elif status == 404:
-            candidate.apply_missing(now)
+            candidate.apply_read(None, now)
         elif status == 409:
             candidate.apply_conflict(now, stretch)
         else:

@@ -11,7 +11,7 @@ from kubevip_election_etcd._client.connection import connect
 from kubevip_election_etcd._client.endpoint import Endpoint
 from kubevip_election_etcd._client.errors import EtcdError
 from kubevip_election_etcd._config import EtcdConfig
-from kubevip_election_etcd._driver.instance import credentials_of
+from kubevip_election_etcd._driver.election import credentials_of
 
 #: How long an endpoint may take.
 ANSWER_SECONDS = 3.0

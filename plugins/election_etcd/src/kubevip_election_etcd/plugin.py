@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 
 from kubevip import Description, ElectionProvider, Finding, Host, Outlook, Provider, hookimpl
 from kubevip.abc import Election
 from kubevip_election_etcd._config import EtcdConfig
 
 
-@asynccontextmanager
-async def open_etcd(config: EtcdConfig, host: Host) -> AsyncGenerator[Election]:
+def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Election]:
     """Be ready to stand; whether etcd answers shows when somebody does."""
-    from kubevip_election_etcd._driver.instance import open_instance
+    from kubevip_election_etcd._driver.election import open_instance
 
-    async with open_instance(config, host) as election:
-        yield election
+    return open_instance(config, host)
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 
 from kubevip import Command, Description, ElectionProvider, Finding, Host, Outlook, Provider, Socket, hookimpl
@@ -16,13 +16,11 @@ if TYPE_CHECKING:
     from kubevip.control import Client
 
 
-@asynccontextmanager
-async def open_raft(config: RaftConfig, host: Host) -> AsyncGenerator[Election]:
+def open_raft(config: RaftConfig, host: Host) -> AbstractAsyncContextManager[Election]:
     """Join the group; ready when the sockets listen and the state is read, which is before anybody leads."""
     from kubevip_election_raft._instance import open_instance
 
-    async with open_instance(config, host) as election:
-        yield election
+    return open_instance(config, host)
 
 
 def describe_raft(config: RaftConfig, outlook: Outlook) -> Description:

@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 
 from kubevip import Provider, hookimpl
 from kubevip_election_vrrp._config import VrrpConfig
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Sequence
+    from collections.abc import Iterable, Sequence
 
     from kubevip import Description, ElectionProvider, Finding, Host, Outlook
     from kubevip.abc import Election
 
 
-@asynccontextmanager
-async def open_vrrp(config: VrrpConfig, host: Host) -> AsyncGenerator[Election]:
+def open_vrrp(config: VrrpConfig, host: Host) -> AbstractAsyncContextManager[Election]:
     """Open the election."""
     from kubevip_election_vrrp._election import open_election
 
-    async with open_election(config, host) as election:
-        yield election
+    return open_election(config, host)
 
 
 def describe_vrrp(config: VrrpConfig, outlook: Outlook) -> Description:

@@ -24,7 +24,7 @@ from kubevip_election_etcd._client.errors import (
     TokenError,
     translated,
 )
-from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant, KeyValue, Listing, Put, Write, Written
+from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant, KeyValue, Listing, Put, Write
 
 #: Keys that are asked for at once. An answer stays far below the sizes at which etcd complains.
 _PAGE = 1000
@@ -218,7 +218,7 @@ def _key_value(found: Any) -> KeyValue:
 
 
 def _change(event: Any) -> Change:
-    return Deleted(key=event.kv.key) if event.type == _DELETE else Written(key=_key_value(event.kv))
+    return Deleted(key=event.kv.key) if event.type == _DELETE else _key_value(event.kv)
 
 
 def _operation(write: Write) -> dict[str, Any]:

@@ -25,20 +25,14 @@ class Listing:
 
 
 @frozen(kw_only=True)
-class Written:
-    """A key was made, or has another value."""
-
-    key: KeyValue
-
-
-@frozen(kw_only=True)
 class Deleted:
     """A key is gone: a client deleted it, or its lease ended."""
 
     key: bytes
 
 
-Change = Written | Deleted
+#: An event of a watch: a key that was made or has another value, or one that is gone.
+Change = KeyValue | Deleted
 
 
 @frozen(kw_only=True)

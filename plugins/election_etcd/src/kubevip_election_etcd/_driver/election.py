@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Mapping, MutableMapping, Sequence
+from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import asynccontextmanager
+from pathlib import Path
+from random import Random
 
 from anyio import Event, create_task_group, fail_after, move_on_after, sleep
 
-from kubevip import Candidacy, DrainedBackends
+from kubevip import Candidacy, Host
 from kubevip.errors import ElectionError
 from kubevip_election_etcd._client.connection import Connection
+from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Put
+from kubevip_election_etcd._config import EtcdConfig
 from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
@@ -19,43 +24,65 @@ from kubevip_election_etcd._driver.lease import LeaseKeeper
 from kubevip_election_etcd._driver.link import Link
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
-from kubevip_election_etcd._election.keys import Keys, lease_of
+from kubevip_election_etcd._election.keys import lease_of
 from kubevip_election_etcd._election.participant import GO_BACK_SECONDS
 from kubevip_election_etcd._election.table import GroupTable
-from kubevip_election_etcd._election.timing import Timing
+from kubevip_election_etcd._will.last_will import LastWill
 
 logger = logging.getLogger("kubevip.etcd")
 
 #: A token of etcd is good for five minutes by default, and the last will needs one that is.
 TOKEN_SECONDS = 60.0
 
+#: How long the lease may take to be revoked in the end, when nothing hangs on it any more.
+REVOKE_SECONDS = 1.0
+
+#: By state folder, node and prefix, the last terms that this process reported: one that is opened again must not repeat
+#: them, whatever has become of etcd.
+_last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
+
+
+@asynccontextmanager
+async def open_instance(config: EtcdConfig, host: Host) -> AsyncGenerator[EtcdElection]:
+    """Run the election while the body runs. It sends etcd no request before the first candidacy."""
+    election = EtcdElection(config, host)
+    with election.will.kept():
+        async with create_task_group() as tg:
+            tg.start_soon(election.run)
+            try:
+                yield election
+            finally:
+                tg.cancel_scope.cancel()
+        with move_on_after(REVOKE_SECONDS, shield=True):
+            await election.revoke()
+
+
+def credentials_of(config: EtcdConfig) -> Credentials:
+    """Return the credentials that the configuration names."""
+    return Credentials(
+        ca_file=config.ca_file,
+        cert_file=config.cert_file,
+        key_file=config.key_file,
+        username=config.username or "",
+        password_file=config.password_file,
+    )
+
 
 class EtcdElection:
     """Stands for groups in etcd."""
 
-    def __init__(
-        self,
-        link: Link,
-        timing: Timing,
-        keys: Keys,
-        *,
-        node: str,
-        last_terms: MutableMapping[str, int],
-        update_will: Callable[[int, Connection | None], None],
-        drained: DrainedBackends,
-    ) -> None:
-        """Store the arguments; nothing happens before `run`, nor before somebody stands.
-
-        :param last_terms: by group, the last term that this process has reported.
-        :param update_will: has the lease revoked, the way that a connection goes, should this process die.
-        """
-        self._link, self._timing, self._last_terms, self._update_will = link, timing, last_terms, update_will
-        self._table, self._writer = GroupTable(node, keys), Writer()
+    def __init__(self, config: EtcdConfig, host: Host) -> None:
+        """Put the parts together; nothing happens before `run`, nor before the first candidacy."""
+        node, timing, credentials = host.node_name, config.timing, credentials_of(config)
+        self._link = Link(config.places, credentials, timing.renew_seconds, Random(host.rng.getrandbits(64)))
+        self.will, self._timing = LastWill(host.will, config.places, credentials), timing
+        self._last_terms = _last_terms.setdefault((host.state_dir, node, config.prefix), {})
+        self._table, self._writer = GroupTable(node, config.keys), Writer()
         self._keeper = LeaseKeeper(timing, self._lease_changed, self._lease_renewed)
         self._groups = Groups(node, self._table, self._writer, self._keeper)
         self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._works)
         self._connection: Connection | None = None
-        self._is_wanted, self._drained = Event(), drained
+        self._is_wanted, self._drained = Event(), host.drained_backends
 
     @property
     def follows_fitness(self) -> bool:
@@ -210,13 +237,13 @@ class EtcdElection:
         while connection.has_user:
             await sleep(TOKEN_SECONDS)
             await connection.authenticate()
-            self._update_will(self._keeper.id, connection)
+            self.will.set(self._keeper.id, connection)
 
     def _lease_changed(self) -> None:
         self._writer.forget()
         self._table.set_lease(self._keeper.id)
         self._groups.review_groups(self._table)
-        self._update_will(self._keeper.id, self._connection)
+        self.will.set(self._keeper.id, self._connection)
 
     def _lease_renewed(self) -> None:
         self._works()
@@ -226,7 +253,7 @@ class EtcdElection:
         """Note that a part of it works: all of it does when there is a lease, and the keys were read."""
         if not self._link.is_up and self._keeper.id and self._follower.is_current:
             self._link.works()
-            self._update_will(self._keeper.id, self._connection)
+            self.will.set(self._keeper.id, self._connection)
 
 
 def _first(group: BaseExceptionGroup[EtcdError]) -> EtcdError:

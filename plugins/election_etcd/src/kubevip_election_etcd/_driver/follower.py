@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from kubevip import Latest
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import CompactedError
-from kubevip_election_etcd._client.values import Change, Listing, Written
+from kubevip_election_etcd._client.values import Change, KeyValue, Listing
 from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.writer import Writer
@@ -51,13 +51,11 @@ class Follower:
     def _apply_changes(self, changes: Sequence[Change]) -> None:
         groups: dict[str, None] = {}
         for change in changes:
-            if isinstance(change, Written):
-                self._revision = max(self._revision, change.key.created)
-                self._writer.settle(change.key.key)
-                if change.key.key == self._table.keys.drained:
-                    self.drained.set(change.key.value.decode(errors="replace"))
-            else:
-                self._writer.settle(change.key)
+            self._writer.settle(change.key)
+            if isinstance(change, KeyValue):
+                self._revision = max(self._revision, change.created)
+                if change.key == self._table.keys.drained:
+                    self.drained.set(change.value.decode(errors="replace"))
             if (group := self._table.change(change)) is not None:
                 groups[group] = None
         self._groups.review_groups(groups)

@@ -56,7 +56,7 @@ class Keys:
         """Return the key that says where a group is to move."""
         return f"{self.election(group)}{_MOVE}".encode()
 
-    def place(self, key: bytes) -> Subject | None:
+    def subject_of(self, key: bytes) -> Subject | None:
         """Return the subject of a key; None when it is none of an election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:

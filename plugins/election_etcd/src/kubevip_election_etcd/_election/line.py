@@ -42,29 +42,13 @@ class Line:
     """
 
     def __init__(self) -> None:
-        self._candidates: dict[bytes, Candidate] = {}
+        self.by_key: dict[bytes, Candidate] = {}
 
     def __iter__(self) -> Iterator[Candidate]:
-        return iter(sorted(self._candidates.values(), key=lambda one: (one.created, one.key)))
+        return iter(sorted(self.by_key.values(), key=lambda one: (one.created, one.key)))
 
     def __len__(self) -> int:
-        return len(self._candidates)
-
-    def put(self, candidate: Candidate) -> None:
-        """Record a new candidate, or the new value of one."""
-        self._candidates[candidate.key] = candidate
-
-    def remove(self, key: bytes) -> None:
-        """Note that a candidate left."""
-        self._candidates.pop(key, None)
-
-    def clear(self) -> None:
-        """Forget everybody."""
-        self._candidates.clear()
-
-    def find(self, key: bytes) -> Candidate | None:
-        """Return the candidate of a key, if it is there."""
-        return self._candidates.get(key)
+        return len(self.by_key)
 
     @property
     def first(self) -> Candidate | None:
@@ -75,7 +59,7 @@ class Line:
     def has_spare(self) -> bool:
         """Whether another node that is fit stands behind the first one."""
         first = self.first
-        return first is not None and any(it.fitness > 0 and it.node != first.node for it in self._candidates.values())
+        return first is not None and any(it.fitness > 0 and it.node != first.node for it in self.by_key.values())
 
     def behind(self, candidate: Candidate) -> tuple[Candidate, ...]:
         """Return the candidates that came after `candidate`, the next one first."""

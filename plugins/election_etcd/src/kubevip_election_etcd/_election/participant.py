@@ -80,12 +80,12 @@ class Participant:
     @property
     def is_idle(self) -> bool:
         """Whether this node neither stands for the group nor has a key in its line."""
-        return self._placement is None and self.line.find(self.key) is None
+        return self._placement is None and self.mine is None
 
     @property
     def mine(self) -> Candidate | None:
         """This node's place in line."""
-        return self.line.find(self.key)
+        return self.line.by_key.get(self.key)
 
     @property
     def created(self) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 
-from kubevip_election_etcd._client.values import Change, Deleted, KeyValue, Written
+from kubevip_election_etcd._client.values import Change, Deleted, KeyValue
 from kubevip_election_etcd._election.keys import Keys
 from kubevip_election_etcd._election.line import Candidate
 from kubevip_election_etcd._election.participant import Participant
@@ -41,30 +41,29 @@ class GroupTable:
     def list(self, found: Iterable[KeyValue]) -> None:
         """Record all keys there are."""
         for participant in self._participants.values():
-            participant.line.clear()
+            participant.line.by_key.clear()
             participant.move_to = ""
         self.move_keys.clear()
         for key in found:
-            self.change(Written(key=key))
+            self.change(key)
 
     def change(self, change: Change) -> str | None:
         """Record a key that was written or deleted; return the group that it is about, if any."""
-        name = change.key if isinstance(change, Deleted) else change.key.key
-        if (place := self.keys.place(name)) is None:
+        if (subject := self.keys.subject_of(change.key)) is None:
             return None
-        participant = self[place.group]
+        participant = self[subject.group]
         match change:
-            case Written(key=found) if place.is_move:
-                participant.move_to = found.value.decode(errors="replace")
-                self.move_keys[place.group] = found
-            case Written(key=found):
-                participant.line.put(Candidate.of(found))
-            case Deleted() if place.is_move:
+            case KeyValue() if subject.is_move:
+                participant.move_to = change.value.decode(errors="replace")
+                self.move_keys[subject.group] = change
+            case KeyValue():
+                participant.line.by_key[change.key] = Candidate.of(change)
+            case Deleted() if subject.is_move:
                 participant.move_to = ""
-                self.move_keys.pop(place.group, None)
+                self.move_keys.pop(subject.group, None)
             case Deleted():
-                participant.line.remove(name)
-        return place.group
+                participant.line.by_key.pop(change.key, None)
+        return subject.group
 
     def forget(self, group: str) -> None:
         """Let go of a group for which nobody stands, neither here nor elsewhere."""

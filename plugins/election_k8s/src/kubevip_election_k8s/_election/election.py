@@ -4,28 +4,30 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Iterator, Mapping, MutableMapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
 from random import Random
 
 from anyio import CancelScope, Event, create_task_group, sleep
 from anyio.abc import TaskGroup
 
-from kubevip import Candidacy, DrainedBackends
+from kubevip import Candidacy, Host
 from kubevip.errors import ElectionError
-from kubevip_election_k8s._config import Scope
+from kubevip_election_k8s._config import LeaseConfig, Scope
 from kubevip_election_k8s._election.drained import DrainedAnnotation
 from kubevip_election_k8s._election.elector import Elector
 from kubevip_election_k8s._election.groups import Clock
-from kubevip_election_k8s._election.last_will import LastWill
+from kubevip_election_k8s._election.last_will import Access, LastWill
 from kubevip_election_k8s._election.pace import Pace
 from kubevip_election_k8s._election.several import stand_for_all
 from kubevip_election_k8s._election.watch import LeaseWatch
 from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_election_k8s._lease.leftovers import Leftovers
-from kubevip_election_k8s._lease.record import full_name_of, name_of, uid_of, warning_about
-from kubevip_election_k8s._lease.timing import Timing
+from kubevip_election_k8s._lease.record import warning_about
 from kubevip_k8s import LEASES, Api, ApiError, Conflict, CountsAnswers, Forbidden, JsonObject, NotFound
+from kubevip_k8s.fields import text
 from kubevip_k8s.leases import SCOPE_LABEL, LeaseName, lease_of_group, leases_of_group, scope_label
+from kubevip_k8s.options import parse_lease_name
 
 logger = logging.getLogger("kubevip.lease")
 
@@ -44,58 +46,55 @@ ROOM_SECONDS = 60.0
 #: The namespace of the kubelets' heartbeats.
 NODE_LEASES = "kube-node-lease"
 
+#: Random bits that make an identity unique: after the loss of the state directory the incarnations begin at one again.
+UNIQUE_BITS = 40
+
+#: By state folder, node and Lease, the last terms that this process reported: one that is opened again must not repeat
+#: them.
+_last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
+
 
 class LeaseElection:
     """Elects on one Lease, or on one for each group. Runs in a task group of its opener."""
 
     def __init__(
-        self,
-        lease: LeaseName,
-        scope: Scope,
-        api: Api,
-        tasks: TaskGroup,
-        *,
-        identity: str,
-        node: str,
-        timing: Timing,
-        clock: Clock,
-        rng: Random,
-        will: LastWill,
-        last_terms: MutableMapping[str, int],
-        drained: DrainedBackends,
-        leases: Sequence[LeaseName] = (),
-        namespace: str | None = None,
-        may_patch: bool = True,
+        self, config: LeaseConfig, host: Host, api: Api, tasks: TaskGroup, clock: Clock, access: Access
     ) -> None:
-        """Store the arguments; nothing happens before `run`.
-
-        :param identity: this process's name in a Lease; no other process ever has it.
-        :param last_terms: by group, the last term that this process has reported.
-        :param leases: with scope named, the Leases of groups that name none, in the order in which they are taken.
-        :param namespace: with scope named, the namespace that is watched; None: all.
-        """
-        self._lease, self._scope, self._api, self._identity, self._node = lease, scope, api, identity, node
-        self._timing, self._clock, self._rng, self._will, self._last_terms = timing, clock, rng, will, last_terms
+        """Put the parts together; nothing happens before `run`."""
+        self._config, self._api, self._tasks, self._clock, self._node = config, api, tasks, clock, host.node_name
+        self._lease, self._scope, self._timing = config.lease_name, config.scope, config.timing
+        self._leases = tuple(map(parse_lease_name, sorted(set(config.leases))))  # in the order in which they are taken
+        self._rng = Random(host.rng.getrandbits(64))
+        # Two processes of a node must never renew for each other, nor one for its predecessor.
+        self._identity = f"{host.node_name}_{host.incarnation}-{self._rng.getrandbits(UNIQUE_BITS):010x}"
+        self.will = LastWill(host.will, self._identity, access, may_patch=config.may_patch)
+        self._last_terms = _last_terms.setdefault((host.state_dir, host.node_name, config.lease), {})
         self._electors: dict[str, Elector] = {}
         self._scopes: dict[str, CancelScope] = {}
-        self._leftovers, self._drained = Leftovers(), DrainedAnnotation(api, lease.namespace, drained)
-        self._tasks, self._may_patch, self._leases = tasks, may_patch, leases
-        self._pace = Pace(clock, timing.retry_seconds)
-        self._overload = ""
-        self._is_wanted = Event()
-        is_shared = scope is Scope.LEASE
-        selector = {"fieldSelector": f"metadata.name={lease.name}"} if is_shared else {"labelSelector": self._label}
-        watched: str | None = lease.namespace
-        key_of = name_of
-        if scope is Scope.NAMED:  # kube-vip's Leases have no label; those of the kubelets are most of the others
-            watched, key_of, selector = namespace, full_name_of, {"fieldSelector": f"metadata.namespace!={NODE_LEASES}"}
-        self._watch = LeaseWatch(
-            api, watched, selector, self._on_lease, self._on_list, timing=timing, clock=clock, rng=rng, key_of=key_of
+        self._leftovers, self._drained = (
+            Leftovers(),
+            DrainedAnnotation(api, self._lease.namespace, host.drained_backends),
         )
-
-    @property
-    def _label(self) -> str:
-        return f"{SCOPE_LABEL}={scope_label(self._lease)}"
+        self._pace, self._overload, self._is_wanted = Pace(clock, self._timing.retry_seconds), "", Event()
+        is_named = self._scope is Scope.NAMED
+        selector = {
+            Scope.LEASE: {"fieldSelector": f"metadata.name={self._lease.name}"},
+            Scope.SERVICE: {"labelSelector": f"{SCOPE_LABEL}={scope_label(self._lease)}"},
+            # kube-vip's Leases have no label; those of the kubelets are most of the others
+            Scope.NAMED: {"fieldSelector": f"metadata.namespace!={NODE_LEASES}"},
+        }[self._scope]
+        watched = config.namespace if is_named else self._lease.namespace
+        self._watch = LeaseWatch(
+            api,
+            watched,
+            selector,
+            self._on_lease,
+            self._on_list,
+            timing=self._timing,
+            clock=clock,
+            rng=self._rng,
+            with_namespace=is_named,
+        )
 
     @property
     def follows_fitness(self) -> bool:
@@ -106,7 +105,7 @@ class LeaseElection:
         """Return the unique number that the API server gave the Lease; empty until the Lease was read."""
         elector = self._electors.get(self._key(self._leases_of(group)[0]))
         seen = elector.candidate.seen if elector is not None else None
-        return (uid,) if seen is not None and seen.lease is not None and (uid := uid_of(seen.lease)) else ()
+        return (uid,) if seen is not None and (uid := text(seen.lease, "metadata", "uid")) else ()
 
     def why_nobody_leads(self, group: str) -> str:
         """Return the problem of the Lease of `group`, if it has one."""
@@ -118,7 +117,7 @@ class LeaseElection:
         await self._is_wanted.wait()
         async with create_task_group() as tg:
             tg.start_soon(self._watch.run)
-            if self._may_patch:
+            if self._config.may_patch:
                 tg.start_soon(self._drained.run)
             if self._scope is Scope.SERVICE:
                 tg.start_soon(self._clear_up)
@@ -257,9 +256,9 @@ class LeaseElection:
             node=self._node,
             clock=self._clock,
             rng=self._rng,
-            labels=dict([self._label.split("=")]) if self._scope is Scope.SERVICE else {},
+            labels={SCOPE_LABEL: scope_label(self._lease)} if self._scope is Scope.SERVICE else {},
             last_terms=self._last_terms,
-            leave_will=self._will.set,
+            leave_will=self.will.set,
             pace=self._pace,
             is_alone=self._is_alone,
         )

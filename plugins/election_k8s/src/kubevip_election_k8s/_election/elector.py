@@ -268,7 +268,7 @@ class Elector:
                 problem = self._explain(error)  # not the Lease is missing, but its namespace
                 candidate.apply_failure(self._clock.now(), self._stretch(), is_uncertain=False)
             else:
-                candidate.apply_missing(self._clock.now())
+                candidate.apply_read(None, self._clock.now())
         except ApiError as error:
             problem = self._explain(error)
             asked = error.retry_after_seconds if isinstance(error, TooManyRequests) else None

@@ -1,7 +1,4 @@
-"""The groups that share a Lease: reports to each who holds it, and combines their fitness and placement.
-
-Their clock goes on while the machine sleeps; another one is for people.
-"""
+"""The groups that share a Lease: reports the holder to each of them, and combines their fitness and placement."""
 
 from __future__ import annotations
 
@@ -9,7 +6,6 @@ import math
 import time
 from collections.abc import Iterator, MutableMapping
 from datetime import UTC, datetime
-from typing import Protocol
 
 from anyio import current_time, sleep
 from attrs import define
@@ -19,20 +15,8 @@ from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_k8s.leases import micro_time
 
 
-class Clock(Protocol):
-    """A clock."""
-
-    def now(self) -> float:
-        """Return seconds on a clock that never stops and that nobody can set."""
-        ...
-
-    def stamp(self) -> str:
-        """Return the wall clock's time as a MicroTime."""
-        ...
-
-
-class BootClock:
-    """CLOCK_BOOTTIME, time asleep included."""
+class Clock:
+    """CLOCK_BOOTTIME, which counts time asleep and cannot be set; and the wall clock, for people."""
 
     def now(self) -> float:
         """Return seconds since boot."""

@@ -23,17 +23,15 @@ RENEW_SECONDS = 60.0
 #: Each instance of the election in this process leaves a will of its own, under an order of its own.
 _orders: set[int] = set()
 
+#: Returns how a will reaches the API now (see `goodbye.make`); None if it cannot.
+Access = Callable[[], Mapping[str, object] | None]
+
 
 class LastWill:
     """Keeps the will of one instance up to date."""
 
-    def __init__(
-        self, leave: Will, identity: str, access: Callable[[], Mapping[str, object] | None], *, may_patch: bool = True
-    ) -> None:
-        """Begin without a will; nothing is left yet.
-
-        :param access: how the API is reached now (see `goodbye.make`), None if a will cannot reach it.
-        """
+    def __init__(self, leave: Will, identity: str, access: Access, *, may_patch: bool) -> None:
+        """Begin without a will; nothing is left yet."""
         self._leave, self._identity, self._access, self._may_patch = leave, identity, access, may_patch
         self._held: dict[LeaseName, bytes] = {}
         self._changed = Event()

@@ -61,7 +61,7 @@ class Pace:
         self._waiting: list[tuple[float, int, Event]] = []  # a heap
         self._numbers = count()
         self._answered = Event()
-        self._answer_seconds = 0.0
+        self.answer_seconds = 0.0  # how long the API takes to write a Lease, on average
         self.writes = Latencies()
         self._admitted: set[LeaseName] = set()
         self._allowance, self._allowed_at = float(BURST), clock.now()
@@ -69,14 +69,9 @@ class Pace:
         """Set when a Lease was refused for want of room; the code that reports this resets it."""
 
     @property
-    def answer_seconds(self) -> float:
-        """How long the API takes to write a Lease, on average."""
-        return self._answer_seconds
-
-    @property
     def most_leases(self) -> int:
         """How many Leases this node can renew at the pace at which the API answers; at least one."""
-        per_second = min(1 / max(self._answer_seconds, 1e-6), MOST_PER_SECOND)
+        per_second = min(1 / max(self.answer_seconds, 1e-6), MOST_PER_SECOND)
         return max(int(per_second * self._retry_seconds), 1)
 
     def admit(self, lease: LeaseName) -> bool:
@@ -112,8 +107,8 @@ class Pace:
             yield turn
             took = self._clock.now() - began
             # a read is answered from memory, and a refusal at once: neither says how fast Leases are renewed
-            if turn.is_write and (not turn.has_failed or took > self._answer_seconds):
-                self._answer_seconds += (took - self._answer_seconds) / (SAMPLES if self._answer_seconds else 1)
+            if turn.is_write and (not turn.has_failed or took > self.answer_seconds):
+                self.answer_seconds += (took - self.answer_seconds) / (SAMPLES if self.answer_seconds else 1)
                 self.writes.add(took)
             if not turn.has_failed:
                 self._answered.set()

@@ -20,9 +20,10 @@ from anyio import sleep
 
 from kubevip import Backoff
 from kubevip_election_k8s._election.groups import Clock
-from kubevip_election_k8s._lease.record import name_of, version_of
+from kubevip_election_k8s._lease.record import version_of
 from kubevip_election_k8s._lease.timing import Timing
 from kubevip_k8s import LEASES, Api, ApiError, JsonObject, ServerError, TimedOut, error_of_event
+from kubevip_k8s.fields import key_of, objects
 
 logger = logging.getLogger("kubevip.lease")
 
@@ -50,12 +51,12 @@ class LeaseWatch:
         timing: Timing,
         clock: Clock,
         rng: Random,
-        key_of: Callable[[JsonObject], str] = name_of,
+        with_namespace: bool = False,
     ) -> None:
         """Store the arguments; nothing happens before `run`.
 
         :param namespace: None: all.
-        :param key_of: returns the name by which a Lease is reported.
+        :param with_namespace: report each Lease as NAMESPACE/NAME.
         :param selector: the query's `fieldSelector` or `labelSelector`.
         :param on_lease: called with the name, the Lease (None: deleted) and the version of each that was listed or
             changed, and since when there was none before this one (infinite: not known), on `clock`.
@@ -64,7 +65,7 @@ class LeaseWatch:
         self.problem = ""
         self._api, self._path, self._selector = api, LEASES.path(namespace), selector
         self._on_lease, self._on_list, self._timing, self._clock, self._rng = on_lease, on_list, timing, clock, rng
-        self._key_of, self._listed_at = key_of, math.inf
+        self._with_namespace, self._listed_at = with_namespace, math.inf
         self._gone_at: dict[str, float] = {}  # since then; infinite: it is there
 
     def absent_since(self, name: str) -> float:
@@ -89,9 +90,8 @@ class LeaseWatch:
             "GET", self._path, query=self._selector, timeout_seconds=self._timing.renew_seconds
         )
         version, found = version_of(listing), set[str]()
-        items = listing.get("items")
-        for item in cast("list[object]", items) if isinstance(items, list) else ():
-            if isinstance(item, dict) and (name := self._key_of(lease := cast("JsonObject", item))):
+        for lease in objects(listing, "items"):
+            if name := self._key_of(lease):
                 found.add(name)
                 self._gone_at[name] = math.inf
                 self._on_lease(name, lease, version_of(lease), math.inf)
@@ -129,6 +129,10 @@ class LeaseWatch:
         elif kind == "DELETED":
             self._gone_at[name] = self._clock.now()
             self._on_lease(name, None, version, math.inf)
+
+    def _key_of(self, lease: JsonObject) -> str:
+        namespace, name = key_of(lease)
+        return f"{namespace}/{name}" if self._with_namespace else name
 
     def _set_problem(self, problem: str) -> None:
         if problem != self.problem:

@@ -141,7 +141,7 @@ class Candidate:
             self._hold()
 
     def apply_read(self, lease: Mapping[str, object] | None, now: float) -> None:
-        """Record the result of a `Read`."""
+        """Record the result of a `Read`; None also when a `Write` found no Lease."""
         self._must_read, self._may_hold = False, False
         version = self.seen.version if self.seen is not None else ""
         self._observe(lease, version if lease is None else version_of(lease), now)
@@ -164,10 +164,6 @@ class Candidate:
         if self._refusals:
             self._pause(now, stretch)
         self._refusals += 1
-
-    def apply_missing(self, now: float) -> None:
-        """Note that there is no Lease to write to."""
-        self.apply_read(None, now)
 
     def apply_failure(self, now: float, stretch: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
         """Note that a request failed; go on after a pause, `stretch` times as long (0.5 to 1).

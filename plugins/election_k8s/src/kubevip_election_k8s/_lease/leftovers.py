@@ -12,7 +12,8 @@ from collections.abc import Collection, Iterator, Mapping
 
 from attrs import frozen
 
-from kubevip_election_k8s._lease.record import uid_of, version_of
+from kubevip_election_k8s._lease.record import version_of
+from kubevip_k8s.fields import text
 
 #: Far longer than any Lease lasts, or any API is slow.
 FORGOTTEN_SECONDS = 600.0
@@ -44,12 +45,12 @@ class Leftovers:
         if lease is None:
             self._seen.pop(name, None)
         elif (seen := self._seen.get(name)) is None or seen.version != version_of(lease):
-            self._seen[name] = Leftover(name=name, uid=uid_of(lease), version=version_of(lease), since=now)
+            uid = text(lease, "metadata", "uid")
+            self._seen[name] = Leftover(name=name, uid=uid, version=version_of(lease), since=now)
 
     def apply_list(self, names: Collection[str]) -> None:
         """Record which Leases there are."""
-        for name in [name for name in self._seen if name not in names]:
-            del self._seen[name]
+        self._seen = {name: seen for name, seen in self._seen.items() if name in names}
 
     def due(self, now: float, used: Collection[str]) -> Iterator[Leftover]:
         """Yield the Leases that are to be deleted, but for the `used` ones."""

@@ -8,14 +8,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, cast
 
 from attrs import evolve, frozen
 
-from kubevip_k8s.leases import RAFT_HOLDER
-
-if TYPE_CHECKING:
-    from kubevip_k8s.leases import LeaseName
+from kubevip_k8s.fields import inner, number, text
+from kubevip_k8s.leases import RAFT_HOLDER, LeaseName
 
 #: A released Lease has no holder, and this duration, which nobody has to wait for. client-go does the same.
 RELEASED_DURATION_SECONDS = 1
@@ -59,14 +56,13 @@ def node_of(identity: str) -> str:
 
 def read_record(lease: Mapping[str, object]) -> Record:
     """Read a Lease as the API gave it; a field of the wrong type counts as absent."""
-    spec = _mapping(lease.get("spec"))
-    duration = _count(spec.get("leaseDurationSeconds"))
+    spec = inner(lease, "spec")
     return Record(
-        holder=_text(spec.get("holderIdentity")),
-        duration_seconds=duration or None,
-        acquire_time=_text(spec.get("acquireTime")),
-        renew_time=_text(spec.get("renewTime")),
-        transitions=_count(spec.get("leaseTransitions")) or 0,
+        holder=text(spec, "holderIdentity"),
+        duration_seconds=max(number(spec, "leaseDurationSeconds"), 0) or None,
+        acquire_time=text(spec, "acquireTime"),
+        renew_time=text(spec, "renewTime"),
+        transitions=max(number(spec, "leaseTransitions"), 0),
     )
 
 
@@ -79,63 +75,29 @@ def write_record(lease: Mapping[str, object], record: Record) -> dict[str, objec
         "renewTime": record.renew_time,
         "leaseTransitions": record.transitions,
     }
-    return {**lease, "spec": {**_mapping(lease.get("spec")), **ours}}
+    return {**lease, "spec": {**inner(lease, "spec"), **ours}}
 
 
 def with_labels(lease: Mapping[str, object], labels: Mapping[str, str]) -> dict[str, object]:
     """Return `lease` with `labels` added."""
-    metadata = metadata_of(lease)
-    return {**lease, "metadata": {**metadata, "labels": {**_mapping(metadata.get("labels")), **labels}}}
+    metadata = inner(lease, "metadata")
+    return {**lease, "metadata": {**metadata, "labels": {**inner(metadata, "labels"), **labels}}}
 
 
 def with_annotations(lease: Mapping[str, object], changes: Mapping[str, str | None]) -> dict[str, object]:
     """Return `lease` with annotations added, and without the ones that are None in `changes`."""
-    metadata = metadata_of(lease)
-    annotations = {**annotations_of(lease), **changes}
-    kept = {name: text for name, text in annotations.items() if text is not None}
-    return {**lease, "metadata": {**metadata, "annotations": kept}}
+    kept = {name: value for name, value in {**annotations_of(lease), **changes}.items() if value is not None}
+    return {**lease, "metadata": {**inner(lease, "metadata"), "annotations": kept}}
 
 
-def annotations_of(lease: Mapping[str, object]) -> Mapping[str, object]:
-    """Return the annotations of an object of the API, empty if it has none."""
-    return _mapping(metadata_of(lease).get("annotations"))
-
-
-def metadata_of(lease: Mapping[str, object]) -> Mapping[str, object]:
-    """Return the metadata of an object of the API, empty if it has none."""
-    return _mapping(lease.get("metadata"))
+def annotations_of(lease: Mapping[str, object] | None) -> Mapping[str, object]:
+    """Return the annotations of a Lease, empty if it has none."""
+    return inner(lease, "metadata", "annotations")
 
 
 def version_of(lease: Mapping[str, object]) -> str:
     """Return the resource version of an object or a list of the API; "" if it has none."""
-    return _text(metadata_of(lease).get("resourceVersion"))
-
-
-def uid_of(lease: Mapping[str, object]) -> str:
-    """Return the uid of an object of the API; "" if it has none."""
-    return _text(metadata_of(lease).get("uid"))
-
-
-def name_of(lease: Mapping[str, object]) -> str:
-    """Return the name of an object of the API; "" if it has none."""
-    return _text(metadata_of(lease).get("name"))
-
-
-def full_name_of(lease: Mapping[str, object]) -> str:
-    """Return NAMESPACE/NAME of an object of the API."""
-    return f"{_text(metadata_of(lease).get('namespace'))}/{name_of(lease)}"
-
-
-def _mapping(value: object) -> Mapping[str, object]:
-    return cast("Mapping[str, object]", value) if isinstance(value, dict) else {}
-
-
-def _text(value: object) -> str:
-    return value if isinstance(value, str) else ""
-
-
-def _count(value: object) -> int | None:
-    return value if isinstance(value, int) and not isinstance(value, bool) and value >= 0 else None
+    return text(lease, "metadata", "resourceVersion")
 
 
 @frozen(kw_only=True)
@@ -196,7 +158,7 @@ def is_older(version: str, than: str) -> bool:
     return version.isdecimal() and than.isdecimal() and int(version) < int(than)
 
 
-#: As `identity_of` makes them: node, underscore, incarnation, and ten digits that nobody else draws.
+#: As `LeaseElection` makes identities: node, underscore, incarnation, and ten digits that nobody else draws.
 _OURS = re.compile(r"[^_]+_[0-9]+-[0-9a-f]{10}")
 
 #: Four times what kube-vip's electors and Kubernetes' own ask for: nobody who fails over waits for so long.

@@ -21,6 +21,7 @@ from attrs import evolve, frozen
 
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Wait, Write
 from kubevip_election_k8s._lease.record import Observation, annotations_of, node_of
+from kubevip_k8s.fields import text
 
 TO, SUCCESSOR = "kubevip.io/move-to", "kubevip.io/heir"
 
@@ -64,11 +65,8 @@ class MoveRequest:
 
 def read_move_request(seen: Observation | None) -> MoveRequest:
     """Return the request to move that the annotations of a Lease hold."""
-    if seen is None or seen.lease is None:
-        return MoveRequest()
-    annotations = annotations_of(seen.lease)
-    to, successor = annotations.get(TO), annotations.get(SUCCESSOR)
-    to, successor = to if isinstance(to, str) else "", successor if isinstance(successor, str) else ""
+    annotations = annotations_of(seen.lease if seen is not None else None)
+    to, successor = text(annotations, TO), text(annotations, SUCCESSOR)
     anybody = _ANYBODY.fullmatch(to)
     return MoveRequest(to=to, successor=successor, fitness=int(anybody[1]) if anybody is not None else None)
 
@@ -107,15 +105,13 @@ class Transfer:
     ) -> Decision:
         """Return the next step of `candidate` at `now`, annotations included.
 
-        The parameters are those of `changes` and of `Candidate.decide`.
+        :param fitness: how fit this node is, 0 to 100.
+        :param fail_back_seconds: how long it has to be there before it takes the Lease from a node that is preferred
+            less than itself; None: it does not, or the holder is no such node.
+        :param first_seconds: for how long it leaves it to others to come forward when anybody may.
+        :param delay_seconds: as in `Candidate.decide`.
         """
-        changes = self.changes(
-            candidate.seen,
-            now,
-            fitness=fitness,
-            fail_back_seconds=fail_back_seconds,
-            first_seconds=first_seconds,
-        )
+        changes = self._find_changes(candidate.seen, now, fitness, fail_back_seconds, first_seconds)
         if changes and (annotating := candidate.decide_annotating(now, stamp, changes)) is not None:
             return annotating
         decision = candidate.decide(now, delay_seconds, stamp)
@@ -125,22 +121,10 @@ class Transfer:
             return Wait(until=min(decision.until, due))
         return decision
 
-    def changes(
-        self,
-        seen: Observation | None,
-        now: float,
-        *,
-        fitness: int,
-        fail_back_seconds: float | None,
-        first_seconds: float = 0.0,
+    def _find_changes(
+        self, seen: Observation | None, now: float, fitness: int, fail_back_seconds: float | None, first_seconds: float
     ) -> Mapping[str, str | None]:
-        """Return the annotations to write now, None for one to remove; empty for nothing.
-
-        :param fitness: how fit this node is, 0 to 100.
-        :param fail_back_seconds: how long it has to be there before it takes the Lease from a node that is preferred
-            less than itself; None: it does not, or the holder is no such node.
-        :param first_seconds: for how long it leaves it to others to come forward when anybody may.
-        """
+        """Return the annotations to write now, None for one to remove; empty for nothing."""
         self._again_at = math.inf
         if seen is None or not seen.holder:
             return {}
