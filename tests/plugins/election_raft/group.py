@@ -22,7 +22,8 @@ from kubevip_election_raft._consensus.values.entries import (
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import DEFAULT, Timing
-from kubevip_election_raft._wire.codec import Decoder, Envelope, Frame
+from kubevip_election_raft._wire.codec import Decoder, Frame
+from kubevip_election_raft._wire.older_versions import FirstEnvelope
 
 
 class NoChance(Random):
@@ -364,7 +365,7 @@ def show(value: object) -> str:
 
 def encode(frame: Frame) -> bytes:
     """Return the bytes of a whole frame in the oldest version of the protocol."""
-    return Envelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
+    return FirstEnvelope(cluster=frame.cluster, sender=frame.sender, epoch=frame.epoch).enclose(frame.message)
 
 
 def decode(body: bytes) -> Frame:

@@ -146,14 +146,12 @@ class Rig:
 
 def knows_all(election: RaftElection) -> bool:
     """Return whether a member has on its disk which disk everybody has, as all agreed."""
-    if election._driver is None:
-        return False
     node = election._driver.node
     return node.raft.log.saved >= node.state.agreed.members_index > 0 and all(record.disk_id for record in node.records)
 
 
-def membership_of(election: RaftElection) -> Membership | None:
-    return election._driver.node.roster.membership if election._driver is not None else None
+def membership_of(election: RaftElection) -> Membership:
+    return election._driver.node.roster.membership
 
 
 async def until(test: Callable[[], Any]) -> None:

@@ -1,7 +1,7 @@
 """Every reason for which a member comes to hold a group has a kind."""
 
 from kubevip import Cause
-from kubevip_election_raft._candidate import _cause_of
+from kubevip_election_raft._candidates import _cause_of
 
 from .simulator import World
 

@@ -61,6 +61,7 @@ from kubevip_election_raft._wire.codec import (
     Ping,
     Welcome,
 )
+from kubevip_election_raft._wire.older_versions import SecondEnvelope
 
 #: Examples for each property; KUBEVIP_SEEDS=5000 tries more.
 EXAMPLES = int(os.environ.get("KUBEVIP_SEEDS", "100"))
@@ -193,7 +194,7 @@ def test_frames_come_back_however_the_stream_is_cut(sent: list[Frame], size: int
 
 def written(messages: Sequence[Any], version: int = 2) -> bytes:
     """Write messages into one connection, each kind in changes from its second message on."""
-    envelope, last = Envelope(cluster="rack-7", sender=SENDER, version=version), dict[type, Any]()
+    envelope, last = {2: SecondEnvelope, 3: Envelope}[version](cluster="rack-7", sender=SENDER), dict[type, Any]()
     data = b""
     for message in messages:
         before = last.get(type(message))

@@ -8,9 +8,9 @@ import pytest
 from anyio import create_task_group, sleep
 
 from kubevip import Latest
+from kubevip_election_raft._candidates import LEADERLESS_SECONDS, follow_contact
 from kubevip_election_raft._consensus.values.entries import GroupState
 from kubevip_election_raft._consensus.values.ready import Role, SoftState
-from kubevip_election_raft._contact import LEADERLESS_SECONDS, Contact
 
 pytestmark = pytest.mark.anyio
 
@@ -25,11 +25,9 @@ def led_by(leader: str | None) -> SoftState:
 
 
 async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
-    state, seen = Latest[SoftState | None](None), list[bool]()
-    contact = Contact(state, lambda: 0.18, lambda: seen.append(contact.is_there))
+    state, seen = Latest(led_by(None)), list[bool]()
     async with create_task_group() as tg:
-        tg.start_soon(contact.run)
-        state.set(led_by(None))
+        tg.start_soon(follow_contact, state, lambda: 0.18, seen.append)
         await sleep(10)
         assert seen == []  # what is on the disk from before says nothing of now
         state.set(led_by("n1"))
@@ -49,10 +47,9 @@ async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
 
 
 async def test_long_promises_are_waited_for_longer() -> None:
-    state, seen = Latest[SoftState | None](led_by("n1")), list[bool]()
-    contact = Contact(state, lambda: 1.2, lambda: seen.append(contact.is_there))
+    state, seen = Latest(led_by("n1")), list[bool]()
     async with create_task_group() as tg:
-        tg.start_soon(contact.run)
+        tg.start_soon(follow_contact, state, lambda: 1.2, seen.append)
         await sleep(1)
         state.set(led_by(None))
         await sleep(3.5)

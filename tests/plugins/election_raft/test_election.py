@@ -180,7 +180,6 @@ async def test_move_fails_when_the_leader_does_not_answer(tmp_path: Path, monkey
         first = await rig.holder()
         second, third = (name for name in rig.stands if name != first)
         driver = rig.elections[first]._driver
-        assert driver is not None
         hear = driver.receive_messages
 
         def lose_request(sender: Process, messages: Sequence[Message]) -> None:

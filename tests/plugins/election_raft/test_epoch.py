@@ -15,7 +15,6 @@ from tests.plugins.election_raft.group import decode, encode
 
 from kubevip import Leading
 from kubevip.errors import ElectionError, NoDaemonError
-from kubevip_election_raft._commands import raft
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.state.introductions import Membership
@@ -39,7 +38,7 @@ from kubevip_election_raft._disk.storage import Storage, StorageError
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._membership.rejoin import SupersededError
 from kubevip_election_raft._wire.codec import Frame, FrameError, Ping
-from kubevip_election_raft.plugin import RAFT
+from kubevip_election_raft.plugin import COMMAND, RAFT
 
 from .group import Group
 from .members import Stand, config, host, moved, until
@@ -236,8 +235,8 @@ class Running(Stopped):
 
 def recover(client: Any, *words: str) -> int:
     parser = argparse.ArgumentParser()
-    raft.configure(parser)
-    return raft.run(parser.parse_args(("recover", *words)), client)
+    COMMAND.configure(parser)
+    return COMMAND.run(parser.parse_args(("recover", *words)), client)
 
 
 @pytest.fixture

@@ -24,7 +24,6 @@ from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._consensus.values.messages import Goodbye
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._wire import goodbye, transport
-from kubevip_election_raft._wire.codec import Ping
 from kubevip_election_raft._wire.death_notices import GOODBYE_BYTES, SecretHashes, hash_secret
 from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
@@ -66,7 +65,7 @@ def peer(request: pytest.FixtureRequest, port: int, keys: Path) -> Callable[[str
 
     def made(name: str) -> Peer:
         peer = member(name, port, keys) if request.param else Peer(name, port)
-        peer.transport._death_notices.note_secret_hash(ONE, Ping(secret_hash=hash_secret(SECRET)))
+        peer.transport._peer_hashes.learn(ONE, hash_secret(SECRET))
         return peer
 
     return made
@@ -91,9 +90,9 @@ async def test_goodbye_reaches_every_peer(port: int, peer: Callable[[str], Peer]
 async def test_member_tells_its_commitment_before_anything_else(port: int, keys: Path) -> None:
     """Of a frozen member: its own connections stand, and say nothing."""
     one, two = member("n1", port, keys), member("n2", port, keys)
-    one.transport._death_notices._secret_hash = hash_secret(SECRET)
+    one.transport._secret_hash = hash_secret(SECRET)
     async with two.running(), one.running():
-        await until(lambda: not one.problem("n2") and two.transport._death_notices._hashes.dead(MAGIC + SECRET))
+        await until(lambda: not one.problem("n2") and two.transport._peer_hashes.dead(MAGIC + SECRET))
         await say(will(port))
         assert two.received == SAID
 
@@ -207,26 +206,26 @@ async def test_answer_that_is_none_is_a_refusal(port: int, answer: bytes) -> Non
 
 
 def test_commitment_is_that_of_the_newest_process_of_a_peer() -> None:
-    seals, other = SecretHashes(), b"o" * SECRET_BYTES
-    seals.learn(ONE, hash_secret(SECRET))
-    assert seals.dead(MAGIC + SECRET) == ONE
-    seals.learn(evolve(ONE, incarnation=2), hash_secret(other))
-    seals.learn(ONE, hash_secret(SECRET))  # late
-    assert seals.dead(MAGIC + SECRET) is None
-    assert seals.dead(MAGIC + other) == evolve(ONE, incarnation=2)
+    hashes, other = SecretHashes(), b"o" * SECRET_BYTES
+    hashes.learn(ONE, hash_secret(SECRET))
+    assert hashes.dead(MAGIC + SECRET) == ONE
+    hashes.learn(evolve(ONE, incarnation=2), hash_secret(other))
+    hashes.learn(ONE, hash_secret(SECRET))  # late
+    assert hashes.dead(MAGIC + SECRET) is None
+    assert hashes.dead(MAGIC + other) == evolve(ONE, incarnation=2)
 
 
 def test_peer_without_a_commitment_is_never_declared_dead() -> None:
-    seals = SecretHashes()
-    seals.learn(ONE, "")
-    assert seals.dead(MAGIC + SECRET) is None
+    hashes = SecretHashes()
+    hashes.learn(ONE, "")
+    assert hashes.dead(MAGIC + SECRET) is None
 
 
 @given(said=st.binary(max_size=2 * GOODBYE_BYTES) | st.binary(min_size=SECRET_BYTES).map(lambda end: MAGIC + end))
 def test_commitment_accepts_nothing_but_its_secret(said: bytes) -> None:
-    seals = SecretHashes()
-    seals.learn(ONE, hash_secret(SECRET))
-    assert seals.dead(said) is None
+    hashes = SecretHashes()
+    hashes.learn(ONE, hash_secret(SECRET))
+    assert hashes.dead(said) is None
 
 
 def test_each_process_draws_a_secret_of_its_own() -> None:
@@ -258,7 +257,7 @@ async def test_member_revokes_its_goodbye_when_it_stops(port: int, keys: Path, t
             assert others == []
             assert (order, function) == (goodbye.ORDER, goodbye.FUNCTION)
             assert order >= FIRST_NOTICE  # it rests on the deeds
-            await until(lambda: two.transport._death_notices._hashes._hashes)
+            await until(lambda: two.transport._peer_hashes._hashes)
             await say(payload)
             assert ("n1", Goodbye()) in two.received
         assert wills.left == {}

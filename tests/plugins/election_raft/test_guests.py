@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -64,7 +65,7 @@ async def test_member_knows_the_marks_of_guests() -> None:
     """Or it would take their announcements for a stranger's, and ask the network for 0.8 s before it takes over."""
     group = lead()
     node = group["n1"]
-    election = RaftElection(node.process, node.members, clock=Clock(), rng=Random(1), last_terms={}, describe=dict)
+    election = RaftElection(SimpleNamespace(node=node), clock=Clock(), rng=Random(1), last_terms={}, describe=dict)
     election.changed(node.state)
     assert election.marks("g") == ("0",)
     group.join("n4")

@@ -7,7 +7,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 from anyio import create_task_group, fail_after, sleep
@@ -26,7 +26,6 @@ from kubevip_election_raft._consensus.values.messages import (
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
 from kubevip_election_raft._machine.clock import Clock
-from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft.plugin import RAFT
 
 from .certificates import make_keys
@@ -125,15 +124,14 @@ async def test_member_change_is_retried_when_lost_with_the_leader(
         ask_one_that_dies(rig.elections["n1"], MembersResponse(request=0), monkeypatch)
         await rig.elections["n1"].request("remove", {"name": "n3"})
         driver = rig.elections["n1"]._driver
-        assert driver is not None
         assert [record.name for record in driver.node.state.agreed.members] == ["n1", "n2"]
 
 
 async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
     """It hears no leader any more."""
-    node = SimpleNamespace(roster=SimpleNamespace(membership=Membership.MEMBER))
-    questions = LeaderRequests("n3", Latest(None), clock=Clock(), rng=Random(1))
-    questions.driver = cast("Driver", SimpleNamespace(node=node))
+    node = SimpleNamespace(process=SimpleNamespace(name="n3"), roster=SimpleNamespace(membership=Membership.MEMBER))
+    state = Latest(SimpleNamespace(leader=None))
+    questions = LeaderRequests(SimpleNamespace(node=node), state, clock=Clock(), rng=Random(1))
     async with create_task_group() as tg:
         tg.start_soon(partial(questions.change, MemberRecord(name="n3"), is_removal=True))
         await sleep(0.05)
@@ -170,7 +168,6 @@ async def test_member_that_is_asked_to_replace_itself_stays_one(tmp_path: Path) 
     async with rig.running():
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))
         node = rig.elections["n2"]._driver
-        assert node is not None
         before = node.node.state.agreed.members_index
         said = await rig.elections["n2"].request("replace", {"name": "n2"})
         assert said == "n2 is a member with the disk that it has: there is nothing to replace"
@@ -182,7 +179,6 @@ async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Pat
     async with rig.running():
         await rig.holder()
         node = rig.elections["n1"]._driver
-        assert node is not None
         await until(lambda: all(record.disk_id for record in node.node.records))
         disk_ids = {record.disk_id for record in node.node.records}
         assert len(disk_ids) == 3
@@ -260,7 +256,6 @@ async def test_members_find_each_other_when_all_addresses_changed(tmp_path: Path
         for election in rig.elections.values():
             await until(lambda election=election: election.status()["quorum"] == "3/3")
             driver = election._driver
-            assert driver is not None
             await until(lambda node=driver.node: [it.address for it in node.state.agreed.members] == listed)
             assert places(election) == listed
             assert election.status()["warnings"] == []

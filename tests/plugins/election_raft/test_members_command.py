@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from kubevip_election_raft._commands import raft
+from kubevip_election_raft.plugin import COMMAND
 
 
 class FakeClient:
@@ -24,8 +24,8 @@ class FakeClient:
 
 def run(client: Any, *words: str) -> int:
     parser = argparse.ArgumentParser()
-    raft.configure(parser)
-    return raft.run(parser.parse_args(words), client)
+    COMMAND.configure(parser)
+    return COMMAND.run(parser.parse_args(words), client)
 
 
 @pytest.mark.parametrize(
@@ -68,7 +68,7 @@ def test_daemon_may_be_named_before_the_verb_and_after_it() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--instance")
     parser.add_argument("--state-dir")
-    raft.configure(parser)
+    COMMAND.configure(parser)
     place = ["--instance", "blue", "--state-dir", "/d"]
     for words in ([*place, "list"], ["list", *place]):
         args = parser.parse_args(words)

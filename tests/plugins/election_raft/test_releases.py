@@ -24,9 +24,9 @@ async def test_stuck_withdrawals_hold_up_no_other_group(stuck: int) -> None:
         if group in groups[:stuck]:
             await sleep_forever()
 
-    releases = Releases(wait_until_withdrawn)
+    releases = Releases(SimpleNamespace(do=lambda action: action(node, 0.0)), wait_until_withdrawn)
     async with create_task_group() as tg:
-        tg.start_soon(releases.run, SimpleNamespace(do=lambda action: action(node, 0.0)))
+        tg.start_soon(releases.run)
         releases.withdraw(groups)
         await sleep(0.11)
         tg.cancel_scope.cancel()

@@ -14,7 +14,7 @@ from kubevip_election_raft._wire.codec import Decoder, Envelope, FrameError
 
 
 def test_decoder_checks_the_round_of_a_repeated_message():
-    envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1), version=2), Decoder()
+    envelope, decoder = Envelope(cluster="c", sender=Process(name="n1", incarnation=1)), Decoder()
     first = AppendResponse(term=3, round=1, matched=7)
     frames = decoder.feed(envelope.enclose(first) + envelope.enclose_changes(first, evolve(first, round=2)))
     assert [frame.message for frame in frames] == [first, evolve(first, round=2)]

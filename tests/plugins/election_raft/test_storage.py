@@ -127,7 +127,8 @@ def test_save_changes_neither_the_size_nor_another_sector(used: Storage) -> None
     assert end % SECTOR_BYTES == 0
 
 
-CREATING = ("open", "pwrite", "fsync", "close", "rename", "open", "fsync", "close")
+CREATING = ("open", "fsync", "rename", "open", "fsync", "close")
+RENAME = CREATING.index("rename")
 SAVING = ("open", "pwrite", "fdatasync", "close")
 
 
@@ -147,9 +148,8 @@ def crash_at(monkeypatch: pytest.MonkeyPatch, step: int, *, is_before: bool) -> 
 
         return wrapper
 
-    for name in ("open", "pwrite", "fsync", "fdatasync", "close"):
+    for name in ("open", "pwrite", "fsync", "fdatasync", "close", "rename"):
         monkeypatch.setattr(os, name, crashing(getattr(os, name)))
-    monkeypatch.setattr(Path, "rename", crashing(Path.rename))
 
 
 @pytest.mark.parametrize("step", range(len(SAVING)), ids=SAVING)
@@ -216,7 +216,7 @@ def test_crash_during_the_first_save_leaves_nothing_or_the_state(
         crash_at(patch, step, is_before=is_before)
         with pytest.raises(PowerCutError):
             storage.save(FIRST)
-    is_renamed = step > 4 or (step == 4 and not is_before)
+    is_renamed = step > RENAME or (step == RENAME and not is_before)
     restarted = reopened(storage)
     assert restarted.load() == (Saved(hard_state=OLD.hard_state) if is_renamed else Saved())
     restarted.save(Ready(hard_state=HARD_STATE))  # what the crash left behind is in nobody's way
@@ -234,12 +234,12 @@ def test_crash_during_a_compaction_leaves_the_old_or_new_state(
         with pytest.raises(PowerCutError):
             used.save(Ready(snapshot=snapshot))
     new = Saved(hard_state=OLD.hard_state, snapshot=snapshot)
-    assert reopened(used).load() == (new if step >= 4 else OLD)
+    assert reopened(used).load() == (new if step >= RENAME else OLD)
 
 
 def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
     steps: list[str] = []
-    fsync, fdatasync, rename = os.fsync, os.fdatasync, Path.rename
+    fsync, fdatasync, rename = os.fsync, os.fdatasync, os.rename
 
     def note_fsync(file: int) -> None:
         steps.append("folder" if os.path.isdir(f"/proc/self/fd/{file}") else "file")
@@ -249,13 +249,13 @@ def test_storage_syncs_before_it_renames_and_returns(storage: Storage, monkeypat
         steps.append("data")
         fdatasync(file)
 
-    def note_rename(path: Path, target: Path) -> Path:
+    def note_rename(path: str, target: str) -> None:
         steps.append("rename")
-        return rename(path, target)
+        rename(path, target)
 
     monkeypatch.setattr(os, "fsync", note_fsync)
     monkeypatch.setattr(os, "fdatasync", note_fdatasync)
-    monkeypatch.setattr(Path, "rename", note_rename)
+    monkeypatch.setattr(os, "rename", note_rename)
     storage.save(FIRST)
     storage.save(SECOND)
     assert steps == ["file", "rename", "folder", "data"]
@@ -390,14 +390,14 @@ def test_storage_measures_a_disk_that_syncs_only_once(storage: Storage, monkeypa
     assert os.listdir(storage.path.parent) == []
 
 
-@pytest.mark.parametrize("step", ["write_all", "write_synced"])
+@pytest.mark.parametrize("step", ["fsync", "pwrite"])
 def test_measuring_a_disk_that_is_full_leaves_nothing(
     storage: Storage, monkeypatch: pytest.MonkeyPatch, step: str
 ) -> None:
     def refuse(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(storage_module, step, refuse)
+    monkeypatch.setattr(os, step, refuse)
     with pytest.raises(ElectionError, match="No space left on device; a member needs 256 KiB there"):
         storage.measure_sync_seconds()
     assert os.listdir(storage.path.parent) == []

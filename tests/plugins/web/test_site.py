@@ -67,8 +67,10 @@ async def site(
         yield port
 
 
-async def test_page_of_a_node_needs_no_token_here(tmp_path: Path) -> None:
+async def test_page_of_a_node_needs_no_token_here(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """With a real node behind it, from its configuration on."""
+    monkeypatch.setattr(_site, "FRESH_SECONDS", 0.0)  # else it may show the node as it was before it held the address
+    monkeypatch.setattr(_site, "SHARE", float("inf"))
 
     @asynccontextmanager
     async def open_announcer(config: object, host: Host) -> AsyncGenerator[Any]:

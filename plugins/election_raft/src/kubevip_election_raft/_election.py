@@ -22,16 +22,11 @@ from anyio.abc import TaskGroup
 
 from kubevip import Candidacy, Handover, IPAddress, Latencies, Latest
 from kubevip.errors import ElectionError
-from kubevip_election_raft._candidates import Candidates
+from kubevip_election_raft._candidates import Candidates, follow_contact
 from kubevip_election_raft._config import DEFAULT_PORT
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord
-from kubevip_election_raft._consensus.values.messages import (
-    Introduction,
-    Message,
-    Offer,
-    Process,
-)
+from kubevip_election_raft._consensus.values.messages import Introduction, Message, Offer, Process
 from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import (
     FEW_STARTING_GROUPS,
@@ -41,10 +36,10 @@ from kubevip_election_raft._consensus.values.sizes import (
     OFFER_SECONDS_PER_GROUP,
     TAKEOVER_SECONDS,
 )
-from kubevip_election_raft._contact import Contact
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
-from kubevip_election_raft._machine.driver import Clock, Driver
+from kubevip_election_raft._machine.clock import Clock
+from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._releases import Releases
 
 logger = logging.getLogger("kubevip.raft")
@@ -68,8 +63,7 @@ class RaftElection:
 
     def __init__(
         self,
-        process: Process,
-        members: Sequence[str],
+        driver: Driver,
         *,
         clock: Clock,
         rng: Random,
@@ -82,7 +76,7 @@ class RaftElection:
         locate: Callable[[IPAddress], Awaitable[str]] | None = None,
         before: PreviousMember | None = None,
     ) -> None:
-        """Put the parts together; the node comes with `run`.
+        """Put the parts together; nothing happens before `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
         :param is_witness: vote only: nothing is held here, whatever stands. The agreed role overrides this.
@@ -95,21 +89,19 @@ class RaftElection:
         """
         self._silent, self._locate, self._handover_seconds = silent, locate, 0.0
         self._secret, self._previous = secret, PreviousHoldings(None if before is None else before.member, clock)
-        self._process, self._members, self._clock, self._describe = process, tuple(members), clock, describe
+        self._driver, self._process, self._clock, self._describe = driver, driver.node.process, clock, describe
         self._is_witness, self._explain = is_witness, explain
-        self._driver: Driver | None = None
         self._tasks: TaskGroup | None = None
         self._explained = -math.inf, ""  # until when an answer of `explain` is used again, and the answer
         self._marked: object = None
         self._marks: Sequence[str] = ()
         self._is_leaving = False
         self._offers_changed = Event()
-        self._state: Latest[SoftState | None] = Latest(None)
+        self._state = Latest(driver.node.state)
         self._renewals = Latencies()
-        self._candidates = Candidates(process.name, last_terms, clock, self._previous.claim)
-        self._releases = Releases(self._wait_until_withdrawn)
-        self._leader_requests = LeaderRequests(process.name, self._state, clock=clock, rng=rng)
-        self._contact = Contact(self._state, self._longest_promise, self._report_contact)
+        self._candidates = Candidates(self._process.name, self._state.value, last_terms, clock, self._previous.claim)
+        self._releases = Releases(driver, self._wait_until_withdrawn)
+        self._leader_requests = LeaderRequests(driver, self._state, clock=clock, rng=rng)
 
     @property
     def follows_fitness(self) -> bool:
@@ -118,8 +110,7 @@ class RaftElection:
 
     def marks(self, group: str) -> Sequence[str]:
         """Return the disk ids of all voters and guests, which are drawn by chance; this one's first."""
-        if (state := self._state.value) is None:
-            return (f"{self._process.disk_id:x}",)
+        state = self._state.value
         if (state.members, state.guests) != self._marked:  # asked for each announcement that is sent or heard
             self._marked = state.members, state.guests
             records = (*state.members, *state.guests.values())
@@ -133,26 +124,26 @@ class RaftElection:
             self._explained = current_time() + GATHER_SECONDS, self._explain()
         return self._explained[1]
 
-    async def run(self, driver: Driver) -> None:
+    async def run(self) -> None:
         """Drive the node until cancelled.
 
         :raises ElectionError: when its disk fails. Nothing is released then.
         """
-        self._driver = self._leader_requests.driver = driver
+        node = self._driver.node
         async with create_task_group() as tg:
             self._tasks = tg
-            tg.start_soon(driver.run)
+            tg.start_soon(self._driver.run)
             tg.start_soon(self._send_offers)
             tg.start_soon(self._candidates.run)
-            tg.start_soon(self._releases.run, driver)
-            tg.start_soon(self._contact.run)
+            tg.start_soon(self._releases.run)
+            tg.start_soon(
+                follow_contact, self._state, lambda: node.timing.promise_seconds, self._candidates.set_contact
+            )
             await self._previous.run()
             self._offers_changed.set()
 
     def hand_over(self, seconds: float) -> AbstractAsyncContextManager[Callable[[], Handover]]:
         """Get promises of so many seconds for the groups that are held here; see `kubevip.abc.SupportsHandover`."""
-        if self._driver is None:
-            raise ElectionError("the election is not open yet")
         refuse_if_needed(self._driver.node, self._silent())
 
         def ask_for(promise_seconds: float) -> float:
@@ -185,12 +176,9 @@ class RaftElection:
         Returns early when nobody can take it, else within 1.1 s (3 s with 3,000 groups). From now on this member stands
         for nothing that others can take. The only voter also passes its vote to a guest, within `VOTE_SECONDS` more.
         """
-        driver = self._driver
-        if driver is None:
-            return
         self._is_leaving = True
         kept: Latest[int | None] = Latest(None)
-        passes_vote, held = Latest(False), self._count(driver.node.state)
+        passes_vote, held = Latest(False), self._count(self._driver.node.state)
         offers, promise_seconds = self._offers(), self._promise_seconds
 
         def leave(node: Node, now: float) -> Ready:
@@ -201,7 +189,7 @@ class RaftElection:
             return ready
 
         with self._leader_requests.asked(lambda answer: kept.set(getattr(answer, "kept", None))) as request:
-            driver.do(leave)
+            self._driver.do(leave)
             with move_on_after(MOVE_AWAY_ANSWER_SECONDS):
                 await kept.wait_until(lambda count: count is not None)
             if (left := kept.value) is not None:
@@ -209,35 +197,27 @@ class RaftElection:
                 await self._wait_until_left(0 if is_in_parts else left, held)
         if passes_vote.value:
             with move_on_after(VOTE_SECONDS):
-                await self._state.wait_until(self._has_no_vote)
+                await self._state.wait_until(
+                    lambda it: all(record.name != self._process.name for record in it.agreed.members)
+                )
         elif len(self._candidates.by_group) > MANY_GROUPS and self._tasks is not None:
-            self._tasks.start_soon(self._resign_soon, driver)
+            self._tasks.start_soon(self._resign_soon)
 
     async def _wait_until_left(self, left: int, held: int) -> None:
         """Return when only so many of the `held` groups are `left` here, or when the others have had their time."""
-
-        def is_done(state: SoftState | None) -> bool:
-            return state is not None and len(state.holdings) <= left and self._count(state) <= left
-
         with move_on_after(max(MOVE_AWAY_SECONDS, MOVE_AWAY_SECONDS_PER_GROUP * held)):
-            await self._state.wait_until(is_done)
+            await self._state.wait_until(lambda it: len(it.holdings) <= left and self._count(it) <= left)
 
-    @staticmethod
-    async def _resign_soon(driver: Driver) -> None:
+    async def _resign_soon(self) -> None:
         await sleep(TAKEOVER_SECONDS)
-        driver.do(lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
-
-    def _has_no_vote(self, state: SoftState | None) -> bool:
-        return state is not None and all(record.name != self._process.name for record in state.agreed.members)
+        self._driver.do(lambda node, now: node.resign(now) if node.has_successor(now) else Ready())
 
     async def move(self, group: str, to: str) -> None:
         """Move `group` to the member `to`; return when that holds it.
 
         :raises ElectionError: when it is no member, cannot be reached, or does not hold it in time.
         """
-        members = self._members
-        if self._driver is not None:
-            members = (*self._driver.node.members, *self._driver.node.guests)
+        members = (*self._driver.node.members, *self._driver.node.guests)
         if to not in members:
             raise ElectionError(f"{to!r} is not a member (members: {', '.join(members)})")
         await self._leader_requests.move(group, to)
@@ -253,12 +233,9 @@ class RaftElection:
 
         :raises ElectionError: when it is refused, or nobody leads who could do it in time.
         """
-        driver = self._driver
-        if driver is None:
-            raise ElectionError("the election is not open yet")
         if verb == "list":
             return {"members": self._describe()["members"]}
-        name, members = str(args.get("name", "")), driver.node.members
+        name, members = str(args.get("name", "")), self._driver.node.members
         try:
             match verb:
                 case "add":
@@ -288,18 +265,18 @@ class RaftElection:
     def changed(self, state: SoftState) -> None:
         """Pass on the node's new state to candidacies and releases."""
         before = self._state.value
-        if before is not None and state.until > before.until and self._driver is not None:
+        if state.until > before.until:
             asked_at = self._driver.node.leases.holder.find_request_time(state.until)
             if asked_at is not None:
                 self._renewals.add(self._clock.now() - asked_at)
-        if before is None or (state.role, state.term, state.leader) != (before.role, before.term, before.leader):
+        if (state.role, state.term, state.leader) != (before.role, before.term, before.leader):
             self._log(state)
         elif state.holdings is before.holdings and state.leaving is before.leaving and state.agreed is before.agreed:
             if state.until != before.until:
                 self._state.set(state)
                 self._candidates.report_renewal(state)
             return
-        if before is not None and state.agreed.members is not before.agreed.members:
+        if state.agreed.members is not before.agreed.members:
             self._offers_changed.set()  # it may be a witness now, or none any more
         self._state.set(state)
         self._candidates.report_change(state)
@@ -307,7 +284,6 @@ class RaftElection:
 
     def receive(self, sender: Process, messages: Sequence[Message]) -> None:
         """Handle a batch of messages from a peer."""
-        assert self._driver is not None  # the transport runs within `run`
         for message in messages:
             if isinstance(message, Answer):
                 self._leader_requests.handle_answer(message)
@@ -315,19 +291,11 @@ class RaftElection:
 
     def met(self, sender: Process, introduction: Introduction, source: str) -> None:
         """Pass the introduction of a member, or of a machine that wants to be one, to the node."""
-        assert self._driver is not None  # as above
         self._driver.do(lambda node, now: node.meet(sender, introduction, now, source))
 
     def lost(self, peer: str) -> None:
         """Pass the node the hint that a connection from or to a peer ended."""
-        assert self._driver is not None  # as above
         self._driver.do(lambda node, now: node.disconnected(peer, now))
-
-    def _report_contact(self) -> None:
-        self._candidates.set_contact(is_there=self._contact.is_there)
-
-    def _longest_promise(self) -> float:
-        return self._driver.node.timing.promise_seconds if self._driver is not None else 0.0
 
     def _log(self, state: SoftState) -> None:
         match state.role:
@@ -341,8 +309,7 @@ class RaftElection:
     # Standing and leaving
 
     def _offers(self) -> tuple[Offer, ...]:
-        records = self._driver.node.records if self._driver is not None else ()
-        known = next((record for record in records if record.name == self._process.name), None)
+        known = next((record for record in self._driver.node.records if record.name == self._process.name), None)
         is_witness = self._is_witness if known is None else known.is_witness
         if is_witness:
             return ()
@@ -382,23 +349,20 @@ class RaftElection:
             await sleep(OFFER_SECONDS_PER_GROUP * len(self._candidates.by_group))
 
     def _offer(self) -> None:
-        if self._driver is not None:
-            offers, is_leaving = self._offers(), self._is_leaving
-            self._driver.do(
-                lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=self._promise_seconds),
-            )
+        offers, is_leaving, seconds = self._offers(), self._is_leaving, self._promise_seconds
+        self._driver.do(lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=seconds))
 
     async def _wait_until_withdrawn(self, group: str) -> None:
         """Return when nothing of `group` is up here any more; its candidacy was told that it does not hold it."""
         candidate = self._candidates.by_group.get(group)
         if self._previous.may_be_up(group):
             await self._previous.wait_until_down(group)
-        elif candidate is not None and self._driver is not None:
+        elif candidate is not None:
             await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
         """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
-        if self._driver is None or self._previous.may_be_up(group):  # then the promises of others end it
+        if self._previous.may_be_up(group):  # then the promises of others end it
             return
         await self._releases.release(group)
         if self._candidates.by_group:
@@ -411,7 +375,7 @@ class RaftElection:
         until = current_time() + SUCCESSOR_PROMISES * node.timing.promise_seconds
         while has_successor and node.roster.has_candidate_peer and current_time() < until:  # all may stop together
             with move_on_after(GATHER_SECONDS):
-                await self._state.wait_until(lambda it: it is not None and it.leader not in (None, self._process.name))
+                await self._state.wait_until(lambda it: it.leader not in (None, self._process.name))
                 return
 
     def _count(self, state: SoftState) -> int:

@@ -19,7 +19,8 @@ from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
-from kubevip_election_raft._machine.driver import Clock, Driver
+from kubevip_election_raft._machine.clock import Clock
+from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._plain import parse, to_plain
 
 #: How long another member may take to lead, and the voters to promise.
@@ -66,7 +67,7 @@ def refuse_if_needed(node: Node, silent: Collection[str]) -> None:
 @asynccontextmanager
 async def handing_over(
     driver: Driver,
-    state: Latest[SoftState | None],
+    state: Latest[SoftState],
     clock: Clock,
     secret: bytes,
     seconds: float,
@@ -78,9 +79,9 @@ async def handing_over(
     :raises ElectionError: when the voters do not promise that in time.
     """
 
-    def lasts(state: SoftState | None) -> bool:
+    def lasts(state: SoftState) -> bool:
         """Return whether no group is on its way to another member, and nobody else can hold the groups of this one."""
-        return state is not None and not state.leaving and (not state.holdings or state.until >= clock.now() + seconds)
+        return not state.leaving and (not state.holdings or state.until >= clock.now() + seconds)
 
     def describe() -> Handover:
         if driver.is_busy:  # the next version would count entries on its disk as committed that are being replaced
@@ -92,7 +93,7 @@ async def handing_over(
     if driver.node.has_successor(clock.now()):
         driver.do(Node.resign)
         with move_on_after(LEADER_SECONDS):
-            await state.wait_until(lambda it: it is not None and it.leader not in (None, driver.node.process.name))
+            await state.wait_until(lambda it: it.leader not in (None, driver.node.process.name))
     driver.do(lambda node, now: node.lengthen(ask_for(CLOCK_RATIO * seconds + 1.0), now))
     try:
         with move_on_after(PROMISE_SECONDS) as limit:

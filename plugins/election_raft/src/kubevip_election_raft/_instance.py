@@ -87,9 +87,45 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         here = {process.name: identity.own}  # the group hears it from this member, if it has moved
         endpoints = endpoints_of(listed) | endpoints_of((*node.records, *node.guests.values())) | here
         gossip = Gossip(node, host.drained_backends)
+        known, agreed = (node.records, node.guests), node.state.agreed.members
+        notices = Notices(finds_itself=finds_itself)
+
+        def is_known() -> bool:
+            return node.records is known[0] and node.guests is known[1]
+
+        def follow_members() -> None:
+            """Connect to the members that the log names last.
+
+            A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
+            """
+            nonlocal known
+            if not is_known():  # others are members now
+                (voters, guests), known = known, (node.records, node.guests)
+                endpoints.update(endpoints_of((*node.records, *node.guests.values())) | here)
+                will.address_to({name: endpoints[name] for name in node.roster.other_voters})
+                if node.records is not voters:
+                    logger.info("members=%s", ",".join(node.members))
+                for name in sorted(node.guests.keys() ^ guests.keys()):
+                    logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
+            leaving = [it.name for it in agreed if it.name not in node.members and it.name != process.name]
+            transport.set_peers({name: endpoints[name] for name in (*node.roster.peers, *leaving)})
+
+        def send(messages: Sequence[Outgoing]) -> None:
+            if not is_known():
+                follow_members()
+            transport.send_all(messages)
+
+        def changed(state: SoftState) -> None:
+            nonlocal agreed
+            if not is_known() or state.agreed.members is not agreed:
+                agreed = state.agreed.members
+                follow_members()
+            notices.log_new_notices(node, identity.own, clock.now())
+            election.changed(state)
+
+        driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
         election: RaftElection = RaftElection(
-            process,
-            members,
+            driver,
             clock=clock,
             rng=rng,
             is_witness=any(record.is_witness for record in listed if record.name == process.name),
@@ -149,43 +185,6 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         )
         locator = Locator(node, transport, identity, keys.keyring, config.join)
         stack.callback(host.drained_backends.text.follow(lambda _: transport.ping_all()))
-        known, agreed = (node.records, node.guests), node.state.agreed.members
-        notices = Notices(finds_itself=finds_itself)
-
-        def is_known() -> bool:
-            return node.records is known[0] and node.guests is known[1]
-
-        def follow_members() -> None:
-            """Connect to the members that the log names last.
-
-            A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
-            """
-            nonlocal known
-            if not is_known():  # others are members now
-                (voters, guests), known = known, (node.records, node.guests)
-                endpoints.update(endpoints_of((*node.records, *node.guests.values())) | here)
-                will.address_to({name: endpoints[name] for name in node.roster.other_voters})
-                if node.records is not voters:
-                    logger.info("members=%s", ",".join(node.members))
-                for name in sorted(node.guests.keys() ^ guests.keys()):
-                    logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
-            leaving = [it.name for it in agreed if it.name not in node.members and it.name != process.name]
-            transport.set_peers({name: endpoints[name] for name in (*node.roster.peers, *leaving)})
-
-        def send(messages: Sequence[Outgoing]) -> None:
-            if not is_known():
-                follow_members()
-            transport.send_all(messages)
-
-        def changed(state: SoftState) -> None:
-            nonlocal agreed
-            if not is_known() or state.agreed.members is not agreed:
-                agreed = state.agreed.members
-                follow_members()
-            notices.log_new_notices(node, identity.own, clock.now())
-            election.changed(state)
-
-        driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
         wanted, is_listening = Latest(config), False
 
         def listen() -> None:
@@ -232,7 +231,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
                 tg.start_soon(rotation.watch, identity.own, lambda: (*node.records, *node.guests.values()))
             listen()
             tg.start_soon(follow_configuration)
-            tg.start_soon(election.run, driver)
+            tg.start_soon(election.run)
             if config.group_file is not None:
                 tg.start_soon(follow_deleted, node, config.group_file)
             if discovery is not None:

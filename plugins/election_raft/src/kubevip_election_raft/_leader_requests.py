@@ -22,7 +22,8 @@ from kubevip_election_raft._consensus.values.messages import (
     OffersResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, SoftState
-from kubevip_election_raft._machine.driver import Clock, Driver
+from kubevip_election_raft._machine.clock import Clock
+from kubevip_election_raft._machine.driver import Driver
 
 #: How long a leader may take to answer.
 ANSWER_SECONDS = 1.0
@@ -48,16 +49,16 @@ Answer = MoveResponse | OffersResponse | MembersResponse
 
 
 class LeaderRequests:
-    """The requests of one member that wait for an answer. `driver` is set while the node runs."""
+    """The requests of one member that wait for an answer."""
 
-    def __init__(self, own: str, state: Latest[SoftState | None], *, clock: Clock, rng: Random) -> None:
+    def __init__(self, driver: Driver, state: Latest[SoftState], *, clock: Clock, rng: Random) -> None:
         """Begin without requests.
 
         :param state: the node's state, kept up to date.
         :param rng: numbers the requests, so that an answer to an earlier run is taken for nothing.
         """
-        self._own, self._state, self._clock, self._rng = own, state, clock, rng
-        self.driver: Driver | None = None
+        self._driver, self._state, self._clock, self._rng = driver, state, clock, rng
+        self._node, self._own = driver.node, driver.node.process.name
         self._outstanding: dict[int, Callable[[Answer], None]] = {}
 
     @contextmanager
@@ -109,10 +110,8 @@ class LeaderRequests:
 
     async def _is_held(self, group: str, by: str) -> bool:
         """Wait until `group` is promised to the member `by`; return whether it was in time."""
-        driver = self.driver
-        assert driver is not None  # the leader was asked through it
         with move_on_after(ANSWER_SECONDS):
-            while driver.node.promised_to(group, self._clock.now()) != by:
+            while self._node.promised_to(group, self._clock.now()) != by:
                 await sleep(LOOK_SECONDS)
             return True
         return False
@@ -130,7 +129,7 @@ class LeaderRequests:
         refusal = NOBODY_LEADS
         with move_on_after(CHANGE_SECONDS):
             while True:
-                if is_removal and member.name == self._own and self._membership in _LEFT_OUT:
+                if is_removal and member.name == self._own and self._node.roster.membership in _LEFT_OUT:
                     return  # the member that was asked said so, or the answer was lost
                 self.check_heard()
                 leader = await self._leader()
@@ -159,8 +158,7 @@ class LeaderRequests:
 
         :raises ElectionError: as `change`; the text says when only half of it was done.
         """
-        assert self.driver is not None  # only a running member is asked
-        node = self.driver.node
+        node = self._node
         record = next(
             (record for record in (*node.records, *node.roster.introductions.listed) if record.name == name), None
         )
@@ -180,8 +178,8 @@ class LeaderRequests:
     async def _is_agreed(self, name: str, *, is_removal: bool) -> bool:
         """Wait until the addition or removal of `name` is committed here; return whether it was in time."""
 
-        def is_so(state: SoftState | None) -> bool:
-            if state is None or (name == self._own and self._membership in _LEFT_OUT):
+        def is_so(state: SoftState) -> bool:
+            if name == self._own and self._node.roster.membership in _LEFT_OUT:
                 return is_removal
             return is_removal == all(record.name != name for record in state.agreed.members)
 
@@ -195,26 +193,19 @@ class LeaderRequests:
 
         :raises ElectionError: when they do not, so that there is no use in asking.
         """
-        if self._membership in (*_LEFT_OUT, Membership.REPLACED):
+        if self._node.roster.membership in (*_LEFT_OUT, Membership.REPLACED):
             raise ElectionError(f"{self._own} is not accepted as a member by the others: run this on another member")
-
-    @property
-    def _membership(self) -> Membership | None:
-        return self.driver.node.roster.membership if self.driver is not None else None
 
     # Asking
 
     async def _leader(self) -> str | None:
         """Return the leader, as soon as there is one; None when nobody did for a moment."""
         with move_on_after(LEADERLESS_SECONDS):
-            state = await self._state.wait_until(lambda state: state is not None and state.leader is not None)
-            return state.leader if state is not None else None
-        return None
+            await self._state.wait_until(lambda state: state.leader is not None)
+        return self._state.value.leader
 
     async def _ask(self, leader: str, request: MoveRequest | MembersRequest) -> Answer | None:
         """Put a request to `leader`, here or elsewhere; return its answer, or None when none came in time."""
-        driver = self.driver
-        assert driver is not None  # only a running member asks
         found: Latest[Answer | None] = Latest(None)
 
         def decide(node: Node, now: float) -> Ready:
@@ -223,10 +214,10 @@ class LeaderRequests:
 
         with self.asked(found.set) as number:
             if leader == self._own:
-                driver.do(decide)
+                self._driver.do(decide)
             else:
                 numbered = evolve(request, request=number)
-                driver.do(lambda node, now: node.request(leader, numbered, now))
+                self._driver.do(lambda node, now: node.request(leader, numbered, now))
             with move_on_after(ANSWER_SECONDS):
                 await found.wait_until(lambda answer: answer is not None)
         return found.value

@@ -20,24 +20,22 @@ STUCK_SECONDS = 0.02
 class Releases:
     """The groups that this member gives back, each as soon as nothing of it is up here."""
 
-    def __init__(self, wait_until_withdrawn: Callable[[str], Awaitable[None]]) -> None:
+    def __init__(self, driver: Driver, wait_until_withdrawn: Callable[[str], Awaitable[None]]) -> None:
         """Begin without groups.
 
         :param wait_until_withdrawn: returns when nothing of a group is up any more.
         """
-        self._wait_until_withdrawn = wait_until_withdrawn
-        self._driver: Driver | None = None
+        self._driver, self._wait_until_withdrawn = driver, wait_until_withdrawn
         self._withdrawing: set[str] = set()
         self._waiting: deque[str] = deque()  # of these, those that no task waits for yet
         self._withdrawn: list[str] = []  # and those that are to be released
         self._is_waiting, self._has_withdrawn = Event(), Event()
         self._unwanted: tuple[list[str], Event] | None = None  # groups, and when they were released
 
-    async def run(self, driver: Driver) -> None:
+    async def run(self) -> None:
         """Give back the groups that `withdraw` names, until cancelled."""
-        self._driver = driver
         async with create_task_group() as tg:
-            tg.start_soon(self._keep_releasing, driver)
+            tg.start_soon(self._keep_releasing)
             tasks = 1
             while True:
                 with move_on_after(STUCK_SECONDS if self._waiting else None) as limit:
@@ -62,11 +60,11 @@ class Releases:
             self._withdrawn.append(group)
             self._has_withdrawn.set()
 
-    async def _keep_releasing(self, driver: Driver) -> None:
+    async def _keep_releasing(self) -> None:
         while True:
             await self._has_withdrawn.wait()
             self._has_withdrawn = Event()
-            driver.do(self._release_withdrawn)
+            self._driver.do(self._release_withdrawn)
 
     def _release_withdrawn(self, node: Node, now: float) -> Ready:
         groups, self._withdrawn = self._withdrawn, []
@@ -84,6 +82,5 @@ class Releases:
             await checkpoint()
         finally:
             self._unwanted = None
-            if self._driver is not None:
-                self._driver.do(lambda node, now: node.release(groups, now))
+            self._driver.do(lambda node, now: node.release(groups, now))
             is_released.set()

@@ -65,17 +65,25 @@ RAFT = Provider(
 
 
 def configure_command(parser: argparse.ArgumentParser) -> None:
-    """Add the verbs of `kubevip raft`."""
-    from kubevip_election_raft._commands.raft import configure
+    """Add the verbs of `kubevip raft`. Each has the default `carry_out_verb`, a function like `run_command`."""
+    from argparse import SUPPRESS
 
-    configure(parser)
+    from kubevip_election_raft._commands import keys, members, recover
+
+    verbs = parser.add_subparsers(dest="raft_command", required=True, metavar="COMMAND")
+    for module in (keys, members, recover):
+        module.configure(verbs)
+    for verb in verbs.choices.values():  # as people write it: `kubevip raft list --instance blue`
+        for option in ("--instance", "--state-dir"):
+            verb.add_argument(option, default=SUPPRESS, help=SUPPRESS)
 
 
 def run_command(args: argparse.Namespace, client: Client) -> int:
-    """Carry out a verb of `kubevip raft`; returns the exit status."""
-    from kubevip_election_raft._commands.raft import run
+    """Carry out a verb of `kubevip raft`; return the exit status.
 
-    return run(args, client)
+    :raises KubevipError: when the verb cannot be carried out.
+    """
+    return int(args.carry_out_verb(args, client))
 
 
 COMMAND = Command(

@@ -13,9 +13,16 @@ from kubevip_election_raft._tls.keys import CERTIFICATE_FILE, FILES, Keys, KeysE
 
 if TYPE_CHECKING:
     from kubevip.control import Client
-    from kubevip_election_raft._tls.key_store import KeyStore, Step
+    from kubevip_election_raft._tls.key_store import KeyStore
 
 _DEFAULT_OUT = "keys"
+
+#: By the number of each step towards a new CA, its result and the operator's next action.
+_AFTER_STEP = {
+    1: "members will trust the old CA and the new one. Copy the folders to all of them, then do step 2",
+    2: "every member has a certificate of the new CA. Copy the folders to all of them, then do step 3",
+    3: "members will trust the new CA alone. Copy the folders to all of them, and that is it",
+}
 
 
 def configure(verbs: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -73,7 +80,7 @@ def _renew(args: argparse.Namespace, client: Client) -> int:
         if args.names:
             raise KeysError("--ca is about all members: name none")
         step = store.replace_authority()
-        print(f"step {step.value} of 3: {_what_follows(step)}")
+        print(f"step {step.value} of 3: {_AFTER_STEP[step.value]}")
         return 0
     for name in args.names or store.members:
         _print_folder(store.renew(name), name)
@@ -137,13 +144,3 @@ def _no_library(error: ImportError) -> KeysError:
 
 def _print_folder(folder: Path, name: str) -> None:
     print(f"{folder}: for {name}; its files belong into {DEFAULT_PKI} there")
-
-
-def _what_follows(step: Step) -> str:
-    match step.value:
-        case 1:
-            return "members will trust the old CA and the new one. Copy the folders to all of them, then do step 2"
-        case 2:
-            return "every member has a certificate of the new CA. Copy the folders to all of them, then do step 3"
-        case _:
-            return "members will trust the new CA alone. Copy the folders to all of them, and that is it"

@@ -29,6 +29,7 @@ from typing import Any
 
 from attrs import asdict, evolve, frozen
 
+from kubevip import save_file
 from kubevip.errors import ElectionError, Permanent
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, Saved, SetGuests, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.ready import Ready
@@ -72,16 +73,11 @@ class Storage:
     """The state file of one member of one cluster. Its methods block on the disk: call them in a thread."""
 
     def __init__(self, folder: Path, *, cluster: str, member: str) -> None:
-        self._folder, self._path = folder, folder / "state"
+        self._folder, self.path = folder, folder / "state"
         self._cluster, self._member = cluster, member
         self._saved = Saved()
         self._end: int | None = None  # where the next block goes; None before the file was read, and without one
         self._size = 0
-
-    @property
-    def path(self) -> Path:
-        """The file."""
-        return self._path
 
     @contextmanager
     def locked(self) -> Generator[None]:
@@ -129,7 +125,7 @@ class Storage:
                 self._write_whole(saved)
             except OSError as error:
                 self._end = None
-                raise ElectionError(f"cannot write {self._path}: {error.strerror}") from error
+                raise ElectionError(f"cannot write {self.path}: {error.strerror}") from error
         return saved
 
     def load(self, *, only_looks: bool = False) -> Saved:
@@ -140,12 +136,12 @@ class Storage:
         :raises ElectionError: when the disk refuses.
         """
         try:
-            data = self._path.read_bytes()
+            data = self.path.read_bytes()
         except FileNotFoundError:
             return Saved()
         except OSError as error:
             raise StorageError(
-                f"cannot read {self._path}: {error.strerror}; it holds this member's vote and has to be a file that "
+                f"cannot read {self.path}: {error.strerror}; it holds this member's vote and has to be a file that "
                 "this process may read and write"
             ) from error
         end, saved = 0, Saved()
@@ -171,7 +167,7 @@ class Storage:
         except OSError as error:
             self._end = None  # it is not known how much of it is there: read it, and write it, again
             raise ElectionError(
-                f"cannot write {self._path}: {error.strerror}; a vote that is not on disk is not given"
+                f"cannot write {self.path}: {error.strerror}; a vote that is not on disk is not given"
             ) from error
         self._saved = saved
         return perf_counter() - started
@@ -184,10 +180,10 @@ class Storage:
         :raises ElectionError: when the disk refuses.
         """
         try:
-            kept = link_aside(self._path, self._folder / aside)
-            self._create(self._path, self._first_block(saved))
+            kept = link_aside(self.path, self._folder / aside)
+            self._create(self.path, self._first_block(saved))
         except OSError as error:
-            raise ElectionError(f"cannot replace {self._path}: {error.strerror}") from error
+            raise ElectionError(f"cannot replace {self.path}: {error.strerror}") from error
         self._end = None  # read it again before the next save
         return kept
 
@@ -198,14 +194,14 @@ class Storage:
         :raises ElectionError: when the disk refuses.
         """
         try:
-            if not self._path.exists() or self.owner(self._path.read_bytes())[0] == self._cluster:
+            if not self.path.exists() or self.owner(self.path.read_bytes())[0] == self._cluster:
                 return
-            kept = link_aside(self._path, self._folder / "state.old")
-            self._path.unlink()
+            kept = link_aside(self.path, self._folder / "state.old")
+            self.path.unlink()
             self._sync_folder()
         except OSError as error:
-            raise ElectionError(f"cannot move {self._path} away: {error.strerror}") from error
-        logger.warning("%s was of another cluster; it is kept in %s", self._path, kept)
+            raise ElectionError(f"cannot move {self.path} away: {error.strerror}") from error
+        logger.warning("%s was of another cluster; it is kept in %s", self.path, kept)
 
     def measure_sync_seconds(self) -> float:
         """Return how long a save takes here (99th percentile, or the worst of fewer than a hundred).
@@ -226,7 +222,7 @@ class Storage:
                 f"cannot write {scratch}: {error.strerror}; a member needs {ROOM_BYTES // 1024} KiB there for its votes"
             ) from error
         finally:
-            for left in (scratch, _new_of(scratch)):
+            for left in (scratch, scratch.with_suffix(".new")):
                 with suppress(OSError):  # a disk that takes nothing more may refuse this, too
                     left.unlink(missing_ok=True)
         return sorted(taken)[math.ceil(len(taken) * 0.99) - 1]
@@ -236,7 +232,7 @@ class Storage:
     def _write(self, saved: Saved, ready: Ready) -> None:
         block = _show(_Block(hard_state=ready.hard_state, entries=ready.entries))
         if self._end is not None and ready.snapshot is None and self._end + len(block) <= self._size:
-            write_synced(self._path, block, self._end)
+            write_synced(self.path, block, self._end)
             self._end += len(block)
         else:
             self._write_whole(saved)
@@ -244,7 +240,7 @@ class Storage:
     def _write_whole(self, saved: Saved) -> None:
         """Replace the file by one whose first block holds the whole state."""
         whole = self._first_block(saved)
-        self._create(self._path, whole)
+        self._create(self.path, whole)
         self._end, self._size = len(whole), len(whole) + ROOM_BYTES
 
     def _first_block(self, saved: Saved) -> bytes:
@@ -252,15 +248,7 @@ class Storage:
 
     def _create(self, path: Path, block: bytes) -> None:
         """Make the file with one block and room for more: written, synced, renamed, its folder synced."""
-        new = _new_of(path)
-        file = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
-        try:
-            write_all(file, block + bytes(ROOM_BYTES), 0)
-            os.fsync(file)
-        finally:
-            os.close(file)
-        new.rename(path)
-        self._sync_folder()
+        save_file(path, block + bytes(ROOM_BYTES))
 
     def _sync_folder(self) -> None:
         folder = os.open(self._folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
@@ -275,9 +263,9 @@ class Storage:
         if left <= 0:
             return
         try:
-            write_synced(self._path, bytes(left), end)
+            write_synced(self.path, bytes(left), end)
         except OSError as error:
-            raise ElectionError(f"cannot write {self._path}: {error.strerror}") from error
+            raise ElectionError(f"cannot write {self.path}: {error.strerror}") from error
 
     # Reading
 
@@ -349,25 +337,25 @@ class Storage:
         try:
             return parse(_Block, fields)
         except ShapeError as error:
-            raise StorageError(f"{self._path} holds what this version does not know ({error})") from None
+            raise StorageError(f"{self.path} holds what this version does not know ({error})") from None
 
     def _check_owner(self, cluster: str, member: str) -> None:
         for what, theirs, ours in (("cluster", cluster, self._cluster), ("member", member, self._member)):
             if theirs != ours:
                 raise StorageError(
-                    f"{self._path} belongs to {what} {theirs!r}, and this is {what} {ours!r}: correct the "
+                    f"{self.path} belongs to {what} {theirs!r}, and this is {what} {ours!r}: correct the "
                     f"configuration, or move the file away if this machine was never part of a running {ours!r}"
                 )
 
     def _unknown_format(self, found: object) -> StorageError:
         return StorageError(
-            f"{self._path} has format {found!r}; this version reads {FORMAT} and {FORMAT_WITH_GUESTS}: "
+            f"{self.path} has format {found!r}; this version reads {FORMAT} and {FORMAT_WITH_GUESTS}: "
             "run the version of kubevip that wrote it"
         )
 
     def _damaged(self) -> StorageError:
         return StorageError(
-            f"{self._path} is damaged (its checksum does not match). It held this member's vote, which must not be "
+            f"{self.path} is damaged (its checksum does not match). It held this member's vote, which must not be "
             "guessed, and a backup has an older one: move the file away, start this member without it, and on another "
             f"member run `kubevip raft replace {self._member or 'NAME'}`"
         )
@@ -386,11 +374,6 @@ def owner_of(folder: Path) -> tuple[str, str]:
             f"cannot read {anyone.path}: {error.strerror}; is this the --state-dir of a member?"
         ) from None
     return anyone.owner(data)
-
-
-def _new_of(path: Path) -> Path:
-    """Return where a file is written before it takes the name `path`."""
-    return path.with_suffix(".new")
 
 
 def _show(block: _Block) -> bytes:
@@ -452,13 +435,8 @@ def write_synced(path: Path, data: bytes, offset: int) -> None:
     """Write into a file that exists; when it returns it is on the disk."""
     file = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
     try:
-        write_all(file, data, offset)
+        if os.pwrite(file, data, offset) < len(data):
+            raise OSError(errno.ENOSPC, "only a part could be written")
         os.fdatasync(file)
     finally:
         os.close(file)
-
-
-def write_all(file: int, data: bytes, offset: int) -> None:
-    """Write all of `data`, or raise an OSError."""
-    if os.pwrite(file, data, offset) < len(data):
-        raise OSError(errno.ENOSPC, "only a part could be written")

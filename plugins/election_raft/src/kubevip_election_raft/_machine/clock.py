@@ -20,7 +20,7 @@ class Clock:
 
     def has_slept(self) -> bool:
         """Return whether the machine was suspended since the last call: only then do the two clocks part."""
-        offset = time.clock_gettime(time.CLOCK_BOOTTIME) - time.clock_gettime(time.CLOCK_MONOTONIC)
+        offset = _read_offset()
         if offset <= self._offset:
             return False
         has_slept, self._offset = offset - self._offset > SLEEP_SECONDS, offset

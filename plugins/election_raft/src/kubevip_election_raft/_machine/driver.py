@@ -11,8 +11,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable, Sequence
-from functools import partial
-from typing import Protocol
 
 from anyio import CapacityLimiter, Event, create_task_group, sleep, to_thread
 
@@ -21,6 +19,8 @@ from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATIO
 from kubevip_election_raft._consensus.values.messages import Message, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
+from kubevip_election_raft._disk.storage import Storage
+from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
 
 logger = logging.getLogger("kubevip.raft")
@@ -41,26 +41,6 @@ TURNS_TO_READ = 2
 Action = Callable[[Node, float], Ready]
 
 
-class Clock(Protocol):
-    """The clock of the protocol."""
-
-    def now(self) -> float:
-        """Return seconds on a clock that never stops."""
-        ...
-
-    def has_slept(self) -> bool:
-        """Return whether the machine slept since the last call."""
-        ...
-
-
-class Disk(Protocol):
-    """Keeps the state that a node persists."""
-
-    def save(self, ready: Ready) -> float:
-        """Save and sync; return how long it took in seconds. May block, and is called in a thread."""
-        ...
-
-
 class Driver:
     """Runs one node."""
 
@@ -69,7 +49,7 @@ class Driver:
         node: Node,
         *,
         clock: Clock,
-        disk: Disk,
+        disk: Storage,
         send: Callable[[Sequence[Outgoing]], None],
         changed: Callable[[SoftState], None],
     ) -> None:
@@ -117,9 +97,8 @@ class Driver:
 
         :raises ElectionError: when the disk refuses to save.
         """
-        limiter = CapacityLimiter(1)
         async with create_task_group() as tg:
-            tg.start_soon(self._save, limiter)
+            tg.start_soon(self._save)
             self._set_alarm(self.node.deadline)
             await self._alarm.run()
 
@@ -166,13 +145,14 @@ class Driver:
         self._rings_at = math.inf
         self.do(Node.tick)
 
-    async def _save(self, limiter: CapacityLimiter) -> None:
+    async def _save(self) -> None:
+        limiter = CapacityLimiter(1)
         while True:
             await self._save_wanted.wait()
             self._save_wanted = Event()
             ready = self._unsaved
             assert ready is not None
-            seconds = await to_thread.run_sync(partial(self._disk.save, ready), limiter=limiter)
+            seconds = await to_thread.run_sync(self._disk.save, ready, limiter=limiter)
             is_vote = ready.hard_state is not None and not self.node.outbox.is_on_probation  # else maybe a trial
             if is_vote and seconds > LATE_SAVE * self.node.timing.promise_seconds:
                 logger.warning(

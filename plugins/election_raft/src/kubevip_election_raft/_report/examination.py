@@ -8,12 +8,12 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 from time import perf_counter
-from typing import Any, cast
 
 from anyio import current_time, fail_after, to_thread
 
 from kubevip import Finding, Outlook
 from kubevip.errors import ElectionError
+from kubevip.status import rows
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._machine.pace import (
@@ -50,7 +50,7 @@ async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
 
 def _has_real_time(priority: int, outlook: Outlook) -> bool:
     """Return whether the running daemon has real-time scheduling; without one, whether this process can get it."""
-    elections = cast("list[dict[str, Any]]", (outlook.status or {}).get("elections", []))  # JSON of the daemon
+    elections = rows(outlook.status or {}, "elections")
     if said := [row["is_real_time"] for row in elections if row.get("is_real_time") is not None]:
         return all(said)
     if sys.platform == "linux":

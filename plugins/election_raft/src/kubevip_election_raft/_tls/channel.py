@@ -8,7 +8,7 @@ status` shows of the connection; `outgoing` then gives an alert that tells the o
 from __future__ import annotations
 
 import ssl
-from typing import Protocol, cast
+from typing import cast
 
 #: A handshake takes two to four thousand bytes a side; nobody is listened to for longer before it is known who it is.
 LARGEST_HANDSHAKE_BYTES = 64 * 1024
@@ -33,41 +33,10 @@ class ExpiredError(ChannelError):
     """The other side's certificate has expired."""
 
 
-class Channel(Protocol):
-    """One connection's way of making bytes unreadable and unforgeable, or not."""
-
-    @property
-    def peer_names(self) -> tuple[str, ...] | None:
-        """The names that the other side has proven; None where nothing is proven."""
-        ...
-
-    def shake(self, data: bytes) -> bool:
-        """Feed the received bytes (at first none) to the handshake; return whether the channel stands.
-
-        :raises ChannelError: when the other side cannot be trusted, or does not trust this one.
-        """
-        ...
-
-    def outgoing(self) -> bytes:
-        """Return the channel's own bytes to send."""
-        ...
-
-    def seal(self, data: bytes) -> bytes:
-        """Return the bytes to send for `data`. Send each result whole, and in the order of the calls."""
-        ...
-
-    def open(self, data: bytes) -> bytes:
-        """Return the plain text of `data` and of earlier bytes.
-
-        :raises ChannelError: when it was not sent by the other side, or ends the channel.
-        """
-        ...
-
-
 class PlainChannel:
     """No protection: bytes are sent unchanged."""
 
-    peer_names: tuple[str, ...] | None = None
+    peer_names: tuple[str, ...] | None = None  # the other side proves no name
 
     def __init__(self) -> None:
         self._has_heard = False
@@ -108,12 +77,7 @@ class TlsChannel:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self._taken_bytes = 0
         self._last_word = b""
-        self._peer_names: tuple[str, ...] | None = None
-
-    @property
-    def peer_names(self) -> tuple[str, ...] | None:
-        """The DNS names of the other side's certificate; None before the handshake is over."""
-        return self._peer_names
+        self.peer_names: tuple[str, ...] | None = None  # the DNS names of its certificate, after the handshake
 
     @property
     def valid_until(self) -> str:
@@ -122,11 +86,11 @@ class TlsChannel:
         return str(certificate["notAfter"]) if certificate else ""
 
     def shake(self, data: bytes) -> bool:
-        """Feed the received bytes to the handshake; return whether the other side has proven its names.
+        """Feed the received bytes (at first none) to the handshake; return whether the other side has proven its names.
 
         A client's channel stands before its server has judged it: a refusal arrives with the first `open`.
 
-        :raises ChannelError: see above.
+        :raises ChannelError: when the other side cannot be trusted, or does not trust this one.
         """
         self._taken_bytes += len(data)
         if self._taken_bytes > LARGEST_HANDSHAKE_BYTES:
@@ -143,7 +107,7 @@ class TlsChannel:
         certificate = self._tls.getpeercert()
         assert certificate is not None  # the context demands one
         names = cast("tuple[tuple[str, str], ...]", certificate.get("subjectAltName", ()))
-        self._peer_names = tuple(value for kind, value in names if kind == "DNS")
+        self.peer_names = tuple(value for kind, value in names if kind == "DNS")
         return True
 
     def outgoing(self) -> bytes:
@@ -151,14 +115,14 @@ class TlsChannel:
         return self._outgoing.read() or self._last_word
 
     def seal(self, data: bytes) -> bytes:
-        """Return the records that carry `data`."""
+        """Return the records that carry `data`. Send each result whole, and in the order of the calls."""
         self._tls.write(data)
         return self._outgoing.read()
 
     def open(self, data: bytes) -> bytes:
         """Return the plain text of the records that are complete now.
 
-        :raises ChannelError: see above; also when the other side said goodbye.
+        :raises ChannelError: when the other side did not send them, or has ended the channel.
         """
         self._incoming.write(data)
         opened = b""
@@ -172,6 +136,9 @@ class TlsChannel:
         except ssl.SSLError as error:
             raise _translate(error) from None
         return opened
+
+
+Channel = PlainChannel | TlsChannel
 
 
 def _translate(error: ssl.SSLError) -> ChannelError:

@@ -48,12 +48,7 @@ class KeyStore:
         :param folder: `keys` above.
         """
         self.folder = folder
-        self._ca = folder / CA_FOLDER
-
-    @property
-    def ca_folder(self) -> Path:
-        """The folder of the CA, which no member needs."""
-        return self._ca
+        self.ca_folder = folder / CA_FOLDER  # no member needs it
 
     def create(self, names: Sequence[str]) -> None:
         """Make a CA, and the keys of these members.
@@ -64,10 +59,10 @@ class KeyStore:
             raise KeysError(f"expected names of nodes, each once, got {','.join(names)!r}")
         for name in names:
             _check_name(name)
-        if self._ca.exists():
+        if self.ca_folder.exists():
             raise KeysError(f"{self.folder}: there are keys already; `add` makes some for one more member")
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
-        self._ca.mkdir(mode=0o700)
+        self.ca_folder.mkdir(mode=0o700)
         self._write_ca(new_authority(), CA_FILE, CA_KEY_FILE)
         for name in names:
             self.add(name)
@@ -103,33 +98,33 @@ class KeyStore:
         :raises KeysError: when there is no CA.
         """
         self._current()
-        if self._next() is None:
+        if (following := self._next()) is None:
             self._write_ca(new_authority(), _NEXT_CERTIFICATE, _NEXT_KEY)
             self._write_trusted()
             return Step.TRUSTED
         if not self._is_signed_by_next():
-            following = self._next()
-            assert following is not None
             for name in self.members:
                 self._issue(name, following)
             return Step.SIGNED
-        (self._ca / _NEXT_CERTIFICATE).replace(self._ca / CA_FILE)
-        (self._ca / _NEXT_KEY).replace(self._ca / CA_KEY_FILE)
+        (self.ca_folder / _NEXT_CERTIFICATE).replace(self.ca_folder / CA_FILE)
+        (self.ca_folder / _NEXT_KEY).replace(self.ca_folder / CA_KEY_FILE)
         self._write_trusted()
         return Step.ALONE
 
     # The CA, and the one after it
 
     def _current(self) -> Issued:
-        if not (self._ca / CA_KEY_FILE).exists():
-            raise KeysError(f"{self._ca / CA_KEY_FILE}: there is none; `init` makes keys, or name their folder: --out")
-        if (self._ca / _NEXT_KEY).exists() and not (self._ca / _NEXT_CERTIFICATE).exists():
-            (self._ca / _NEXT_KEY).replace(self._ca / CA_KEY_FILE)  # the last step was interrupted
+        if not (self.ca_folder / CA_KEY_FILE).exists():
+            raise KeysError(
+                f"{self.ca_folder / CA_KEY_FILE}: there is none; `init` makes keys, or name their folder: --out"
+            )
+        if (self.ca_folder / _NEXT_KEY).exists() and not (self.ca_folder / _NEXT_CERTIFICATE).exists():
+            (self.ca_folder / _NEXT_KEY).replace(self.ca_folder / CA_KEY_FILE)  # the last step was interrupted
             self._write_trusted()
         return self._read_ca(CA_FILE, CA_KEY_FILE)
 
     def _next(self) -> Issued | None:
-        if (self._ca / _NEXT_CERTIFICATE).exists() and (self._ca / _NEXT_KEY).exists():
+        if (self.ca_folder / _NEXT_CERTIFICATE).exists() and (self.ca_folder / _NEXT_KEY).exists():
             return self._read_ca(_NEXT_CERTIFICATE, _NEXT_KEY)
         return None
 
@@ -150,11 +145,11 @@ class KeyStore:
         return self._current().certificate + (b"" if following is None else following.certificate)
 
     def _read_ca(self, certificate: str, key: str) -> Issued:
-        return Issued(certificate=(self._ca / certificate).read_bytes(), key=(self._ca / key).read_bytes())
+        return Issued(certificate=(self.ca_folder / certificate).read_bytes(), key=(self.ca_folder / key).read_bytes())
 
     def _write_ca(self, authority: Issued, certificate: str, key: str) -> None:
-        save_file(self._ca / certificate, authority.certificate)
-        save_file(self._ca / key, authority.key)
+        save_file(self.ca_folder / certificate, authority.certificate)
+        save_file(self.ca_folder / key, authority.key)
 
     # The members
 

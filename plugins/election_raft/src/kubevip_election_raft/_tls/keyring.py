@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import logging
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import Self
 
 from kubevip_election_raft._tls.channel import Channel, PlainChannel, TlsChannel
 from kubevip_election_raft._tls.keys import Keys, KeysError, load_keys, stamp_of
-
-if TYPE_CHECKING:
-    from typing import Self
 
 logger = logging.getLogger("kubevip.raft.keys")
 

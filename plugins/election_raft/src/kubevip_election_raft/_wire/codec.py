@@ -2,11 +2,11 @@
 
 A frame is four bytes of length (big endian) and so many bytes of JSON: an object with `v` (protocol version), `c`
 (cluster), `s`, `i` and `b` (name, incarnation and disk id of the sender), `e` (its epoch; left out: 0), `k` (kind of
-the message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one). Since version 2 that
-is said only of the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`;
-left out when nothing changed) and `r`. Since version 3 long lists are packed (see `_plain`). A length beyond the limit
-is refused before anything is kept of it. Unknown fields are ignored, so that a later version may add some; everything
-else that is not as it should be raises FrameError and nothing else.
+the message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one). That is the form of
+the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`; left out when
+nothing changed) and `r`. Long lists are packed (see `_plain`); `older_versions` writes for earlier releases. A length
+beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version may add
+some; everything else that is not as it should be raises FrameError and nothing else.
 
 At rest a member says the same again and again but for the round, so neither side works out the rest more than once.
 """
@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Mapping
+from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, NamedTuple, get_args
 
@@ -23,22 +24,15 @@ from attrs import evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT, LEFT_OUT_WHEN_EMPTY
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
-from kubevip_election_raft._plain import (
-    ShapeError,
-    parse,
-    parse_dict,
-    parse_name,
-    to_json,
-    write_fields,
-)
+from kubevip_election_raft._plain import ShapeError, parse, parse_dict, parse_name, to_json, write_fields
 from kubevip_election_raft._wire.changes import changes_between, read_changes
 
 #: The versions that this code speaks, oldest first, so that members can be brought up to date one after the other. They
 #: greet each other in the oldest, say which is the newest that they speak, and go on in the newest that both do.
 VERSIONS = (1, 2, 3)
 
-#: The first version in which a frame may say only what has changed, and the first in which lists are packed.
-FIRST_WITH_CHANGES, FIRST_PACKED = 2, 3
+#: The first version in which a frame may carry only the changed fields.
+FIRST_WITH_CHANGES = 2
 
 #: The largest frame of a member: room for the holders of as many groups as it may stand for, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
@@ -109,11 +103,13 @@ class Frame(NamedTuple):
 class Envelope:
     """Writes the frames of one sender. The part that all of them share is encoded once: it is the longer one."""
 
-    def __init__(self, *, cluster: str, sender: Process, epoch: int = 0, version: int = VERSIONS[0]) -> None:
-        fields = {"v": version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.disk_id}
+    version, _packs = 3, True
+
+    def __init__(self, *, cluster: str, sender: Process, epoch: int = 0) -> None:
+        fields = {"v": self.version, "c": cluster, "s": sender.name, "i": sender.incarnation, "b": sender.disk_id}
         if epoch:
             fields["e"] = epoch
-        self._head, self._packs = to_json(fields)[:-1], version >= FIRST_PACKED
+        self._head = to_json(fields)[:-1]
         self._said: dict[type, tuple[object, bytes]] = {}  # by kind, the fields said last, and what came of them
         self._changed: dict[type, tuple[Payload, Payload, bytes]] = {}  # the same of changes, with what they followed
 
@@ -158,9 +154,8 @@ class Decoder:
     """
 
     def __init__(self, limit: int = LARGEST_FRAME_BYTES, *, versions: tuple[int, ...] = VERSIONS) -> None:
-        self.limit, self._versions = limit, versions
-        self._rest = b""
-        self._heard: dict[bytes, Frame] = {}  # by the text that it was read from, for peers of version 1
+        self.limit, self._versions, self._rest = limit, versions, b""
+        self._read = lru_cache(MOST_HEARD)(partial(_read, versions=versions))  # version 1 repeats whole frames
         self._last: dict[type[Any], Frame] = {}  # by kind of message
 
     def feed(self, data: bytes) -> list[Frame]:
@@ -188,9 +183,7 @@ class Decoder:
         kind, changes = _KIND_REPEATED.get(text), dict[str, Any]()
         try:
             if kind is None and not text.startswith(_CHANGED):
-                if len(self._heard) >= MOST_HEARD:
-                    self._heard.clear()
-                frame = self._heard[text] = self._heard.get(text) or _read(text, self._versions)
+                frame = self._read(text)
             else:
                 said: dict[str, Any] = _parse_json(text) if kind is None else {}
                 kind = kind or _kind_of(said.get("k"))

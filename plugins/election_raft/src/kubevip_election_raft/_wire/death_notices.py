@@ -11,19 +11,12 @@ The message has a fixed length, so nothing of it is interpreted before it is bel
 from __future__ import annotations
 
 import hashlib
-import logging
 import socket
-from collections.abc import Callable, Sequence
 
 from anyio import wait_readable
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._consensus.values.messages import Goodbye, Message
-from kubevip_election_raft._wire.codec import Ping
-from kubevip_election_raft._wire.goodbye import HEARD, MAGIC, SECRET_BYTES
-
-logger = logging.getLogger("kubevip.raft.transport")
-
+from kubevip_election_raft._wire.goodbye import MAGIC, SECRET_BYTES
 
 #: How long a goodbye is. No record of TLS begins like it, nor a frame, whose length has a zero there.
 GOODBYE_BYTES = len(MAGIC) + SECRET_BYTES
@@ -54,52 +47,18 @@ class SecretHashes:
         return next((process for process, known in self._hashes.values() if known == secret_hash), None)
 
 
-class DeathNotices:
-    """Sends peers the hash of this process's secret, and checks their goodbyes against theirs."""
+async def read_goodbye(accepted: socket.socket) -> bytes | None:
+    """Return the goodbye that a connection begins with, unchecked; None if it has none. The caller limits the time.
 
-    def __init__(
-        self,
-        secret_hash: str,
-        *,
-        receive: Callable[[Process, Sequence[Message]], None],
-        refuse: Callable[[str, str], None],
-    ) -> None:
-        """Begin without any hashes of peers.
-
-        :param secret_hash: of this process.
-        :param receive: called with the process that is dead, and its Goodbye.
-        :param refuse: called with the address of whoever said something that is not believed, and what is wrong.
-        """
-        self._secret_hash, self._receive, self._refuse = secret_hash, receive, refuse
-        self._hashes = SecretHashes()
-
-    def ping(self, config: str) -> Ping:
-        """Return the ping by which a peer learns the secret hash of this process."""
-        return Ping(config=config, secret_hash=self._secret_hash)
-
-    def note_secret_hash(self, sender: Process, ping: Ping) -> None:
-        """Learn the secret hash of a peer that has proven who it is."""
-        self._hashes.learn(sender, ping.secret_hash)
-
-    async def receive(self, accepted: socket.socket, source: str) -> bool:
-        """Handle a goodbye, if a connection begins with one; return whether it was. The caller limits the time.
-
-        :raises OSError: when the connection breaks.
-        """
+    :raises OSError: when the connection breaks.
+    """
+    await wait_readable(accepted)
+    if accepted.recv(1, socket.MSG_PEEK) != MAGIC[:1]:
+        return None
+    said = b""
+    while len(said) < GOODBYE_BYTES:
         await wait_readable(accepted)
-        if accepted.recv(1, socket.MSG_PEEK) != MAGIC[:1]:
-            return False
-        said = b""
-        while len(said) < GOODBYE_BYTES:
-            await wait_readable(accepted)
-            if not (data := accepted.recv(GOODBYE_BYTES - len(said))):
-                break
-            said += data
-        process = self._hashes.dead(said)
-        if process is None:
-            self._refuse(source, "a goodbye that nobody has to believe")
-            return True
-        logger.info("peer=%s is dead, as its parent process reports incarnation=%d", process.name, process.incarnation)
-        self._receive(process, (Goodbye(),))
-        accepted.send(HEARD)
-        return True
+        if not (data := accepted.recv(GOODBYE_BYTES - len(said))):
+            break
+        said += data
+    return said

@@ -8,7 +8,8 @@ from functools import cached_property
 from attrs import frozen
 
 from kubevip_election_raft._consensus.values.entries import Process
-from kubevip_election_raft._wire.codec import FIRST_WITH_CHANGES, VERSIONS, Envelope, Payload
+from kubevip_election_raft._wire.codec import VERSIONS, Envelope, Payload
+from kubevip_election_raft._wire.older_versions import FirstEnvelope, SecondEnvelope
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
@@ -30,9 +31,7 @@ class Identity:
         :param before: the last message of its kind that was written into the same connection.
         """
         envelope = self._envelopes[version or self.versions[0]]
-        if before is None or version is None or version < FIRST_WITH_CHANGES:
-            return envelope.enclose(message)
-        return envelope.enclose_changes(before, message)
+        return envelope.enclose(message) if before is None else envelope.enclose_changes(before, message)
 
     def common_version(self, newest: int) -> int:
         """Return the version to speak with a peer that speaks `newest`, and has understood a greeting in the oldest."""
@@ -40,7 +39,5 @@ class Identity:
 
     @cached_property
     def _envelopes(self) -> Mapping[int, Envelope]:
-        return {
-            version: Envelope(cluster=self.cluster, sender=self.process, epoch=self.epoch, version=version)
-            for version in self.versions
-        }
+        kinds = (FirstEnvelope, SecondEnvelope, Envelope)
+        return {it.version: it(cluster=self.cluster, sender=self.process, epoch=self.epoch) for it in kinds}

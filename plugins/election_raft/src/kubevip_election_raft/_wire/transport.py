@@ -31,7 +31,7 @@ from anyio import (
 )
 from anyio.abc import TaskGroup
 
-from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
+from kubevip_election_raft._consensus.values.messages import Goodbye, Introduction, Message, Process
 from kubevip_election_raft._plain import prepare
 from kubevip_election_raft._tls.channel import ChannelError
 from kubevip_election_raft._tls.keyring import Keyring
@@ -47,7 +47,8 @@ from kubevip_election_raft._wire.codec import (
     Welcome,
 )
 from kubevip_election_raft._wire.connection import Connection, read_first_frames
-from kubevip_election_raft._wire.death_notices import DeathNotices
+from kubevip_election_raft._wire.death_notices import SecretHashes, read_goodbye
+from kubevip_election_raft._wire.goodbye import HEARD
 from kubevip_election_raft._wire.greeting import Greeting, is_question
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
@@ -130,7 +131,7 @@ class Transport:
         self._heard_at: dict[str, float] = {}
         self._incoming: dict[str, Connection] = {}
         self._admission = Admission(self._addresses, clock)
-        self._death_notices = DeathNotices(secret_hash, receive=receive, refuse=self._admission.refuse)
+        self._secret_hash, self._peer_hashes = secret_hash, SecretHashes()
         self._tasks: TaskGroup | None = None
         prepare(Payload)  # some messages are first needed in a takeover
 
@@ -312,7 +313,8 @@ class Transport:
             try:
                 tune(accepted)
                 with move_on_after(HANDSHAKE_SECONDS * (PATIENT_TIMES if place else 1)) as limit:
-                    if await self._death_notices.receive(accepted, source):
+                    if (goodbye := await read_goodbye(accepted)) is not None:
+                        self._handle_goodbye(goodbye, accepted, source)
                         return
                     frames = await self._read_hello(connection, decoder, source)
                 if limit.cancelled_caught:
@@ -324,6 +326,14 @@ class Transport:
             if frames:
                 decoder.limit = LARGEST_FRAME_BYTES
                 await self._listen_to(frames[0].sender, connection, decoder, frames[1:])
+
+    def _handle_goodbye(self, goodbye: bytes, accepted: socket.socket, source: str) -> None:
+        if (process := self._peer_hashes.dead(goodbye)) is None:
+            self._admission.refuse(source, "a goodbye that nobody has to believe")
+            return
+        logger.info("peer=%s is dead, as its parent process reports incarnation=%d", process.name, process.incarnation)
+        self._receive(process, (Goodbye(),))
+        accepted.send(HEARD)
 
     async def _read_hello(self, connection: Connection, decoder: Decoder, source: str) -> list[Frame]:
         """Return the hello and any frames that came with it; nothing when it was refused, or only asked."""
@@ -390,7 +400,7 @@ class Transport:
         if isinstance(message, Ping):
             if (link := self.links.get(sender.name)) is not None:
                 link.config = message.config
-            self._death_notices.note_secret_hash(sender, message)
+            self._peer_hashes.learn(sender, message.secret_hash)
             self._hear_ping(sender.name, message)
             return None
         return None if isinstance(message, Hello | Welcome) else message
@@ -408,7 +418,7 @@ class Transport:
             link.send_ping(ping)
 
     def _make_ping(self) -> Ping:
-        return self._complete_ping(self._death_notices.ping(self._digest()))
+        return self._complete_ping(Ping(config=self._digest(), secret_hash=self._secret_hash))
 
     async def _ping(self) -> None:
         while True:

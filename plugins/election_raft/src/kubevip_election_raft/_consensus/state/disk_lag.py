@@ -1,7 +1,4 @@
-"""Judges, as leader, the disks of members by the entries that they confirm.
-
-Members of this release put their own disk on probation (see `outbox`); the leader does it for earlier releases.
-"""
+"""Judges, as leader, the disks of members by the entries that they confirm."""
 
 from __future__ import annotations
 
@@ -9,7 +6,7 @@ import math
 
 from attrs import define
 
-from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
+from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS
 
 #: A member that is there answers at least so often: a guest once a second.
 USUAL_PAUSE_SECONDS = 1.0
@@ -17,14 +14,9 @@ USUAL_PAUSE_SECONDS = 1.0
 
 @define
 class DiskLag:
-    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame.
-
-    `is_on_probation`: the disk hangs, or did within PROBATION_SECONDS. Members of earlier releases do not report that.
-    """
+    """Finds a disk that saves nothing while a majority of disks do. Where most are slow, no member is to blame."""
 
     hung_since: float = math.inf
-    is_on_probation: bool = False
-    _trusted_at: float = -math.inf
     _saved: int = 0
     _behind_since: float = math.inf
     _noted_at: float = -math.inf
@@ -44,6 +36,3 @@ class DiskLag:
         else:
             self._behind_since = min(self._behind_since, now)
         self.hung_since = min(self.hung_since, now) if now > self._behind_since + HUNG_SECONDS else math.inf
-        if self.is_hung:
-            self._trusted_at = now + PROBATION_SECONDS
-        self.is_on_probation = now < self._trusted_at

@@ -13,8 +13,6 @@ from random import Random
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, PreVoteRequest
 from kubevip_election_raft._consensus.values.timing import Timing
 
-Claim = tuple[bool, int, int]
-
 #: A voter that stands for no group stands for leader when nobody led for so many promises longer: it may be the only
 #: one left whose log has everything that was agreed (Raft thesis 3.6.1). So long, because a node that starts has no
 #: candidacy yet, and whoever can hold something should lead.
@@ -111,17 +109,12 @@ class ElectionTimer:
 
     def goes_after(self, rival: PreVoteRequest, position: int) -> bool:
         """Return whether a rival that stands at the same time goes first; of two nodes exactly one says yes."""
-        return claim(rival.fitness, rival.rank, position) < claim(self.fitness, self.rank, self.position)
+        return (rival.fitness <= 0, rival.rank, position) < (self.fitness <= 0, self.rank, self.position)
 
 
 def rank_of(name: str, successors: Sequence[str]) -> int:
     """Return the place of `name` in the order of succession: 0 = first successor; one who is not named comes last."""
     return successors.index(name) if name in successors else len(successors)
-
-
-def claim(fitness: int, rank: int, position: int) -> Claim:
-    """Return how two that stand at the same time compare; the smaller one goes first, on every node the same."""
-    return (fitness <= 0, rank, position)
 
 
 class Ballot:

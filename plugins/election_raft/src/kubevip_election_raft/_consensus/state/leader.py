@@ -13,6 +13,7 @@ from attrs import define, field
 
 from kubevip_election_raft._consensus.state.disk_lag import DiskLag
 from kubevip_election_raft._consensus.state.log import Log
+from kubevip_election_raft._consensus.state.older_members import DiskLagWithProbation
 from kubevip_election_raft._consensus.state.outbox import Outbox
 from kubevip_election_raft._consensus.state.roster import Roster
 from kubevip_election_raft._consensus.values.entries import Entry, Place, Process
@@ -48,7 +49,7 @@ class Progress:
     beat_at: float = -math.inf
     retries: int = 0
     has_caught_up: bool = False
-    disk: DiskLag = field(factory=DiskLag)
+    disk: DiskLagWithProbation = field(factory=DiskLagWithProbation)
 
 
 class Leader:

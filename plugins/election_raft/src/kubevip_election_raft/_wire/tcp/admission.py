@@ -6,8 +6,6 @@ import logging
 from collections import Counter
 from collections.abc import Callable, Iterable
 
-from attrs import frozen
-
 logger = logging.getLogger("kubevip.raft.transport")
 
 #: A client that has not greeted yet may be anybody; beyond this many at once they are closed unread. The address of
@@ -23,14 +21,6 @@ QUIET_SECONDS = 60.0
 _MOST_REMEMBERED = 256
 
 
-@frozen
-class Refusal:
-    """A refused address, and the reason."""
-
-    source: str
-    why: str
-
-
 class Admission:
     """Admits connections, and counts the refused ones."""
 
@@ -42,7 +32,7 @@ class Admission:
         self._addresses, self._clock = set(addresses), clock
         self._inside: Counter[str] = Counter()  # by address; "" for all that no member has
         self._left, self._filled_at = float(MOST_STRANGERS_IN_A_ROW), clock()
-        self._logged_at: dict[Refusal, float] = {}
+        self._logged_at: dict[tuple[str, str], float] = {}  # by address and reason
         self.refused_count = 0
 
     def expect(self, addresses: Iterable[str]) -> None:
@@ -67,7 +57,7 @@ class Admission:
     def refuse(self, source: str, why: str) -> None:
         """Count a refusal, and log it unless the same was logged a short time ago."""
         self.refused_count += 1
-        refusal, now = Refusal(source, why), self._clock()
+        refusal, now = (source, why), self._clock()
         if now - self._logged_at.get(refusal, -QUIET_SECONDS) < QUIET_SECONDS:
             return
         if len(self._logged_at) >= _MOST_REMEMBERED:

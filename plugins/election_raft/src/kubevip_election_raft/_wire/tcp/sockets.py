@@ -6,13 +6,11 @@ import errno
 import socket
 from collections.abc import Generator
 from contextlib import contextmanager
-from ipaddress import IPv4Address, IPv6Address
 
 from attrs import frozen
 
+from kubevip import IPAddress
 from kubevip.errors import Awaited, ElectionError
-
-IPAddress = IPv4Address | IPv6Address
 
 #: The kernel gives a connection up when what was sent is unacknowledged for so long. Below the pause to which its
 #: retransmissions would grow in a long cut, so that a new connection works soon after it is mended.
