@@ -45,7 +45,7 @@ class EtcdConfig:
     cert_file: Path | None = None
     """This node's certificate, where etcd asks clients for one."""
     key_file: Path | None = None
-    """Its private key."""
+    """The private key of `cert_file`."""
     username: str | None = None
     """This node's user name, where etcd asks for users. It has to read and write all keys below `prefix`."""
     password_file: Path | None = None
@@ -67,7 +67,7 @@ class EtcdConfig:
 
     @property
     def places(self) -> tuple[Endpoint, ...]:
-        """Where the endpoints are."""
+        """The parsed endpoints."""
         urls = (self.endpoints,) if isinstance(self.endpoints, str) else self.endpoints
         return tuple(map(parse_endpoint, urls))
 

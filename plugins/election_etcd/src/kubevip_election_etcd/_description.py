@@ -9,7 +9,7 @@ from kubevip_election_etcd._config import EtcdConfig
 
 
 def describe(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Say which etcd it is and how long clients wait; a missing file is at its place in the section."""
+    """Name the endpoints and how long clients wait; warn of each missing file at its key."""
     urls = ", ".join(endpoint.url for endpoint in config.places)
     line = f"etcd at {urls} as {outlook.node_name}, keys below {config.prefix}; node lost {config.ttl + 1:g} s"
     files: dict[str, Path | None] = {

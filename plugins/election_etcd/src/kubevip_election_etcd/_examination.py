@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, whether the endpoints of etcd answer, and whether their keys may be read."""
+"""Checks, for `kubevip doctor`, whether the endpoints of etcd answer, and whether their keys may be read."""
 
 from __future__ import annotations
 

@@ -11,28 +11,28 @@ from kubevip_election_etcd._config import EtcdConfig
 
 
 def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Election]:
-    """Be ready to stand; whether etcd answers shows when somebody does."""
+    """Open the election; it connects to etcd with the first candidacy."""
     from kubevip_election_etcd._driver.election import open_instance
 
     return open_instance(config, host)
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Say what the election would do here."""
+    """Describe the election on this machine."""
     from kubevip_election_etcd._description import describe
 
     return describe(config, outlook)
 
 
 async def examine_etcd(config: EtcdConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether the endpoints answer."""
+    """Check whether the endpoints answer."""
     from kubevip_election_etcd._examination import examine
 
     return await examine(config)
 
 
 def claims_etcd(config: EtcdConfig) -> str:
-    """Say below which prefix the keys are: two instances of a process would stand for the same groups."""
+    """Name the prefix of the keys: two instances with one prefix would stand for the same groups."""
     return f"etcd prefix {config.prefix}"
 
 

@@ -65,7 +65,7 @@ class LeaseConfig(ApiOptions):
             )
         if (self.leases or self.namespace is not None) and self.scope is not Scope.NAMED:
             raise ValueError("leases and namespace: use them with scope named; else `lease` names both")
-        self.timing  # noqa: B018  its checks are those of this class
+        self.timing  # noqa: B018  raises if the time spans do not fit
 
     @property
     def lease_name(self) -> LeaseName:

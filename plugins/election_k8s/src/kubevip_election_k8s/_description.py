@@ -7,7 +7,7 @@ from kubevip_election_k8s._config import LeaseConfig, Scope
 
 
 def describe(config: LeaseConfig, outlook: Outlook) -> Description:
-    """Say which Lease it is and how long clients wait; a missing kubeconfig is at its place in the section."""
+    """Name the Lease and how long clients wait; warn of a missing kubeconfig at its key."""
     timing = config.timing
     spans = f"{timing.lease_seconds:g}/{timing.renew_seconds:g}/{timing.retry_seconds:g} s"
     one = "Lease" if config.scope is Scope.LEASE else "a Lease for each group, like"

@@ -1,4 +1,4 @@
-"""Looks, for `kubevip doctor`, whether the API answers, and whether the Lease may be read."""
+"""Checks, for `kubevip doctor`, whether the API answers, and whether the Lease may be read."""
 
 from __future__ import annotations
 

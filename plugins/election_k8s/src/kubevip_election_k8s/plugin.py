@@ -11,28 +11,28 @@ from kubevip_election_k8s._config import LeaseConfig, Scope
 
 
 def open_lease(config: LeaseConfig, host: Host) -> AbstractAsyncContextManager[Election]:
-    """Be ready to stand; whether the API answers shows when somebody does."""
+    """Open the election; it asks the API with the first candidacy."""
     from kubevip_election_k8s._election.instance import open_instance
 
     return open_instance(config, host)
 
 
 def describe_lease(config: LeaseConfig, outlook: Outlook) -> Description:
-    """Say what the election would do here."""
+    """Describe the election on this machine."""
     from kubevip_election_k8s._description import describe
 
     return describe(config, outlook)
 
 
 async def examine_lease(config: LeaseConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether the API answers."""
+    """Check whether the API answers."""
     from kubevip_election_k8s._examination import examine
 
     return await examine(config)
 
 
 def claims_lease(config: LeaseConfig) -> str:
-    """Say which Lease has one holder for all that name it; Leases of single groups are named after these."""
+    """Name the Lease that all groups share; "" where each group has its own."""
     return f"Lease {config.lease}" if config.scope is Scope.LEASE else ""
 
 

@@ -40,9 +40,9 @@ _PHRASES = {
 class Candidate:
     """A candidacy, and the last report to it.
 
-    `own` is the name of this member. The terms of the candidacy lie above `term`, the last one that the group had
-    before, in this process. They are the indices of the decisions in the log, but for a group that is held anew under
-    the same decision: then they are ahead of these.
+    `own` is the name of this member. The terms of the candidacy lie above `term`, the group's last one in this process.
+    Each is the index of the decision in the log; a group that is held anew under the same decision gets the next higher
+    one.
     """
 
     candidacy: Candidacy
@@ -68,12 +68,12 @@ class Candidate:
         *,
         is_in_touch: bool,
     ) -> None:
-        """Report the state of the group: each change of the holder, and each renewal that `lease` does not say.
+        """Report the state of the group: each change of the holder, and each renewal that `lease` does not cover.
 
         :param holding: this node's holding of the group, if that has not run out.
         :param offset: by how much the event loop's time is ahead of the node's.
-        :param lease: the lease shared by all groups held here, as far as their candidacies know of it.
-        :param is_in_touch: with the group; without it, the last known holder may no longer hold.
+        :param lease: the lease shared by all groups held here, as their candidacies know it.
+        :param is_in_touch: whether a leader is heard; if not, the last known holder may no longer hold.
         """
         if holding is not None:
             self._report_leading(holding, offset, lease if self.candidacy.shares_lease else None)
@@ -107,12 +107,12 @@ class Candidate:
             self.candidacy.report(leading(valid_until=end))
 
     def renew_term(self) -> None:
-        """Let the next report begin a new term, if the last one named a lease: that is over."""
+        """Let the next report begin a new term, if the last report named the shared lease, which has run out."""
         if self.candidacy.shares_lease:
             self._tenure = 0
 
     def offer(self) -> Offer:
-        """Return this member's offer for the group; the same object as long as it is the same."""
+        """Return this member's offer for the group; the same object while the offer is unchanged."""
         placement, fitness = self.candidacy.placement, min(max(self.candidacy.fitness.value, 0), 100)
         if self._offer is None or self._offer.fitness != fitness:
             self._offer = Offer(
@@ -125,14 +125,14 @@ class Candidate:
         return self._offer
 
     async def withdrawn(self, seconds_left: float) -> None:
-        """Return when nothing is up any more that an earlier report allowed; at the latest in `seconds_left`."""
+        """Return when the group's addresses are withdrawn; after `seconds_left` if the candidacy cannot report that."""
         if self.candidacy.withdrawn is not None:
             await self.candidacy.withdrawn()
         else:
             await sleep(max(0.0, seconds_left))
 
 
-@lru_cache(maxsize=1)  # groups that rise together have the same
+@lru_cache(maxsize=1)  # groups of one takeover share their cause
 def _cause_of(takeover: Takeover, offset: float) -> Cause:
     """Return the cause of a takeover in the time of the event loop, which is `offset` ahead of the node's clock."""
     silent_since = None if takeover.silent_since is None else takeover.silent_since + offset
@@ -144,7 +144,7 @@ class Candidates:
     """Reports to the candidacies of the member `own` who holds their groups, and renews the lease that they share.
 
     :param last_terms: by group, the last terms of this process; kept up to date.
-    :param claim: called with each group before its candidacy is told that it leads.
+    :param claim: called with each group before the report that this node leads it.
     """
 
     def __init__(
@@ -152,9 +152,9 @@ class Candidates:
     ) -> None:
         self._own, self._last_terms, self._clock, self._claim = own, last_terms, clock, claim
         self.by_group: dict[str, Candidate] = {}
-        self._renewed_by_report: dict[str, Candidate] = {}  # those that do not share the lease
+        self._renewed_by_report: dict[str, Candidate] = {}  # the candidacies that do not share the lease
         self._lease = Lease(-math.inf)  # of all groups that are held here
-        self._queue: dict[Candidate, None] = {}  # those whose reports wait for a later turn
+        self._queue: dict[Candidate, None] = {}  # the candidacies whose reports wait for a later turn
         self._has_queue = Event()
         self._state = state
         self._is_in_touch = False
@@ -172,7 +172,7 @@ class Candidates:
 
     @contextmanager
     def registered(self, candidacy: Candidacy) -> Generator[None]:
-        """Keep a candidacy informed while the body runs."""
+        """Report to a candidacy while the body runs."""
         group = candidacy.group
         candidate = self.by_group[group] = Candidate(
             candidacy=candidacy, term=self._last_terms.get(group, 0), own=self._own
@@ -221,7 +221,7 @@ class Candidates:
         return [candidate for group, candidate in self.by_group.items() if group in changed]
 
     def _renew(self, state: SoftState) -> None:
-        """Make the lease of all groups last as long as it does now."""
+        """Move the end of the shared lease to that of `state`; replace a lease that has run out."""
         now = current_time()  # before the other clock is read: a stall between them makes it end earlier, never later
         until = state.until + now - self._clock.now()
         if until <= now or self._lease.renew(until):
@@ -237,7 +237,7 @@ class Candidates:
     def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
         """Report to candidacies; to many of them over several turns, first to those whose groups are held here.
 
-        It is safe to hear late that one leads, or who else does. A candidacy that leads hears everything at once.
+        A late report of a new tenure or of another holder is safe. A candidacy that leads gets every report at once.
         """
         if len(candidates) <= REPORTS_PER_TURN:
             self._report_now(candidates)

@@ -70,7 +70,7 @@ class Profile(enum.Enum):
 
 @frozen(kw_only=True)
 class TimingConfig:
-    """A pair of one's own."""
+    """A heartbeat and a promise that the operator chose."""
 
     heartbeat: Duration
     """How often the leader speaks; at least 5 ms."""
@@ -78,11 +78,11 @@ class TimingConfig:
     """For how long a voter promises; at least 3 heartbeats, at most 60 s. A node that is lost is replaced after it."""
 
     def __attrs_post_init__(self) -> None:
-        self.timing  # noqa: B018  its checks are those of this class
+        self.timing  # noqa: B018  raises if the time spans do not fit
 
     @property
     def timing(self) -> Timing:
-        """The time spans that follow from it."""
+        """The time spans that follow from the two."""
         return Timing(heartbeat_seconds=self.heartbeat, promise_seconds=self.promise)
 
 
@@ -182,7 +182,7 @@ class RaftConfig:
 
     @property
     def records(self) -> tuple[MemberRecord, ...]:
-        """The members as the log knows members."""
+        """The members as records of the log."""
         from kubevip_election_raft._consensus.values.entries import (
             MemberRecord,  # most commands read a configuration only
         )

@@ -51,7 +51,7 @@ LONGEST_NAME = 253
 MOVE_AWAY_ANSWER_SECONDS, MOVE_AWAY_SECONDS = 0.3, 0.8
 #: The leader moves many groups in parts, which takes longer.
 MOVE_AWAY_SECONDS_PER_GROUP = 0.0009
-#: And for another member to vote in its place: two changes of the members, a promise apart.
+#: How long it waits for another member to vote in its place: two changes of the members, a promise apart.
 VOTE_SECONDS = 1.4
 
 #: A leader that stops stays and votes until its successor leads, for so many promises at most.
@@ -79,7 +79,7 @@ class RaftElection:
         """Put the parts together; nothing happens before `run`.
 
         :param last_terms: by group, the last terms of this process; kept up to date.
-        :param is_witness: vote only: nothing is held here, whatever stands. The agreed role overrides this.
+        :param is_witness: vote only: this member offers to hold no group. The agreed role overrides this.
         :param describe: returns further fields for `status`.
         :param explain: says why no holder is known.
         :param secret: the secret by which the keeper knows this member.
@@ -173,8 +173,9 @@ class RaftElection:
     async def relieve(self) -> None:
         """Ask the leader to place all groups of this member elsewhere; return when nothing is held here any more.
 
-        Returns early when nobody can take it, else within 1.1 s (3 s with 3,000 groups). From now on this member stands
-        for nothing that others can take. The only voter also passes its vote to a guest, within `VOTE_SECONDS` more.
+        Returns early when no other member can take the groups, else within 1.1 s (3 s with 3,000 groups). From now on
+        this member keeps only the groups that no other can take. The only voter also passes its vote to a guest, within
+        `VOTE_SECONDS` more.
         """
         self._is_leaving = True
         kept: Latest[int | None] = Latest(None)
@@ -215,7 +216,7 @@ class RaftElection:
     async def move(self, group: str, to: str) -> None:
         """Move `group` to the member `to`; return when that holds it.
 
-        :raises ElectionError: when it is no member, cannot be reached, or does not hold it in time.
+        :raises ElectionError: when `to` is no member, cannot be reached, or does not hold it in time.
         """
         members = (*self._driver.node.members, *self._driver.node.guests)
         if to not in members:
@@ -336,7 +337,7 @@ class RaftElection:
             stop_following()
 
     async def _send_offers(self) -> None:
-        """Give the node this member's offers; once for all that changes in the same moment, or soon after."""
+        """Give the node this member's offers; once for all changes of the same moment, or soon after."""
         known = 0
         while True:
             await self._offers_changed.wait()
@@ -353,7 +354,7 @@ class RaftElection:
         self._driver.do(lambda node, now: node.offer(offers, now, is_leaving=is_leaving, promise_seconds=seconds))
 
     async def _wait_until_withdrawn(self, group: str) -> None:
-        """Return when nothing of `group` is up here any more; its candidacy was told that it does not hold it."""
+        """Return when the addresses of `group` are withdrawn; its candidacy has the report that the tenure ended."""
         candidate = self._candidates.by_group.get(group)
         if self._previous.may_be_up(group):
             await self._previous.wait_until_down(group)
@@ -361,7 +362,7 @@ class RaftElection:
             await candidate.withdrawn(self._driver.node.leases.holder.promise_seconds)  # a lease is shorter
 
     async def _release(self, group: str) -> None:
-        """The address of a candidacy that ended is gone. If it was the last, somebody else shall lead."""
+        """Release the group of a candidacy that has ended; after the last one, resign as leader."""
         if self._previous.may_be_up(group):  # then the promises of others end it
             return
         await self._releases.release(group)

@@ -1,6 +1,6 @@
 """Hands a member over to the next version of kubevip, which goes on as the same member, in the same process.
 
-The voters promise for some seconds what this node holds, and another member leads meanwhile: nobody misses this one.
+The voters promise this node's groups for some seconds, and another member leads meanwhile: nobody misses this one.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ READY_SECONDS, LOOK_SECONDS = 5.0, 0.1
 
 @frozen(kw_only=True)
 class PreviousMember:
-    """The member as the version before left it; `secret` is what its keeper knows it by."""
+    """The member as the previous version left it; `secret` is that of its goodbye."""
 
     member: Continuation
     secret: bytes
@@ -142,12 +142,12 @@ class PreviousHoldings:
         return self._is_valid and group in self._unclaimed
 
     async def wait_until_down(self, group: str) -> None:
-        """Return when that is not so any more."""
+        """Return when `may_be_up` is false for `group`."""
         while self.may_be_up(group):
             await sleep(LOOK_SECONDS)
 
     async def run(self) -> None:
-        """Return when all of this is over: soon after everything is held here, or when the promises end."""
+        """Return when the handover is over: soon after the core holds all groups, or when the promises end."""
         while self._is_valid and self._unclaimed:
             await sleep(LOOK_SECONDS)
         if self._is_valid:

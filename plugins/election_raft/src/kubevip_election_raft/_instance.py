@@ -42,7 +42,8 @@ logger = logging.getLogger("kubevip.raft")
 
 LISTEN_BACKLOG = 128
 
-#: By state folder and group, the last terms that this process reported: one that is opened again must not repeat them.
+#: By state folder and group, the last terms that this process reported: an election that is opened again must not
+#: repeat them.
 _last_terms: dict[Path, dict[str, int]] = {}
 
 
@@ -188,7 +189,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         wanted, is_listening = Latest(config), False
 
         def listen() -> None:
-            """Open the port once there is a peer to hear: removed members must be told, added ones may come."""
+            """Open the port once there is a peer to hear: removed members must learn of it, added ones may come."""
             nonlocal is_listening
             if is_listening or not (finds_itself or len(wanted.value.members) > 1 or peers):
                 return
@@ -245,7 +246,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
 
 
 def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
-    """Return when each of the other voters was heard last; a guest is none of those that count."""
+    """Return when each of the other voters was heard last; nothing if this member is a guest."""
     return {name: transport.heard_at(name) for name in node.roster.other_voters} if node.roster.is_member else {}
 
 

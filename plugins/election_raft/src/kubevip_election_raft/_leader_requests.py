@@ -28,7 +28,7 @@ from kubevip_election_raft._machine.driver import Driver
 #: How long a leader may take to answer.
 ANSWER_SECONDS = 1.0
 
-#: How long a leader is waited for before it is looked whether this member is still one.
+#: How long a request waits for a leader before it checks again whether this node is still a member.
 LEADERLESS_SECONDS = 0.1
 
 #: How long `move` may take.
@@ -82,7 +82,7 @@ class LeaderRequests:
     async def move(self, group: str, to: str) -> None:
         """Move `group` to the member `to`; return when that holds it.
 
-        Asks again when whoever was asked leads no more, or does not answer, or what it decided is lost with it.
+        Asks again when the leader has changed, does not answer, or is lost with its decision.
 
         :raises ElectionError: when the leader refuses or does not answer, or the target does not hold it in time.
         """
@@ -121,10 +121,10 @@ class LeaderRequests:
     async def change(self, member: MemberRecord, *, is_removal: bool, may_be_so: bool = False) -> None:
         """Ask the leader to add or remove a member; return when that is agreed on.
 
-        Asks again while that has to wait, when no answer comes, and when what a leader accepted is lost with it.
+        Asks again while the change has to wait, when no answer comes, and when a leader is lost with its decision.
 
         :param may_be_so: it is no failure when that was done before.
-        :raises ElectionError: when it refuses, or nobody leads who could do it in time.
+        :raises ElectionError: when the leader refuses, or no leader makes the change in time.
         """
         refusal = NOBODY_LEADS
         with move_on_after(CHANGE_SECONDS):
@@ -199,7 +199,7 @@ class LeaderRequests:
     # Asking
 
     async def _leader(self) -> str | None:
-        """Return the leader, as soon as there is one; None when nobody did for a moment."""
+        """Return the leader, as soon as there is one; None when there was none for a moment."""
         with move_on_after(LEADERLESS_SECONDS):
             await self._state.wait_until(lambda state: state.leader is not None)
         return self._state.value.leader

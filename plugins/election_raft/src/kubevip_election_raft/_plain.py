@@ -1,8 +1,8 @@
 """Converts values to JSON and back, for frames and for the disk.
 
 An attrs value becomes an object of its fields; a value of a union of several classes a list of its class and its
-fields. Unknown fields are ignored, so that a later version may add some; everything else that is not as it should be
-raises ShapeError and nothing else. cattrs parses, with hooks that convert nothing and bound every length.
+fields. Unknown fields are ignored, so that a later version may add some; any other wrong data raises ShapeError and
+nothing else. cattrs parses, with hooks that convert nothing and bound every length.
 
 The items of a long list are mostly alike but for a name, which their class marks as its key. Neighbours that differ in
 nothing else are a run, and their other fields are written and parsed once. A packed run is one item with many keys.
@@ -38,7 +38,7 @@ _hints_of: Callable[[Any], dict[str, Any]] = cache(get_type_hints)
 
 
 class ShapeError(ValueError):
-    """Data that is not the value that it should be; the message says what is wrong with it."""
+    """Data that does not fit its type; the message names the fault."""
 
 
 def written_name(field: str) -> str:
@@ -142,7 +142,7 @@ def _remembering(parse_item: Hook) -> Hook:
 
 
 def parse(cls: type[T], data: Any) -> T:
-    """Return the value of `cls` that `data` is.
+    """Parse `data` as a value of `cls`.
 
     :raises ShapeError: when it is none.
     """
@@ -169,7 +169,7 @@ def parse_name(value: Any) -> str:
 
 
 def parse_dict(value: Any, what: str) -> dict[str, Any]:
-    """Return an object; `what` it is, for the message.
+    """Return a JSON object; `what` names it in the error.
 
     :raises ShapeError: when it is none.
     """
@@ -189,7 +189,7 @@ def _check_list(value: Any, longest: int = LONGEST_LIST) -> list[Any]:
 
 
 def parse_given(cls: type[Any], data: Any) -> dict[str, Any]:
-    """Return the fields of `cls` that `data` has, whatever others a value needs.
+    """Return the fields of `cls` that `data` has; required ones may be missing.
 
     :raises ShapeError: when one is not of its type.
     """

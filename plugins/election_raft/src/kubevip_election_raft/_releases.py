@@ -18,17 +18,17 @@ STUCK_SECONDS = 0.02
 
 
 class Releases:
-    """The groups that this member gives back, each as soon as nothing of it is up here."""
+    """The groups that this member gives back, each as soon as its addresses are withdrawn."""
 
     def __init__(self, driver: Driver, wait_until_withdrawn: Callable[[str], Awaitable[None]]) -> None:
         """Begin without groups.
 
-        :param wait_until_withdrawn: returns when nothing of a group is up any more.
+        :param wait_until_withdrawn: returns when the addresses of a group are withdrawn.
         """
         self._driver, self._wait_until_withdrawn = driver, wait_until_withdrawn
         self._withdrawing: set[str] = set()
-        self._waiting: deque[str] = deque()  # of these, those that no task waits for yet
-        self._withdrawn: list[str] = []  # and those that are to be released
+        self._waiting: deque[str] = deque()  # the withdrawing groups that no task waits for yet
+        self._withdrawn: list[str] = []  # the withdrawn groups that are to be released
         self._is_waiting, self._has_withdrawn = Event(), Event()
         self._unwanted: tuple[list[str], Event] | None = None  # groups, and when they were released
 

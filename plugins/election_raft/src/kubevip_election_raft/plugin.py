@@ -24,14 +24,14 @@ def open_raft(config: RaftConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_raft(config: RaftConfig, outlook: Outlook) -> Description:
-    """Say what the member would do here."""
+    """Describe the member on this machine."""
     from kubevip_election_raft._report.description import describe
 
     return describe(config, outlook)
 
 
 async def examine_raft(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at disk, timers, port and the other members."""
+    """Examine disk, timers, port and the other members."""
     from kubevip_election_raft._report.examination import examine
 
     return await examine(config, outlook)
@@ -45,9 +45,9 @@ def sockets_of(config: RaftConfig) -> Iterable[Socket]:
 
 
 def stays_open(config: RaftConfig) -> bool:
-    """Say whether a member takes part that stands for nothing.
+    """Return whether a member keeps running while it has no group.
 
-    Where another program says who they are, what a node may hold comes and goes, and the group counts on its vote.
+    Where another program names the members, a node's groups come and go, and the others count on its vote.
     """
     return config.group_file is not None
 

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.vrrp")
 
 _TERMS = itertools.count(1)
-_FIRST_WILL = 1000  # a statement, which comes after all deeds
+_FIRST_WILL = 1000  # a goodbye, which comes after all cleanups
 #: The loser's last announcement may still be under way, and Linux ignores a second change within a second.
 _ANNOUNCE_AGAIN_SECONDS = 1.1
 
@@ -83,11 +83,11 @@ class Candidate:
         return self._candidacy.soonest_takeover() > 3 * self.config.interval_seconds
 
     def wake(self) -> None:
-        """Have `step` called soon."""
+        """Wake `run`, which calls `step`."""
         self._timer.cancel()
 
     def step(self) -> None:
-        """Bring the router up to date, and do what follows from that."""
+        """Bring the router up to date, send its advert, and report to the core."""
         now, router = current_time(), self.router
         self._follow_vips()
         self._update_rank(now)

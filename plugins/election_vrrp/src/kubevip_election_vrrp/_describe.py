@@ -1,4 +1,4 @@
-"""Tells `kubevip check` and `plan` what the election would do here, and `doctor` what it hears on the segment."""
+"""Describes the election for `kubevip check` and `plan`, and listens to the segment's adverts for `doctor`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _LEAST_LISTENING_SECONDS, _MOST_LISTENING_SECONDS = 2.2, 12.0
 
 
 def describe(config: VrrpConfig, outlook: Outlook) -> Description:
-    """Say what each router would advertise, and what is wrong with the keys."""
+    """Describe each router's adverts, and the problems of the keys."""
     priority = rank_of(config.priority_of(config.member(outlook.node_name)), weight=config.weight).priority
     lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
     firewall: list[str] = []

@@ -98,7 +98,7 @@ class Vrrp:
             del self._candidates[group]
 
     def reconfigure(self, config: VrrpConfig) -> bool:
-        """Take other priorities without giving a group up; return False if anything else has changed."""
+        """Apply new priorities without giving a group up; return False if anything else has changed."""
         old = self._config
         if evolve(config, priority=old.priority, weight=old.weight, members=old.members) != old:
             return False

@@ -74,7 +74,7 @@ class Port:
         self.logs_problems = True  # `doctor` prints them itself
 
     async def open(self) -> None:
-        """Try to open the socket; `problems` tells of a failure.
+        """Try to open the socket; `problems` reports a failure.
 
         :raises NotPermittedError: without CAP_NET_RAW.
         """
@@ -113,7 +113,7 @@ class Port:
         self.site = self._link = None
 
     def set_vips(self, vips: Collection[VirtualIP]) -> None:
-        """Take note of the group's virtual IPs."""
+        """Record the group's virtual IPs."""
         self._vips, before = vips, self.advert
         if self.site is None:
             return
@@ -191,7 +191,7 @@ class Port:
             yield packet.source, advert
 
     def problems(self) -> list[ProblemDetail]:
-        """Return everything that is wrong now."""
+        """Return the current problems."""
         found = [it.problem for it in self._mismatches.values() if current_time() < it.until]
         if self._trouble:
             consequence, remedy = "the peers do not hear this node", "see to the device, its address and the firewall"

@@ -57,7 +57,7 @@ def list_addresses(
 def find_site(router: RouterConfig, config: VrrpConfig, vips: Collection[VirtualIP], machine: Machine) -> Site:
     """Return the place of a router on this machine.
 
-    :raises NoSite: naming what the machine lacks.
+    :raises NoSite: naming the missing device or address.
     """
     peers, listed = _peers_of(router, config), list_addresses(router, config, vips, machine)
     version = next((it.version for it in (*peers, *listed)), 4)

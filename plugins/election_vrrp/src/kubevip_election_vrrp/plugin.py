@@ -23,7 +23,7 @@ def open_vrrp(config: VrrpConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_vrrp(config: VrrpConfig, outlook: Outlook) -> Description:
-    """Say what each router would advertise."""
+    """Describe each router's adverts."""
     from kubevip_election_vrrp._describe import describe
 
     return describe(config, outlook)

@@ -1,4 +1,4 @@
-"""The same under the names that kube-vip 1.2 uses, for its dashboards and alert rules."""
+"""The metrics under the names that kube-vip 1.2 uses, for its dashboards and alert rules."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Counts events, and writes them down together with the state of now."""
+"""Counts events, and writes them as metrics together with the current state."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 #: Seconds, from the takeover of a stopped node to that of an election by a Lease with kube-vip's times.
 _BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.1, 0.15, 0.2, 0.25, 0.3, 0.5, 1.0, 2.5, 5.0, 10.0, 20.0, 60.0)
 
-#: So many take some 10 ms.
+#: Writing so many samples takes some 10 ms.
 _SAMPLES_AT_ONCE = 1000
 _PAUSE_SECONDS = 0.001
 

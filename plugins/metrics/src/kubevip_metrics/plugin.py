@@ -42,7 +42,7 @@ def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
 
 
 async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether the port is free, unless a daemon runs that says so itself."""
+    """Check whether the port is free, unless a daemon runs, which reports that itself."""
     from kubevip_observing.server import examine_port
 
     return [await examine_port(str(config.address), config.port)] if outlook.status is None else []

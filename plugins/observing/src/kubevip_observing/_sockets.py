@@ -1,6 +1,6 @@
 """Sockets that read only when they are asked to.
 
-anyio's accepted streams do not: on asyncio they take in all that a client sends, whether or not anybody receives it.
+anyio's accepted streams do not: on asyncio they buffer all that a client sends, even while no task receives it.
 """
 
 from __future__ import annotations

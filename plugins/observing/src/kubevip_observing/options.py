@@ -1,4 +1,4 @@
-"""The setting in the section of an observer: where it listens, "127.0.0.1:2112" or "[::1]:2112"."""
+"""An observer's key `listen`: "127.0.0.1:2112" or "[::1]:2112"."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from kubevip import Port, Socket
 def split(listen: str) -> tuple[IPv4Address | IPv6Address, int]:
     """Return address and port.
 
-    :raises ValueError: when it is neither.
+    :raises ValueError: when the text is no address with a port.
     """
     host, _, port = listen.rpartition(":")
     is_in_brackets = host.startswith("[") and host.endswith("]")

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 OK = 200
 HEAD_LIMIT = 8192  # bytes of a request's line and headers
-BODY_LIMIT = 8192  # bytes of what a form sends
+BODY_LIMIT = 8192  # bytes of a form's body
 REQUEST_SECONDS = 5.0  # a client may take so long to send them,
 ANSWER_SECONDS = 10.0  # and so long until it has read the answer
 MOST_REQUESTS = 8  # are worked on at a time; more are turned away

@@ -1,8 +1,7 @@
 """Admits clients that have the token, or a cookie for it; without a token, only clients on this machine.
 
 A cookie says until when it is good, and is signed with the token: so all nodes that have the same token accept it, as
-does a node that was restarted, and a new token ends it. It says nothing of the token that helps to find it, as long as
-that is drawn at random.
+does a node that was restarted, and a new token ends it. It reveals nothing about a random token.
 """
 
 from __future__ import annotations
@@ -34,12 +33,12 @@ def cookie(token: str, now: float, *, is_encrypted: bool = False) -> str:
 
 
 def no_cookie() -> str:
-    """Return the header `Set-Cookie` that has a browser forget it."""
+    """Return the header `Set-Cookie` that makes a browser forget the cookie."""
     return _cookie("", 0)
 
 
 def is_signed_in(headers: Mapping[str, str], token: str, now: float) -> bool:
-    """Say whether a request has a good cookie, or the token itself as `Authorization: Bearer`."""
+    """Return whether a request has a good cookie, or the token itself as `Authorization: Bearer`."""
     scheme, _, given = headers.get("authorization", "").partition(" ")
     if scheme.lower() == "bearer":
         return is_token(given.strip(), token)
@@ -50,9 +49,9 @@ def is_signed_in(headers: Mapping[str, str], token: str, now: float) -> bool:
 
 
 def is_of_this_machine(host: str) -> bool:
-    """Say whether a header `Host` names an address or localhost.
+    """Return whether a header `Host` names an address or localhost.
 
-    A page of somebody else can have its name lead to 127.0.0.1, and would then be let read what this one says.
+    A foreign site can point its name at 127.0.0.1 (DNS rebinding), and its scripts could then read this page.
     """
     name = host.rpartition(":")[0] if ":" in host.rpartition("]")[2] else host
     try:

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip_web._config import WebConfig
 
 SAMPLE_SECONDS = 15.0
-SHARE = 0.005  # of the time looks may take: where there are thousands of addresses they are rarer
+SHARE = 0.005  # of the time, at most, goes into samples: with thousands of addresses they are rarer
 
 
 class WebError(KubevipError):
@@ -83,7 +83,7 @@ class _Notes:
 
 
 async def _keep_sampling(site: Site, history: History) -> None:
-    """Look at the connections from time to time, until cancelled."""
+    """Sample the connections from time to time, until cancelled."""
     while True:
         began = current_time()
         look = await site.read_node()

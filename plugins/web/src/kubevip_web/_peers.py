@@ -24,14 +24,14 @@ if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 PATIENCE_SECONDS = 1.0  # a page waits so long for the others
-REST_SECONDS = 10.0  # before one that did not answer is asked again
+REST_SECONDS = 10.0  # before a peer that did not answer is asked again
 MOST_PEERS = 64
 
 
 class Peers:
     """The other members, whose pages have the same port and the same token as this one.
 
-    :param port: 0 where no other machine can be reached, as nobody listens there but for itself.
+    :param port: 0 if the pages listen on loopback, so that no peer can be asked.
     """
 
     def __init__(self, port: int) -> None:
@@ -40,7 +40,7 @@ class Peers:
         self._thread = CapacityLimiter(1)
 
     def pages(self, status: Mapping[str, object]) -> dict[str, str]:
-        """Return the addresses of their pages, by the names of the nodes."""
+        """Return the addresses of the peers' pages, by the names of the nodes."""
         return {name: f"http://{host}:{self._port}/" for name, host in self._hosts(status).items()}
 
     async def ask(self, status: Mapping[str, object], cookie: str) -> Sequence[Report]:
@@ -65,7 +65,7 @@ class Peers:
         return [found[name] for name in sorted(found)]
 
     def _hosts(self, status: Mapping[str, object]) -> dict[str, str]:
-        """Return their addresses by name. An endpoint of etcd is no node, and has none."""
+        """Return the peers' IP addresses by name. An endpoint of etcd is no node, and has none."""
         found: dict[str, str] = {}
         for election in rows(status, "elections") if self._port else ():
             for member in rows(election, "members"):
@@ -81,7 +81,7 @@ class Peers:
 async def _get(host: str, port: int, path: str, cookie: str) -> bytes:
     """Return the body of a page's answer with status 200; at most `MOST_BYTES`.
 
-    :raises ValueError: when it answers with another one, or with more.
+    :raises ValueError: when the status is another, or the body is longer.
     """
     connection = h11.Connection(h11.CLIENT)
     headers = [("Host", f"{host}:{port}"), ("Cookie", cookie), ("Connection", "close")]

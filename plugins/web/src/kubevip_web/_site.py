@@ -37,7 +37,7 @@ PAUSE_SECONDS = 0.001
 MOST_FIELDS = 10
 YEAR_SECONDS = 365 * 86400
 
-#: Nothing from elsewhere, no script or style but those of this site, and no frame around it.
+#: The page loads scripts, styles and images from this site only, and no other page may frame it.
 SECURITY = (
     (
         "Content-Security-Policy",
@@ -64,7 +64,7 @@ class Look:
 class Site:
     """The whole site of one node.
 
-    :param status: returns what `kubevip status --json` prints.
+    :param status: returns the JSON status.
     :param token: returns the token that people sign in with, None if nobody needs one; called in a thread.
     :param port: where other nodes have their page too, 0 if none can be reached.
     """
@@ -123,7 +123,7 @@ class Site:
                 return self._render_message(404, "There is no such page", f"{request.path[:100]} is none of this site.")
 
     async def read_node(self) -> Look:
-        """Return how the node does now, or did a moment ago."""
+        """Return the node's status and history, at most a moment old."""
         async with self._looking:
             if self._look is None or current_time() > self._look.until:
                 began = current_time()

@@ -41,7 +41,7 @@ def describe_web(config: WebConfig, outlook: Outlook) -> Description:
 
 
 async def examine_web(config: WebConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether the port is free, unless a daemon runs that says so itself."""
+    """Check whether the port is free, unless a daemon runs, which reports that itself."""
     from kubevip_observing.server import examine_port
 
     return [await examine_port(str(config.address), config.port)] if outlook.status is None else []

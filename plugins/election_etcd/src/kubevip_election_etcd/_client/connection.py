@@ -1,4 +1,4 @@
-"""One connection to one endpoint of etcd, with a call for each thing that an election asks for.
+"""One connection to one endpoint of etcd, with a method for each request that an election needs.
 
 Calls run on asyncio, which is all that grpclib knows. They are cancelled like any other, and raise `EtcdError`.
 """
@@ -40,7 +40,7 @@ _HAS_LEADER = {"hasleader": "true"}
 
 
 class Connection:
-    """The calls that one etcd endpoint offers. `token` proves who asks, where etcd wants users; "" without."""
+    """The calls that one etcd endpoint offers. `token` authenticates the user; "" where etcd wants none."""
 
     def __init__(self, endpoint: Endpoint, channel: Channel, credentials: Credentials, timeout_seconds: float) -> None:
         """Wrap an open channel; `timeout_seconds` is how long each answer may take."""
@@ -64,13 +64,13 @@ class Connection:
             self.token = ""
 
     async def grant(self, ttl_seconds: int) -> Grant:
-        """Get a lease; etcd may make it longer than that."""
+        """Get a lease; etcd may grant a longer one than asked for."""
         request = messages.LeaseGrantRequest(TTL=ttl_seconds)
         answer = await self._ask("Lease/LeaseGrant", request, messages.LeaseGrantResponse)
         return Grant(lease=answer.ID, ttl_seconds=answer.TTL)
 
     async def revoke(self, lease: int) -> None:
-        """End a lease, and delete all keys that go with it; one that has ended is as good."""
+        """End a lease, and delete its keys. A lease that has ended already is no error."""
         try:
             await self._ask("Lease/LeaseRevoke", messages.LeaseRevokeRequest(ID=lease), messages.LeaseRevokeResponse)
         except LeaseNotFoundError:
@@ -80,7 +80,7 @@ class Connection:
     async def renewing(self, lease: int) -> AsyncGenerator[Callable[[], Awaitable[Grant]]]:
         """Yield a function that renews a lease each time it is called.
 
-        It raises `LeaseNotFoundError` when the lease has ended.
+        The function raises `LeaseNotFoundError` when the lease has ended.
         """
         request = messages.LeaseKeepAliveRequest(ID=lease)
         async with self._stream("Lease/LeaseKeepAlive", messages.LeaseKeepAliveResponse) as stream:
@@ -114,7 +114,7 @@ class Connection:
     async def watching(self, prefix: bytes, revision: int) -> AsyncGenerator[Callable[[], Awaitable[Sequence[Change]]]]:
         """Yield a function that waits for the next changes of keys that begin with `prefix`, from `revision` on.
 
-        Changes of one moment come together. It raises `CompactedError` when etcd has forgotten that revision.
+        Changes of one moment come together. The function raises `CompactedError` when etcd has forgotten that revision.
         """
         wanted = {"key": prefix, "range_end": _end_of(prefix), "start_revision": revision}
         async with self._stream("Watch/Watch", messages.WatchResponse) as stream:
@@ -158,9 +158,9 @@ class Connection:
 
     @asynccontextmanager
     async def _stream(self, method: str, answer_type: Any) -> AsyncGenerator[Any]:
-        """Open a call in which both sides go on talking. Errors that grpclib raises inside are translated here.
+        """Open a bidirectional stream. Errors that grpclib raises inside are translated here.
 
-        Only when it passes the end of the call is it known why a server broke it off.
+        grpclib learns why a server broke a call off only when the call's context ends.
         """
         call: StreamStreamMethod[Any, Any] = StreamStreamMethod(self._channel, _path(method), object, answer_type)
         with translated(self.endpoint.url):
@@ -184,12 +184,12 @@ class Connection:
 async def connect(endpoint: Endpoint, credentials: Credentials, timeout_seconds: float) -> AsyncGenerator[Connection]:
     """Connect while the body runs; a request that is unanswered at its end stays unanswered.
 
-    :param timeout_seconds: how long each answer may take, that to the first call with the time to connect. The endpoint
-        is asked as often whether it is there.
+    :param timeout_seconds: how long each answer may take, the first one including the time to connect. It is also the
+        interval of pings.
     :raises EtcdError: the credentials cannot be used, or are refused.
     """
-    # An endpoint that is frozen answers no pings of HTTP/2. etcd breaks off with those who ping it a third time before
-    # it has said anything else: no more often than a lease is renewed.
+    # An endpoint that is frozen answers no pings of HTTP/2. etcd drops a client that pings a third time before etcd has
+    # sent anything else, so pings are no more frequent than renewals.
     pings = Configuration(
         _keepalive_time=timeout_seconds,
         _keepalive_timeout=timeout_seconds,

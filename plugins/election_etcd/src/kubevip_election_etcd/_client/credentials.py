@@ -40,13 +40,13 @@ class Credentials:
                 context.load_verify_locations(self.ca_file)
         if self.cert_file is not None:
             with _naming("certFile and keyFile", self.cert_file):
-                context.load_cert_chain(self.cert_file, self.key_file, password="")  # nobody is asked for one
+                context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for one
         return context
 
     def password(self) -> str:
         """Return the first line of the password file.
 
-        :raises EtcdError: it cannot be read.
+        :raises EtcdError: the file cannot be read.
         """
         if self.password_file is None:
             return ""
@@ -56,7 +56,7 @@ class Credentials:
 
 @contextmanager
 def _naming(key: str, path: Path) -> Generator[None]:
-    """Say which file, and the key that names it, when it cannot be used."""
+    """Turn an error of a file into an `EtcdError` that names the file and its key in the configuration."""
     try:
         yield
     except ssl.SSLError as error:

@@ -1,4 +1,4 @@
-"""Where an etcd is: one member of the cluster."""
+"""The address of one member of an etcd cluster."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Endpoint:
 def parse_endpoint(text: str) -> Endpoint:
     """Return the endpoint that a URL such as https://192.168.0.81:2379 names.
 
-    :raises ValueError: it is none; says how one looks.
+    :raises ValueError: the text is no such URL; the message gives an example.
     """
     try:
         url = urlsplit(text)

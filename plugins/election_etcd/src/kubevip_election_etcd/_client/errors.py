@@ -25,7 +25,7 @@ class LeaseNotFoundError(EtcdError):
 
 
 class TokenError(EtcdError):
-    """The token that says who asks is missing or has expired, or the endpoint has forgotten it."""
+    """The user's token is missing or has expired, or the endpoint has forgotten it."""
 
 
 class AuthenticationOffError(EtcdError):
@@ -69,7 +69,8 @@ def _cancellations_taken_back() -> Generator[None]:
     """Leave no cancellation behind that became an error.
 
     grpclib cancels the task that waits on a connection which breaks, and raises the reason there. asyncio counts that
-    cancellation until somebody takes it back; until then anyio mistakes those of its own scopes for somebody else's.
+    cancellation until `uncancel` is called; until then anyio mistakes the cancellations of its own scopes for foreign
+    ones.
     """
     task = asyncio.current_task()
     assert task is not None  # nothing is asked of etcd outside a task

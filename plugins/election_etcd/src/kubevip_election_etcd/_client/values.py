@@ -7,7 +7,7 @@ from attrs import frozen
 
 @frozen(kw_only=True)
 class KeyValue:
-    """A key as it is; `created` is the revision of the store at which it was made. It goes when `lease` ends."""
+    """A key with its value; `created` is the revision of the store at which it was made. It goes when `lease` ends."""
 
     key: bytes
     value: bytes
@@ -37,7 +37,7 @@ Change = KeyValue | Deleted
 
 @frozen(kw_only=True)
 class Put:
-    """Write `value` to `key`, which goes when `lease` ends. A key that is there keeps its place in time."""
+    """Write `value` to `key`, which goes when `lease` ends. A key that is there keeps its creation revision."""
 
     key: bytes
     value: bytes

@@ -13,6 +13,6 @@ def now() -> float:
 
 
 def in_loop_time(moment: float) -> float:
-    """Return a reading of `now` as one of `anyio.current_time()`: as far away."""
+    """Return a reading of `now` as the same moment in `anyio.current_time()`."""
     current = current_time()  # read first: a stall between the readings makes the result earlier, never later
     return current + (moment - now())

@@ -31,14 +31,14 @@ from kubevip_election_etcd._will.last_will import LastWill
 
 logger = logging.getLogger("kubevip.etcd")
 
-#: A token of etcd is good for five minutes by default, and the last will needs one that is.
+#: A token of etcd is good for five minutes by default, and the last will needs a valid one.
 TOKEN_SECONDS = 60.0
 
 #: How long the lease may take to be revoked in the end, when nothing hangs on it any more.
 REVOKE_SECONDS = 1.0
 
-#: By state folder, node and prefix, the last terms that this process reported: one that is opened again must not repeat
-#: them, whatever has become of etcd.
+#: By state folder, node and prefix, the last terms that this process reported. An election that is opened again must
+#: not repeat them, even if etcd lost its data.
 _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
@@ -86,13 +86,13 @@ class EtcdElection:
 
     @property
     def follows_fitness(self) -> bool:
-        """Always true: a node says how fit it is beside its name, and the fittest is next in line."""
+        """Always true: a node writes its fitness beside its name, and the fittest is next in line."""
         return True
 
     def marks(self, group: str) -> Sequence[str]:
-        """Return the leases of all that stand for a group, this node's first; no other etcd has given any of them.
+        """Return the leases of all candidates of a group, this node's first; no other etcd has given any of them.
 
-        The number of the etcd itself would not do: it is made of the URLs of its members, and another one may have the
+        The cluster ID would not do: it is made of the members' URLs, and another etcd may have the
         same.
         """
         if not self._keeper.id:
@@ -112,7 +112,7 @@ class EtcdElection:
             tg.start_soon(self._link.run, self._use)
 
     async def revoke(self) -> None:
-        """End the lease: nothing hangs on it any more. One that cannot be reached ends by itself."""
+        """Revoke the lease, which no group needs any more. If etcd cannot be reached, the lease expires."""
         lease = self._keeper.id
         if lease and not await self._link.ask_once(lambda connection: connection.revoke(lease)):
             logger.warning("lease=%x was not revoked, and blocks a successor until it ends by itself", lease)
@@ -146,9 +146,9 @@ class EtcdElection:
                 await self._groups.leave(group)
 
     async def move(self, group: str, to: str) -> None:
-        """Move `group` to node `to`; return when it is.
+        """Move `group` to node `to`; return when that node holds it.
 
-        :raises ElectionError: it does not stand for the group, is unfit for it, or has not got it in time.
+        :raises ElectionError: the node is no candidate, is unfit for the group, or did not take over in time.
         """
         participant = self._table[group]
         line = participant.line
@@ -250,7 +250,7 @@ class EtcdElection:
         self._groups.renew()
 
     def _works(self) -> None:
-        """Note that a part of it works: all of it does when there is a lease, and the keys were read."""
+        """Mark the connection as working, once there is a lease and the keys were read."""
         if not self._link.is_up and self._keeper.id and self._follower.is_current:
             self._link.works()
             self.will.set(self._keeper.id, self._connection)

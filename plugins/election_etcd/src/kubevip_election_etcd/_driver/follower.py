@@ -15,14 +15,14 @@ from kubevip_election_etcd._election.table import GroupTable
 
 
 class Follower:
-    """Keeps the table up to date. `is_current` tells whether it is, `has_begun` whether it ever was."""
+    """Keeps the table up to date. `is_current`: the table is up to date now. `has_begun`: it ever was."""
 
     def __init__(
         self, table: GroupTable, groups: Groups, writer: Writer, ttl_seconds: float, listed: Callable[[], None]
     ) -> None:
         """Begin without any keys.
 
-        :param ttl_seconds: how long somebody may hold on to what the store has lost.
+        :param ttl_seconds: how long a holder may go on after etcd has lost its key.
         :param listed: called after each list.
         """
         self.is_current = self.has_begun = False
@@ -35,7 +35,7 @@ class Follower:
     async def run(self, connection: Connection) -> None:
         """Follow the keys over one connection.
 
-        :raises EtcdError: it broke, or its endpoint has no leader.
+        :raises EtcdError: the connection broke, or its endpoint has no leader.
         """
         prefix, self.is_current = self._table.keys.all, False
         while True:

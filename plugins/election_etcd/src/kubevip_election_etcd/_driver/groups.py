@@ -19,13 +19,13 @@ from kubevip_election_etcd._election.table import GroupTable
 
 
 class Groups:
-    """The groups of this node. `changed` is set after each look; `moving` is where it asks for some to be moved."""
+    """The groups of this node. `changed` is set after each review; `moving` has the target of each requested move."""
 
     def __init__(self, node: str, table: GroupTable, writer: Writer, keeper: LeaseKeeper) -> None:
         self.changed: Latest[object] = Latest(None)
         self.moving: dict[str, str] = {}
         self.reporters: dict[str, Reporter] = {}
-        self.store_quiet_until = -math.inf  # it has lost what it knew: nobody begins to hold before that
+        self.store_quiet_until = -math.inf  # etcd has lost its keys: no tenure begins before then
         self._node, self._table, self._writer, self._keeper = node, table, writer, keeper
         self._reported_lease = keeper.lease
         self._leaving: dict[str, Event] = {}
@@ -33,7 +33,7 @@ class Groups:
         self._is_earlier = Event()
 
     async def run(self) -> None:
-        """Look again whenever it is time to, until cancelled."""
+        """Review all groups at the times that `look_at` names, until cancelled."""
         while True:
             with move_on_after(self._look_at - clock.now()):
                 await self._is_earlier.wait()
@@ -60,7 +60,7 @@ class Groups:
         await left.wait()
 
     def renew(self) -> None:
-        """Pass the state of the lease to the reporters that do not see it themselves: all, when it is another one."""
+        """Report the lease to the candidacies that do not share it; to all if it was replaced or ran out."""
         lease, before = self._keeper.lease, self._reported_lease
         self._reported_lease = lease
         for group, reporter in self.reporters.items():
@@ -96,7 +96,7 @@ class Groups:
             self._writer.ask(Delete(key=key.key, created=key.created))
 
     def look_at(self, moment: float) -> None:
-        """Look at all groups at `moment`, on `clock`, if not before."""
+        """Review all groups at `moment`, on `clock`, if not before."""
         if moment < self._look_at:
             self._look_at = moment
             self._is_earlier.set()

@@ -1,4 +1,4 @@
-"""Keeps the lease that all keys of this node hang on."""
+"""Keeps the lease to which all keys of this node are attached."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from kubevip_election_etcd._election.timing import Timing
 class LeaseKeeper:
     """Gets a lease from etcd, renews it, and gets another one when it has ended.
 
-    `id` is what etcd calls it, 0 while there is none. `lease` lasts until this node has to have let go; it is another
-    one after it ran out, even if etcd renews its own later. `answered_at` is when etcd last renewed it, on `clock`, and
-    `answer_seconds` how long that took.
+    `id` is the lease's ID in etcd, 0 while there is none. `lease` ends when this node must have withdrawn; once it has
+    run out it is replaced, even if etcd renews the same ID later. `answered_at` is when etcd last renewed it, on
+    `clock`, and `answer_seconds` how long that took.
     """
 
     def __init__(self, timing: Timing, changed: Callable[[], None], renewed: Callable[[], None]) -> None:
         """Begin without a lease.
 
-        :param changed: called when `id` is another one.
+        :param changed: called when `id` has changed.
         :param renewed: called after each renewal, the first one included.
         """
         self.id, self.lease = 0, Lease(-math.inf)

@@ -23,7 +23,7 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.05, 0.4
 
 
 class Link:
-    """`endpoint` is the one in use, or being tried; `problems` says of each that failed last time why, by URL."""
+    """Tries the endpoints in turn. `endpoint` is the current one; `problems` has each one's last failure, by URL."""
 
     def __init__(
         self, endpoints: Sequence[Endpoint], credentials: Credentials, answer_seconds: float, rng: Random
@@ -44,7 +44,7 @@ class Link:
         return "" if self.is_up else next(reversed(self.problems.values()), "not connected yet")
 
     async def run(self, use: Callable[[Connection], Awaitable[None]]) -> None:
-        """Run `use` over one connection after the other, until cancelled; it raises `EtcdError` for the next."""
+        """Run `use` over one connection after the other, until cancelled; an `EtcdError` of `use` moves on to the next."""
         for endpoint in cycle(self.endpoints):
             self.endpoint = endpoint
             try:

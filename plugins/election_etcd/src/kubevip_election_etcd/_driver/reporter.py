@@ -21,7 +21,7 @@ class Reporter:
         """
         self.shares_lease = candidacy.shares_lease
         self._candidacy, self._participant, self._last_terms = candidacy, participant, last_terms
-        self._why = Latest("")  # it is to give the group away
+        self._why = Latest("")  # not empty while the group is being given away
         self._lease: Lease | None = None  # the lease of the tenure that is reported now
         self._term, self._cause = 0, Cause(why="")
         self._leader: str | None = None
@@ -30,8 +30,8 @@ class Reporter:
     def report_leadership(self, lease: Lease, *, is_waiting_for_store: bool = False) -> None:
         """Report the group's leadership, if it has changed.
 
-        :param lease: that of this node; another one than before when that ran out.
-        :param is_waiting_for_store: begin nothing: a store that has lost what it knew does not say who holds.
+        :param lease: this node's lease; a new object after the previous one ran out.
+        :param is_waiting_for_store: begin no tenure: etcd has lost its keys, so another node may still hold.
         """
         if self._why.value:
             return
@@ -69,7 +69,7 @@ class Reporter:
             let_go()
 
     def _begin(self, lease: Lease, created: int) -> None:
-        """Begin a tenure. The revision of the key grows with every one of a group, on whatever node."""
+        """Begin a tenure. The revision of the key grows with each tenure of a group, on any node."""
         group, participant = self._candidacy.group, self._participant
         self._lease = lease
         self._term = self._last_terms[group] = max(self._last_terms.get(group, 0) + 1, created)

@@ -1,6 +1,6 @@
 """Carries out writes, many keys at once, and each only once while its outcome is unknown.
 
-Whether it was carried out shows in the store; answers only say that it was refused.
+The watch shows whether a write was carried out; answers only report refusals.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from kubevip_election_etcd._client.values import Write
 
 
 class Writer:
-    """Writes that wait, by key; the newest for a key counts."""
+    """Queues writes by key; a newer write replaces an older one."""
 
     def __init__(self) -> None:
         self._waiting: dict[bytes, Write] = {}
@@ -30,14 +30,14 @@ class Writer:
         self._sent.pop(key, None)
 
     def forget(self) -> None:
-        """Forget all writes: nobody knows what became of it, and what is still wanted is asked for again."""
+        """Forget all writes: their outcome is unknown. The next review queues the needed ones again."""
         self._waiting.clear()
         self._sent.clear()
 
     async def run(self, connection: Connection) -> None:
         """Send the writes over one connection until cancelled.
 
-        :raises EtcdError: something was refused, or not answered in time.
+        :raises EtcdError: a write was refused, or not answered in time.
         """
         while True:
             await self._has_work.wait()

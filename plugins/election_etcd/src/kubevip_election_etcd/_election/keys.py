@@ -11,7 +11,7 @@ from urllib.parse import quote, unquote
 
 from attrs import frozen
 
-#: How fit a node is that can hold everything; see `kubevip.abc.SupportsFitness`.
+#: The fitness of a node that is fully fit; see `kubevip.abc.SupportsFitness`.
 WHOLE = 100
 
 _MOVE = ":move"
@@ -57,7 +57,7 @@ class Keys:
         return f"{self.election(group)}{_MOVE}".encode()
 
     def subject_of(self, key: bytes) -> Subject | None:
-        """Return the subject of a key; None when it is none of an election."""
+        """Return the subject of a key; None for a key that belongs to no election."""
         name, slash, candidate = key.decode(errors="replace").removeprefix(f"{self.prefix}/").partition("/")
         if slash:
             return Subject(group=unquote(name), is_move=False) if candidate else None

@@ -24,7 +24,7 @@ class Candidate:
 
     @classmethod
     def of(cls, found: KeyValue) -> Candidate:
-        """Return the candidate that a key of the store is."""
+        """Read a candidate from its key."""
         node, fitness = read_value(found.value)
         return cls(key=found.key, node=node, fitness=fitness, created=found.created)
 
@@ -37,8 +37,8 @@ class Candidate:
 class Line:
     """The candidates for a group, in order.
 
-    Nobody can come in front: a new key has a higher revision than all before it. So the first one stays first, whatever
-    it misses of later changes, until its key is deleted.
+    No candidate can get ahead: a new key has a higher revision than all before it. So the first one stays first, even
+    if it misses later changes, until its key is deleted.
     """
 
     def __init__(self) -> None:

@@ -1,12 +1,13 @@
 """Decides this node's next step for one group. No input or output, no clock, no chance.
 
 Rules
-1. The first in line holds the group, while its lease is good. It need not ask anybody: nobody can come before it.
+1. The first in line holds the group, while its lease is good. It needs no request for that: no key can get ahead of its
+   own.
 2. A node that waits before a better one goes back to the end. So the best one is next when the holder is lost, and
    a takeover needs no agreement.
-3. A holder gives the group away only to the next in line, and only for a reason: somebody asked for it, that node can
-   hold more of the group, or it is preferred and has been there for long enough.
-4. A key that was asked to be deleted is never held on again: the request may be carried out at any time.
+3. A holder gives the group away only to the next in line, and only for a reason: an operator asked for it, that node
+   can hold more of the group, or it is preferred and has been there for long enough.
+4. A node never holds again by a key whose deletion it has requested: the request may be carried out at any time.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 #: are configured differently may never agree on who is better.
 UNFIT_MOVE_SECONDS, GO_BACK_SECONDS = 10.0, 0.5
 
-#: A node lets so many of those that are preferred to it, and for so long each, go first where nobody stands yet.
+#: In an empty line a node lets preferred nodes go first: so many of them at most, for so long each.
 FURTHEST_RANK, PREFERENCE_SECONDS = 4, 0.05
 
 
@@ -73,8 +74,8 @@ class Participant:
         self._stands_since = self._went_back_at = self._gave_away_at = -math.inf
         self._next: tuple[bytes, int] | None = None  # the next in line and its grade, since `_next_since`
         self._next_since = math.inf
-        self._held: int = 0  # the revision of the key that is held on
-        self._spent: int = 0  # that of the key which is to go
+        self._held: int = 0  # the revision of the key by which this node holds
+        self._spent: int = 0  # the revision of the key that is to be deleted
         self._handing_over: HandOver | None = None
 
     @property
@@ -94,11 +95,11 @@ class Participant:
         return self._held if mine is not None and mine.created == self._held else 0
 
     def stand(self, placement: Placement, fitness: int, now: float) -> None:
-        """Want the group from now on."""
+        """Be a candidate for the group from now on."""
         self._placement, self.fitness, self._stands_since = placement, fitness, now
 
     def withdraw(self) -> None:
-        """Want the group no more; nothing is up that hangs on it."""
+        """End the candidacy; the group's addresses are withdrawn."""
         self._placement = None
         self.let_go()
 
@@ -109,7 +110,7 @@ class Participant:
         self._held, self._handing_over = 0, None
 
     def decide(self, now: float) -> Decision:
-        """Return the next step at `now`; the same again until it shows in the line."""
+        """Return the next step at `now`; the same step again until the line shows its result."""
         mine = self.mine
         if mine is None:
             self._held, self._handing_over = 0, None
@@ -142,12 +143,12 @@ class Participant:
         return ""
 
     def _join(self, now: float) -> Decision:
-        """Stand in line; where nobody does, those that are preferred may go first."""
+        """Stand in line; if the line is empty, let preferred nodes go first."""
         due = self._stands_since + min(self._preference(self.node), FURTHEST_RANK) * PREFERENCE_SECONDS
         return Stay(until=due) if now < due and not self.line else Join()
 
     def _hold(self, mine: Candidate, now: float) -> Decision:
-        """Hold on, unless there is a reason to give the group to the next in line; that stands until `let_go`."""
+        """Keep the group, or decide to give it to the next in line; that decision stays until `let_go`."""
         if self._handing_over is not None:
             return self._handing_over
         decision = self._look_back(mine, now)
@@ -176,7 +177,7 @@ class Participant:
         return HandOver(why="preferred") if now >= due else Stay(until=due)
 
     def _rank(self, candidate: Candidate) -> tuple[bool, int, int]:
-        """Return how good a place is for the group; the smallest is the best."""
+        """Return how well a candidate suits the group; the smallest is the best."""
         is_move_target = candidate.node == self.move_to and candidate.grade > 0
         return not is_move_target, -candidate.grade, self._preference(candidate.node)
 

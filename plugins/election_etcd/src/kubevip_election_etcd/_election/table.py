@@ -39,7 +39,7 @@ class GroupTable:
             participant.key = self.keys.candidate(group, lease)
 
     def list(self, found: Iterable[KeyValue]) -> None:
-        """Record all keys there are."""
+        """Replace all known keys by those of a list."""
         for participant in self._participants.values():
             participant.line.by_key.clear()
             participant.move_to = ""
@@ -66,7 +66,7 @@ class GroupTable:
         return subject.group
 
     def forget(self, group: str) -> None:
-        """Let go of a group for which nobody stands, neither here nor elsewhere."""
+        """Forget a group if it has no candidate on any node."""
         participant = self._participants.get(group)
         if participant is not None and participant.is_idle and not participant.line and not participant.move_to:
             del self._participants[group]

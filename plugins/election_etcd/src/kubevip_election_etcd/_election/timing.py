@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from attrs import frozen
 
-#: Renewals per time to live: several may be lost before the last one runs out. However long that is, a silent endpoint
-#: is noticed soon.
+#: Renewals per time to live: several may be lost before the last one runs out. The longest pause lets a node notice a
+#: silent endpoint soon, also with a long time to live.
 _RENEWALS, _LONGEST_PAUSE_SECONDS = 5, 2.0
 
 #: The least time that a holder needs to withdraw its addresses.
@@ -17,7 +17,7 @@ class Timing:
     """How a lease of `ttl_seconds` is kept, and how long it is good for.
 
     etcd counts from when it gets a renewal, and ends the lease up to half a second late. The holder counts from before
-    it sent it, and stops early by a tenth: so it has withdrawn before anybody else comes first.
+    it sent it, and stops early by a tenth: so it has withdrawn before another node comes first.
     """
 
     ttl_seconds: int

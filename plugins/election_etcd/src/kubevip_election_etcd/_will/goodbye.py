@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 FUNCTION = "kubevip_election_etcd._will.goodbye:say"
 
-#: All of it may take so long, which is less than the parent process allows; one endpoint so long of it. A lease that
+#: The time for the whole will, less than the parent process allows, and the time for one endpoint. A lease that
 #: was not revoked ends by itself.
 SECONDS, ENDPOINT_SECONDS = 2.5, 0.8
 
@@ -27,7 +27,7 @@ DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY = 0x0, 0x1, 0x3, 0x4, 0x7
 END_STREAM, ACK, END_HEADERS = 0x1, 0x1, 0x4
 _STREAM = 1
 
-_LARGEST_FRAME_BYTES = 1 << 14  # section 4.2: nobody sends more who was not told that they may
+_LARGEST_FRAME_BYTES = 1 << 14  # section 4.2: the limit, unless a client raises it
 
 
 def frame(kind: int, flags: int, stream: int, content: bytes = b"") -> bytes:
@@ -48,7 +48,7 @@ def request(headers: bytes, message: bytes) -> bytes:
 def say(payload: bytes) -> Iterator[None]:
     """Revoke the lease; return when etcd has answered.
 
-    Connects, and has both sides prove who they are, before it yields; asks for something after that. `payload` is JSON:
+    Connects and runs the TLS handshake before it yields; sends the request after that. `payload` is JSON:
     `endpoints`, each with `host`, `port`, `is_secure` and `request` (hexadecimal), to be tried in their order, and the
     paths `ca`, `certificate` and `key`, which may be null.
 
@@ -101,7 +101,7 @@ class _Call:
     def ask(self, finished: bytes, deadline: float) -> None:
         """Send a request and wait for its answer.
 
-        :raises OSError: there is none, or a refusal.
+        :raises OSError: no answer came, or a refusal.
         """
         self._deadline = deadline
         self._connection.sendall(finished)
@@ -145,5 +145,5 @@ def _context(will: Mapping[str, str]) -> ssl.SSLContext:
     else:
         context.load_default_certs()
     if will["certificate"]:
-        context.load_cert_chain(will["certificate"], will["key"], password="")  # nobody is asked for one
+        context.load_cert_chain(will["certificate"], will["key"], password="")  # never prompt for one
     return context

@@ -16,7 +16,7 @@ from kubevip_election_etcd._client.endpoint import Endpoint
 from kubevip_election_etcd._client.messages import LeaseRevokeRequest
 from kubevip_election_etcd._will import goodbye
 
-#: After the deeds, which are below 100; other instances of the election follow.
+#: After the cleanups, which are below 100; other instances of the election follow.
 _FIRST_ORDER = 120
 
 #: Each instance of the election in this process leaves a will of its own, under an order of its own.
@@ -33,7 +33,7 @@ class LastWill:
 
     @contextmanager
     def kept(self) -> Generator[None]:
-        """Withdraw the will in the end: a process that leaves this alive has revoked the lease, or could not."""
+        """Withdraw the will in the end: a process that gets there has tried to revoke the lease itself."""
         self._order = next(order for order in count(_FIRST_ORDER) if order not in _orders)
         _orders.add(self._order)
         try:

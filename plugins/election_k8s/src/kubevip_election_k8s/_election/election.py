@@ -31,13 +31,13 @@ from kubevip_k8s.options import parse_lease_name
 
 logger = logging.getLogger("kubevip.lease")
 
-#: How often is looked for Leases of groups that are gone; stretched by up to two.
+#: The interval of the search for Leases of groups that are gone; stretched by up to two.
 CLEAR_UP_SECONDS = 60.0
 
 #: So many problems are shown in `status`.
 MOST_PROBLEMS = 3
 
-#: How long a node may take to acquire what it can hold, before it says that there is more.
+#: How long a node may take to acquire the Leases that it can renew, before it warns that there are more.
 SETTLE_SECONDS = 10.0
 
 #: When no Lease has been refused for so long, the API bears them all again.
@@ -49,13 +49,13 @@ NODE_LEASES = "kube-node-lease"
 #: Random bits that make an identity unique: after the loss of the state directory the incarnations begin at one again.
 UNIQUE_BITS = 40
 
-#: By state folder, node and Lease, the last terms that this process reported: one that is opened again must not repeat
-#: them.
+#: By state folder, node and Lease, the last terms that this process reported: an election that is opened again must not
+#: repeat them.
 _last_terms: dict[tuple[Path, str, str], dict[str, int]] = {}
 
 
 class LeaseElection:
-    """Elects on one Lease, or on one for each group. Runs in a task group of its opener."""
+    """Elects on one Lease, or on one for each group. The electors run in the task group `tasks`."""
 
     def __init__(
         self, config: LeaseConfig, host: Host, api: Api, tasks: TaskGroup, clock: Clock, access: Access
@@ -125,7 +125,7 @@ class LeaseElection:
                 tg.start_soon(self._log_overload)
 
     async def _log_overload(self) -> None:
-        """Say once that there are more Leases than the API bears, and once that there is room again."""
+        """Log once that there are more Leases than the API bears, and once that there is room again."""
         while True:
             await self._pace.refused.wait_until(bool)
             if not await self._is_refused_within(SETTLE_SECONDS):
@@ -157,7 +157,7 @@ class LeaseElection:
                 try:
                     await self._api.request("DELETE", path, body=found.delete_options(), timeout_seconds=seconds)
                 except (Conflict, NotFound):
-                    continue  # it is in use again, or another node was faster: the watch tells
+                    continue  # it is in use again, or another node was faster: the watch will show it
                 except ApiError as error:
                     logger.warning("lease=%s cannot be deleted, although its group is gone: %s", found.name, error)
                     if isinstance(error, Forbidden):
@@ -182,7 +182,7 @@ class LeaseElection:
     async def move(self, group: str, to: str) -> None:
         """Move the Lease that elects for `group`, with all groups that share it; return when `to` holds it.
 
-        :raises ElectionError: it did not come forward, or somebody else was faster; nothing has changed if nobody was.
+        :raises ElectionError: `to` did not ask for the Lease in time, or another node was faster.
         """
         lease = self._leases_of(group)[0]  # the others follow it
         if (elector := self._electors.get(self._key(lease))) is None:

@@ -38,14 +38,15 @@ from kubevip_k8s.leases import LeaseName
 
 logger = logging.getLogger("kubevip.lease")
 
-#: Candidates of a free Lease spread out over this, so that most of them see that it is taken before they ask.
+#: Candidates for a free Lease spread their requests over this time, so that most of them see that it is taken before
+#: they ask.
 SPREAD_SECONDS = 0.02
 
-#: A node that cannot serve a single group of the Lease lets all others go first for so long: when nobody is fit,
-#: somebody still holds. One that is less fit than it might be lets them go first for a part of the other.
+#: A node that cannot serve a single group of the Lease lets all others go first for so long: when no node is fit, one
+#: still holds. A node that is partly fit waits for a part of the second span.
 UNFIT_SECONDS, LESS_FIT_SECONDS = 2.0, 0.2
 
-#: Each node that a group would rather be on has so much of a start over the next.
+#: Each preferred node has this head start over the next one, up to this rank.
 PREFERENCE_SECONDS, FURTHEST_RANK = 0.05, 4
 
 #: The rights that the credentials need.
@@ -89,7 +90,7 @@ class Elector:
         self._resting = Latest(True)
         self._campaign_scope: CancelScope | None = None
         self._cause: Cause | None = None
-        self._before: str | None = None  # the node that held before
+        self._before: str | None = None  # the previous holder's node
         self._refused_until = -math.inf  # for want of room
         self._drawn_for, self._spread_seconds = -math.inf, 0.0
 
@@ -135,7 +136,7 @@ class Elector:
         self._changes.set(object())
 
     async def run(self) -> None:
-        """Compete whenever a group needs the Lease, until cancelled. Releases only when nobody wants it any more."""
+        """Compete whenever a group needs the Lease, until cancelled. Releases it when the last group has left."""
         while True:
             await self._count.wait_until(bool)
             self._campaign_scope = CancelScope()
@@ -148,9 +149,9 @@ class Elector:
                 self._resting.set(True)
 
     async def move(self, to: str) -> None:
-        """Move the Lease to node `to`; return when it is.
+        """Move the Lease to node `to`; return when that node holds it.
 
-        :raises ElectionError: it did not come forward, or somebody else was faster.
+        :raises ElectionError: `to` did not ask for the Lease in time, or another node was faster.
         """
         self._transfer.to = to
         self._changes.set(object())
@@ -176,7 +177,7 @@ class Elector:
                 self._pace.dismiss(self.lease)
             if self.candidate.holds(now) and self._transfer.is_due(self.candidate.seen):
                 until = in_loop_time(self.candidate.valid_until, self._clock)
-                self.candidate.let_go()  # first: news of the Lease must not bring it back meanwhile
+                self.candidate.let_go()  # first: an event of the watch must not bring it back meanwhile
                 await self._candidacies.withdraw(until)
                 await self._release()
             else:
@@ -198,7 +199,7 @@ class Elector:
         )
 
     async def _release(self) -> None:
-        """Let go of the Lease, as long as nobody has to wait for it longer than for its end."""
+        """Release the Lease; give up after the renew deadline, when it is about to expire anyway."""
         began = self._clock.now()
         while True:
             known, now = self._changes.value, self._clock.now()
@@ -210,7 +211,7 @@ class Elector:
             await self._carry_out(decision, now, known, -math.inf)
 
     async def _carry_out(self, decision: Decision, now: float, known: object, due: float) -> None:
-        """Wait, or send a request when it is its turn; not at all when there was news meanwhile.
+        """Wait, or send a request when it is its turn; drop the request if the state changed meanwhile.
 
         :param due: when the answer is needed.
         """
@@ -236,7 +237,7 @@ class Elector:
         self._log_problem(problem)
 
     def _note_before(self, decision: Write, now: float) -> None:
-        """Note why the Lease is written, and leave the last will: both before it is asked for."""
+        """Note why the Lease is written, and leave the last will: both before the request is sent."""
         if decision.acquires:
             self._note_cause(now)
         elif decision.holds and not self.candidate.holds(now):
@@ -253,7 +254,7 @@ class Elector:
             self.problem = problem
 
     async def _request(self, decision: Read | Write) -> str:
-        """Send a request, and pass its outcome to the candidate; return what went wrong, "" for nothing."""
+        """Send a request, and pass its outcome to the candidate; return the problem, or ""."""
         candidate, sent_at = self.candidate, self._clock.now()
         problem = ""
         try:
@@ -265,7 +266,7 @@ class Elector:
             candidate.apply_conflict(self._clock.now(), self._stretch())
         except NotFound as error:
             if isinstance(decision, Write) and decision.lease is None:
-                problem = self._explain(error)  # not the Lease is missing, but its namespace
+                problem = self._explain(error)  # the namespace is missing, not the Lease
                 candidate.apply_failure(self._clock.now(), self._stretch(), is_uncertain=False)
             else:
                 candidate.apply_read(None, self._clock.now())

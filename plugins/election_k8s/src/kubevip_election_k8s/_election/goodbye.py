@@ -2,7 +2,7 @@
 
 Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
-release what somebody else holds, whenever it arrives. Without the right to patch, the will reads the Lease, carries
+release another holder's Lease, whenever it arrives. Without the right to patch, the will reads the Lease, carries
 out the patch itself, and updates that version.
 """
 
@@ -22,7 +22,8 @@ if TYPE_CHECKING:
 FUNCTION = "kubevip_election_k8s._election.goodbye:say"
 ORDER = 120  # after the cleanups, which are below 100; other instances of the election follow
 
-#: All of it may take so long, which is less than the parent process allows. A Lease that was not released runs out.
+#: The whole will may take so long, which is less than the parent process allows. A Lease that was not released runs
+#: out.
 SECONDS = 2.5
 
 #: The Lease is as wanted, or is no longer ours: there is nothing more to do.
@@ -47,7 +48,7 @@ def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]], *, 
 
     :param access: `host`, `port`, `prefix` (of paths), `name` (that the certificate has to bear, without one it is
         plain HTTP), `ca`, `certificate` and `key` (PEM), `token_file` or `authorization` (the header's value),
-        `headers` (pairs: in whose name it is asked), `is_unverified`. All may be absent but the first two.
+        `headers` (pairs, for impersonation), `is_unverified`. All may be absent but the first two.
     :param patches: the path of each Lease, and its patch.
     """
     listed = [[path, body.decode()] for path, body in patches]
@@ -57,9 +58,9 @@ def make(access: Mapping[str, object], patches: Sequence[tuple[str, bytes]], *, 
 def say(payload: bytes) -> Iterator[None]:
     """Release every Lease; return when the server has answered.
 
-    Connects, and has both sides prove who they are, before it yields; asks for something after that.
+    Connects and runs the TLS handshake before it yields; sends the requests after that.
 
-    :raises OSError: when one was not released and still may bear our identity.
+    :raises OSError: when a Lease was not released and still may bear our identity.
     """
     will = json.loads(payload)
     access, deadline = will["access"], time.monotonic() + SECONDS
@@ -113,7 +114,7 @@ def _connect(access: Mapping[str, str]) -> socket.socket:
 def _context(access: Mapping[str, str]) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the cluster's CA may be an intermediate one
-    if access.get("is_unverified"):  # the user's own word, in the kubeconfig
+    if access.get("is_unverified"):  # the kubeconfig asks for it
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     elif access.get("ca"):
@@ -122,7 +123,7 @@ def _context(access: Mapping[str, str]) -> ssl.SSLContext:
         context.load_default_certs()
     if access.get("certificate"):
         with _Unnamed(access["certificate"]) as certificate, _Unnamed(access["key"]) as key:
-            context.load_cert_chain(certificate, key, password="")  # nobody is asked for one
+            context.load_cert_chain(certificate, key, password="")  # never prompt for one
     return context
 
 
@@ -180,7 +181,7 @@ class _Answers:
     def next_status(self) -> int:
         """Read one answer to its end, and return its status.
 
-        :raises OSError: when it does not come in time, or is none.
+        :raises OSError: when the answer is late, or is no HTTP.
         """
         while b"\r\n\r\n" not in self._data:
             self._read()

@@ -28,18 +28,18 @@ class Clock:
 
 
 def in_loop_time(moment: float, clock: Clock) -> float:
-    """Return a reading of `clock` as one of `anyio.current_time()`: as far from now."""
+    """Return a reading of `clock` as the same moment in `anyio.current_time()`."""
     current = current_time()  # read first: a stall between the readings makes the result earlier, never later
     return current + (moment - clock.now())
 
 
-#: The end of a tenure is told again when the clocks have parted by more: the machine slept.
+#: The end of a tenure is reported again when the two clocks have drifted apart by more: the machine slept.
 SLEEP_SECONDS = 0.010
 
 
 @define(eq=False)
 class GroupReport:
-    """One group's candidacy; `term` while it leads. `until` and `leader` are what was reported last."""
+    """One group's candidacy; `term` while it leads. `until` and `leader` are those of the last report."""
 
     candidacy: Candidacy
     term: int | None = None
@@ -48,7 +48,7 @@ class GroupReport:
 
 
 class Candidacies:
-    """All that stand for one Lease on `node`.
+    """The candidacies for one Lease on `node`.
 
     :param last_terms: by group, the last term that this process has reported.
     """
@@ -68,7 +68,7 @@ class Candidacies:
         self._report_one(report, self._clock.now(), cause)
 
     def remove(self, report: GroupReport) -> None:
-        """Let a group stand no more."""
+        """Remove a group's candidacy."""
         self._candidacies.remove(report)
 
     @property
@@ -83,7 +83,7 @@ class Candidacies:
 
     @property
     def rank(self) -> int:
-        """How many nodes would be rather held on, by the group that prefers this one most."""
+        """How many nodes are preferred to this one, by the group that prefers this one most."""
         return min((_rank(self._node, placement) for placement in self._placements()), default=0)
 
     def fail_back_seconds(self, holder: str | None) -> float | None:
@@ -106,9 +106,9 @@ class Candidacies:
             self._report_one(report, now, cause)
 
     async def withdraw(self, until: float) -> None:
-        """Report that this node leads no more; return when nothing is up.
+        """Report that this node leads no more; return when all addresses are withdrawn.
 
-        :param until: before then nobody else can hold; a reading of `anyio.current_time()`.
+        :param until: before then no other node can hold; a reading of `anyio.current_time()`.
         """
         for report in tuple(self._candidacies):
             report.term, report.leader = None, None

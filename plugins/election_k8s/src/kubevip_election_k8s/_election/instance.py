@@ -17,7 +17,7 @@ from kubevip_k8s import Api, SupportsCredentials, open_api, open_control_plane_a
 
 @asynccontextmanager
 async def open_instance(config: LeaseConfig, host: Host) -> AsyncGenerator[LeaseElection]:
-    """Run the election while the body runs. Nothing is asked of the API before somebody stands."""
+    """Run the election while the body runs. It sends the API no request before the first candidacy."""
     async with open_configured_api(config) as api:
 
         def access() -> Mapping[str, object] | None:

@@ -41,7 +41,7 @@ class LastWill:
     def left(self) -> Generator[None]:
         """Keep a will that releases the Leases while the body runs.
 
-        A process that leaves it alive has released them itself.
+        A process that reaches the end of the body has released them itself.
         """
         self._order = next(order for order in count(goodbye.ORDER) if order not in _orders)
         _orders.add(self._order)
@@ -52,7 +52,7 @@ class LastWill:
             self._leave(self._order, goodbye.FUNCTION, None)
 
     def set(self, lease: LeaseName, transitions: int | None) -> None:
-        """Let the will release `lease` if it is ours and has changed hands so often; None: have it not released."""
+        """Let the will release `lease` if it is ours with this count of transitions; None: take it out of the will."""
         patch = goodbye.patch(self._identity, transitions) if transitions is not None else None
         if patch == self._held.get(lease):
             return

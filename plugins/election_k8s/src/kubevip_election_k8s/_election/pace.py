@@ -2,7 +2,7 @@
 
 Each Lease that a node holds costs a request each retry period. So a node holds as many as one request at a time can
 renew: where the API answers within 10 ms, that is 100 each second. When it answers more slowly, because many nodes ask
-or its disk is slow, a node keeps what it holds and takes no more.
+or its disk is slow, a node keeps its Leases and takes no more.
 """
 
 from __future__ import annotations
@@ -40,8 +40,7 @@ SAMPLES = 20
 class Turn:
     """One request.
 
-    `has_waited`: others went first, so what was decided may be old. `has_failed` and `is_write` are told by
-    whoever sent it.
+    `has_waited`: others went first, so the decision may be out of date. The sender sets `has_failed` and `is_write`.
     """
 
     has_waited: bool = False
@@ -96,7 +95,7 @@ class Pace:
 
     @asynccontextmanager
     async def turn(self, due: float) -> AsyncGenerator[Turn]:
-        """Wait for leave to send one request, and send it in the body.
+        """Wait for a turn to send one request; the body sends it.
 
         :param due: when its answer is needed, on the clock; the earliest goes first.
         """
@@ -132,11 +131,11 @@ class Pace:
                 self._waiting.remove(mine)
                 heapify(self._waiting)
             else:
-                self._leave()  # it was this one's turn in the moment that it gave up
+                self._leave()  # the request got its turn just as it was cancelled
             raise
 
     def _leave(self) -> None:
-        """Let the next one go."""
+        """Give the turn to the next request."""
         if self._waiting:
             heappop(self._waiting)[2].set()
         else:

@@ -1,8 +1,9 @@
 """Follows Leases, so that a release, a takeover or a deletion is noticed at once.
 
-A list, then a watch from its version, for ever. It hides nothing: a missed change is noticed when a Lease is up,
-because writes are compare-and-swap. It never waits longer than the retry period before it asks again: a follower that
-hears nothing takes over late. (Copies of other objects can wait for half a minute; those are the reflector's.)
+A list, then a watch from its version, for ever. Safety does not depend on it: an elector notices a missed change with
+its next write, because writes are compare-and-swap. It never waits longer than the retry period before it asks again: a
+follower that hears nothing takes over late. (Copies of other objects can wait for half a minute; those are the
+reflector's.)
 
 A Lease that neither the list nor an event has shown is absent, until the watch breaks: events come in order. A label
 selects the Leases that kubevip holds or has held; other electors may have one without it.
@@ -29,7 +30,7 @@ logger = logging.getLogger("kubevip.lease")
 
 FIRST_PAUSE_SECONDS = 0.05
 
-#: How long the server keeps a watch open; stretched by up to two, so that not all of a cluster come back together.
+#: How long the server keeps a watch open; stretched by up to two, so that the nodes do not all reconnect together.
 WATCH_SECONDS = 300.0
 
 
@@ -106,8 +107,8 @@ class LeaseWatch:
             "resourceVersion": version,
             "timeoutSeconds": str(int(WATCH_SECONDS * self._rng.uniform(1, 2))),
         }
-        # A Lease that is held changes each retry period. More silence is a watch that is dead, or nobody holds any: a
-        # list tells which, and is no trouble before it fails.
+        # A Lease that is held changes each retry period. Longer silence means a dead watch, or that no Lease is held. A
+        # list shows which; only its failure is a problem.
         async with self._api.watch(self._path, query=query, idle_seconds=2.0 * self._timing.lease_seconds) as events:
             self._set_problem("")  # not before: the right to list does not include the right to watch
             try:

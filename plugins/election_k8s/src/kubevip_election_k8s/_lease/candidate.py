@@ -2,15 +2,16 @@
 
 Rules
 1. Everything is a compare-and-swap: each write carries the version that the decision was made on.
-2. A holder counts its deadline from before it SENT what renewed the Lease; everybody else counts the Lease's duration
-   from when they SAW it. So a successor takes over only after the holder has stopped, whatever was delayed. They see
-   only the record, so every write that a holder counts from bears a new time.
+2. A holder counts its deadline from before it SENT the renewal; all others count the Lease's duration
+   from when they SAW it. So a successor takes over only after the holder has stopped, however long messages take. They
+   see only the record, so every write that a holder counts from bears a new time.
 3. A holder that finds its Lease deleted or emptied writes it again at once, and holds on. Others leave it a retry
    period for that, then write their own name, and hold only with a renewal that they sent a whole duration later: a
    Lease that is not there does not say who held it, or until when, not even to a process that has just started. The
-   duration counts from when the Lease was seen to be away, if a watch without a gap leads from there to what they
-   wrote. A holder that finds somebody else's identity has lost.
-4. A write without an answer may have been carried out. Nothing is concluded from it: it is read or written again.
+   duration counts from when the Lease was seen to be away, if a watch without a gap leads from there to their own
+   write. A holder that finds another identity has lost.
+4. A write without an answer may have been carried out. The candidate concludes nothing from it, and reads or writes
+   again.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ FIRST_PAUSE_SECONDS = 0.02
 
 @frozen(kw_only=True)
 class Wait:
-    """Do nothing until then, unless there is news."""
+    """Do nothing until then, unless the Lease changes."""
 
     until: float
 
@@ -55,7 +56,7 @@ class Write:
     """Write the Lease: create it if `lease` is None.
 
     `acquires` says whether it changes hands, `holds` whether this candidate holds once it is written. `annotations` are
-    what changes beside the record; None removes one.
+    changed beside the record; None removes one.
     """
 
     record: Record
@@ -126,7 +127,7 @@ class Candidate:
     def apply_lease(
         self, lease: Mapping[str, object] | None, version: str, now: float, absent_since: float = math.inf
     ) -> None:
-        """Record the Lease as a watch or a list has it: it may be late, and is no news then.
+        """Record the Lease as a watch or a list has it: a version older than the known one is ignored.
 
         :param absent_since: since when a watch without a gap has known that there was none before this one.
         """
@@ -151,7 +152,7 @@ class Candidate:
         self._must_read, self._may_hold = False, False
         self._refusals = 0
         if self.seen is not None and is_older(version_of(lease), self.seen.version):
-            self._must_read = True  # somebody changed it since, and the watch was faster than the answer
+            self._must_read = True  # another writer changed it since, and the watch was faster than the answer
         else:
             self._observe(lease, version_of(lease), now)
         if self.is_ours:
@@ -168,8 +169,8 @@ class Candidate:
     def apply_failure(self, now: float, stretch: float, *, is_uncertain: bool, at_least_seconds: float = 0.0) -> None:
         """Note that a request failed; go on after a pause, `stretch` times as long (0.5 to 1).
 
-        :param is_uncertain: it may have been carried out all the same.
-        :param at_least_seconds: how long the server asked to be left alone; heeded up to half of what is left of the
+        :param is_uncertain: the request may have been carried out all the same.
+        :param at_least_seconds: how long the server asked to be left alone; heeded for up to half the time until the
             deadline.
         """
         self._may_hold = self._may_hold or is_uncertain
@@ -184,7 +185,7 @@ class Candidate:
         self._may_hold = self._must_read = True
 
     def let_go(self) -> None:
-        """Hold no more, whatever the Lease says: everything was withdrawn, or lost."""
+        """Stop holding, even if the Lease still names this candidate: the addresses are withdrawn."""
         self.valid_until = self._renewed_at = -math.inf
 
     def decide(self, now: float, delay_seconds: float, stamp: str) -> Decision:
@@ -246,9 +247,9 @@ class Candidate:
     def decide_release(self, now: float, stamp: str) -> Decision | None:
         """Return the next step of the release, after which nobody has to wait for this candidate.
 
-        Returns None when that is all.
+        Returns None when the release is complete.
 
-        A pause goes on; timeouts are the caller's: it knows how long it may take.
+        A pause after a failure still counts. The caller limits the total time.
         """
         if now < self._paused_until:
             return Wait(until=self._paused_until)
@@ -257,7 +258,7 @@ class Candidate:
         if self._must_read or self._may_hold or self.seen is None:
             return Read(timeout_seconds=self.timing.acquire_seconds)
         assert self.seen.record is not None  # it is ours
-        is_known_free = now >= self._holds_from  # else it is as vacant as it was found
+        is_known_free = now >= self._holds_from  # else an unknown holder may remain
         released = evolve(
             self.seen.record,
             holder="",
@@ -294,7 +295,7 @@ class Candidate:
         if self.seen.holder not in ("", self.identity):
             self.valid_until = -math.inf
         if self.is_ours and (before is None or before.holder != self.identity):
-            # A Lease that was created here has changed hands never, whatever was seen before its creation.
+            # A Lease that was created here has no transitions, even if an older one was seen before.
             self._renewed_at = -math.inf
             is_claimed = self.transitions == 0 or before is None or before.is_vacant
             self._holds_from = now + timing.lease_seconds if is_claimed and not self.holds(now) else -math.inf

@@ -1,9 +1,8 @@
 """Finds Leases of groups that are gone, to be deleted. No input or output, no clock.
 
-With `scope: service` each group leaves a Lease behind. One that somebody holds is renewed every few seconds, and one
-that nobody holds is taken within seconds by one of its candidates: so one that has not changed for a long time is
-nobody's. It is deleted as it is known; a node that stands for the group again finds no Lease, as if there had never
-been one.
+With `scope: service` each group leaves a Lease behind. A held Lease is renewed every few seconds, and a free one is
+taken within seconds by a candidate. So a Lease that has not changed for a long time has no group. It is deleted only in
+the version that was seen; a node that stands for the group again finds no Lease, as if there had never been one.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class Leftover:
 
 
 class Leftovers:
-    """The Leases of an election that this process does not stand for."""
+    """Remembers when each Lease of an election last changed."""
 
     def __init__(self) -> None:
         self._seen: dict[str, Leftover] = {}

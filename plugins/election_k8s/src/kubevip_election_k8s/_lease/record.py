@@ -1,6 +1,6 @@
 """Reads and writes the record of a Lease, in the format of client-go, which all its electors share.
 
-An observation has the time of this machine's own clock, which tells when others may take the Lease. The
+An observation has the time of this machine's own clock, which decides when others may take the Lease. The
 holder may be another program's elector, or one that is long gone.
 """
 
@@ -35,7 +35,7 @@ class Record:
 
     @property
     def was_released(self) -> bool:
-        """Whether an elector has let go in good order, and no hand emptied a Lease that is in use."""
+        """Whether an elector has released the Lease; False for one that was emptied by hand."""
         return not self.holder and self.duration_seconds == RELEASED_DURATION_SECONDS
 
     @property
@@ -123,7 +123,7 @@ class Observation:
     def is_vacant(self) -> bool:
         """Whether the Lease is not there, or was emptied by hand.
 
-        Nothing says then that nobody holds, or how long ago.
+        A holder may still be active then, and its last renewal is unknown.
         """
         return self.record is None or not (self.record.holder or self.record.was_released)
 
@@ -140,7 +140,7 @@ def observe(
 ) -> Observation:
     """Return the observation after `record` was seen at `now`.
 
-    :param version: the resource version of what was seen; a list's, when there is no Lease.
+    :param version: the resource version of the Lease; a list's, when there is no Lease.
     :param default_seconds: how long a holder holds whose record does not say.
     :param vacant_seconds: how long a vacant Lease is left to its holder, who writes it again when it finds it so.
     """
@@ -158,16 +158,16 @@ def is_older(version: str, than: str) -> bool:
     return version.isdecimal() and than.isdecimal() and int(version) < int(than)
 
 
-#: As `LeaseElection` makes identities: node, underscore, incarnation, and ten digits that nobody else draws.
+#: As `LeaseElection` makes identities: node, underscore, incarnation, and ten random digits.
 _OURS = re.compile(r"[^_]+_[0-9]+-[0-9a-f]{10}")
 
-#: Four times what kube-vip's electors and Kubernetes' own ask for: nobody who fails over waits for so long.
+#: Four times what kube-vip's electors and Kubernetes' own ask for: too long for a failover.
 LONG_SECONDS = 60
 _LONGEST_SHOWN = 80
 
 
 def shown_holder(record: Record | None) -> str | None:
-    """Return who holds a Lease, for people: the node of one of kubevip's, anybody else as it calls itself."""
+    """Return the holder of a Lease, for people: the node of a kubevip, or the identity of another program."""
     if record is None or not record.holder:
         return None
     return f"{record.holder[:_LONGEST_SHOWN]} (foreign)" if record.is_foreign else record.holder_node

@@ -7,10 +7,10 @@ from attrs import frozen
 #: client-go's JitterFactor: a period is stretched by up to this factor, and the deadline has to leave room for it.
 JITTER_FACTOR = 1.2
 
-#: An answer that takes a larger part of what is left of the deadline is given up, so that there is time to ask again.
+#: An answer that takes a larger part of the time until the deadline is given up, so that there is time to ask again.
 ATTEMPT_SHARE = 0.75
 
-#: Below this an attempt is not divided any more: connecting, proving who one is and being answered takes some of it.
+#: Below this an attempt is not divided any more: the connection, the handshake and the answer need about so long.
 LAST_SECONDS = 0.2
 
 
@@ -19,8 +19,8 @@ class Timing:
     """How long a Lease is valid after a renewal, when its holder stops without one, and how often it renews.
 
     Others take over `lease_seconds` after they have *seen* a renewal. The holder stops `renew_seconds` after it has
-    *sent* it. The difference is the time to withdraw, and holds whatever the network does in between, on clocks that
-    are only as fast as one another.
+    *sent* it. The difference is the time to withdraw, however long messages take. The clocks only have to run at the
+    same rate.
     """
 
     lease_seconds: int = 5
@@ -64,5 +64,5 @@ class Timing:
 
     @property
     def acquire_seconds(self) -> float:
-        """How long an attempt to acquire may take: a leadership that is half over before it begins is none."""
+        """How long an attempt to acquire may take: a tenure should not begin half over."""
         return self.renew_seconds / 2

@@ -1,13 +1,14 @@
 """Hands a Lease over to a node that is ready for it, by annotations beside the record. No input or output.
 
 client-go knows `preferredHolder` for that, which API servers drop unless a feature gate of theirs is on; so it is in
-annotations, which electors that do not know them leave alone. They may win all the same: a Lease that is released is
-anybody's.
+annotations, which electors that do not know them leave alone. They may win all the same: any elector can take a
+released Lease.
 
 1. A node that was asked to move the Lease, or a preferred node that wants it back, writes the name of the next
    holder. A holder that is unfit writes how fit a node has to be instead, whichever it is.
-2. A candidate that is meant, and fit, writes its identity: it is there, and ready. Nothing was released for nobody.
-3. The holder withdraws, and releases. Others than the successor wait longer than it takes the successor to hear of it.
+2. A candidate that is meant, and fit, writes its identity: it is there, and ready. So the holder never releases for a
+   node that is away.
+3. The holder withdraws, and releases. The other candidates wait until the successor has had time to see that.
 4. The next holder removes both; so does the present one when no successor has come forward, or when it is fit again.
 """
 
@@ -25,19 +26,19 @@ from kubevip_k8s.fields import text
 
 TO, SUCCESSOR = "kubevip.io/move-to", "kubevip.io/heir"
 
-#: How long a holder leaves the wish for a node that does not come forward.
+#: How long a holder leaves the request for a node that does not come forward.
 MOVE_SECONDS = 5.0
 
 NOTHING: Mapping[str, str | None] = {TO: None, SUCCESSOR: None}
 
-#: Fit enough to hold something, and everything: a holder below either level wants a successor that reaches it.
+#: The fitness to hold a part of a group, and all of it: a holder below either level wants a successor that reaches it.
 SOME_FITNESS, WHOLE_FITNESS = 1, 50
 
 #: A Lease leaves an unfit holder at most this often.
 UNFIT_MOVE_SECONDS = 10.0
 
-#: An annotation that vanished is written again no sooner: something may remove it. No multiple of this is a usual retry
-#: period: a write that collided with one renewal would collide with the next.
+#: An annotation that vanished is written again no sooner: another program may be removing it. No multiple of this is a
+#: usual retry period: a write that collided with one renewal would collide with the next.
 AGAIN_SECONDS = 0.3
 
 #: Written instead of a node's name when any node will do: no node is called so.
@@ -72,7 +73,7 @@ def read_move_request(seen: Observation | None) -> MoveRequest:
 
 
 class Transfer:
-    """The part of one candidate in it. `to` is the node that it was asked to move the Lease to, "" for none."""
+    """One candidate's part in a transfer. `to` is the node that it was asked to move the Lease to, "" for none."""
 
     def __init__(self, identity: str, node: str) -> None:
         self.to = ""
@@ -106,9 +107,9 @@ class Transfer:
         """Return the next step of `candidate` at `now`, annotations included.
 
         :param fitness: how fit this node is, 0 to 100.
-        :param fail_back_seconds: how long it has to be there before it takes the Lease from a node that is preferred
-            less than itself; None: it does not, or the holder is no such node.
-        :param first_seconds: for how long it leaves it to others to come forward when anybody may.
+        :param fail_back_seconds: how long this node has to be there before it takes the Lease from a node that is
+            preferred less than itself; None: it does not, or the holder is no such node.
+        :param first_seconds: the head start of other nodes when the request is open to all.
         :param delay_seconds: as in `Candidate.decide`.
         """
         changes = self._find_changes(candidate.seen, now, fitness, fail_back_seconds, first_seconds)

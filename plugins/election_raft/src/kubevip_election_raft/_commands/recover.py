@@ -1,4 +1,4 @@
-"""`kubevip raft recover`: go on with those that are left when a majority is lost for good. The daemon is stopped."""
+"""`kubevip raft recover`: go on with the remaining members when a majority is lost for good. The daemon is stopped."""
 
 from __future__ import annotations
 

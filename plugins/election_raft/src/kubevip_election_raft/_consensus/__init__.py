@@ -1,1 +1,1 @@
-"""The protocol without input or output: messages and the time go in, what is to be done comes out."""
+"""The protocol without input or output: it takes messages and the time, and returns the data to save and to send."""

@@ -73,7 +73,7 @@ class Leases:
         self.holder, self._cadence = Holder(roster.process, timing), Cadence()
         self.is_alone = False
         self.stood_at: float | None = None
-        self._guests: object = None  # those for which the holder's timing was chosen
+        self._guests: object = None  # the guests for which the holder's timing was chosen
         self._own_answer: PromiseResponse | None = None  # of this voter to this holder, while it waits for the disk
 
     @property
@@ -158,7 +158,7 @@ class Leases:
                     self._claim(groups, placement, self._log.agreed.placements, now, is_committed=False)
 
     def release(self, groups: Iterable[str], now: float) -> list[str]:
-        """Give back the promises for `groups`, of which nothing is up; return the groups that were claimed."""
+        """Give back the promises for `groups`, whose addresses are withdrawn; return the groups that were claimed."""
         claims = self.holder.release(groups, now)
         released = [claim.group for claim in claims]
         if claims:
@@ -203,7 +203,7 @@ class Leases:
             self.holder.place([*run], by.grant, takeover, is_committed=is_committed, now=now)
 
     def _release_claims(self, claims: tuple[Claim, ...], now: float) -> None:
-        """Send every voter the message that nothing is up under `claims`."""
+        """Send every voter the release of `claims`, whose addresses are withdrawn."""
         self._outbox.send(self._roster.other_voters, Release(claims=claims))
         self._send_answers(self._promises.release(self._process, claims, self._log.agreed.placements, now), now)
 

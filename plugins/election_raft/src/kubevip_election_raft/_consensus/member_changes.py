@@ -39,12 +39,12 @@ class MemberChanges:
         self._delays, self._resign = delays, resign
         self._recorded: tuple[object, ...] = ()  # the facts about the members that are in the log
         self._review_at = -math.inf
-        self._admitted_count = -1  # of the introductions, when it was looked last who asks to be let in
+        self._admitted_count = -1  # the count of introductions at the last search for applicants
 
     def propose_first_entry(self, now: float) -> None:
         """Begin the term with the members as they are heard, or with an empty entry if the log has them so."""
         records = self._voters_as_heard(now)
-        is_first = self._leader.log.members()[0] == 0 and any(it.disk_id for it in records)  # joiners have to know
+        is_first = self._leader.log.members()[0] == 0 and any(it.disk_id for it in records)  # new members need the list
         is_new = is_first or records != self._roster.records
         self._placing.propose(SetMembers(members=records) if is_new else NoOp(), now)
 
@@ -58,7 +58,7 @@ class MemberChanges:
         is: a lease needs the promise of one of them at least, also that of a holder that this leader never heard.
         """
         name, leader, roster, timing = member.name, self._leader, self._roster, self._leader.timing
-        is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # a part of its groups may be
+        is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # some groups may still move
         if is_removal and name in self._placing.leaving_members and is_moving:
             return self._groups_first
         if is_removal and name in roster.guests:
@@ -145,7 +145,7 @@ class MemberChanges:
     # Disks and addresses
 
     def record_disks(self, now: float) -> None:
-        """Write down which machine a member is, when it is heard for the first time, and where, when it has moved."""
+        """Record a member's disk id when it is first heard, and its address when it has moved."""
         roster, peers, log = self._roster, self._roster.peers, self._leader.log
         since, long_since = now - self._leader.timing.promise_seconds, now - GUEST_SILENCE_SECONDS
         heard = [peers[name].process if peers[name].heard_at >= since else None for name in roster.other_voters]
@@ -162,7 +162,7 @@ class MemberChanges:
             self._placing.propose(SetMembers(members=records), now)
 
     def _voters_as_heard(self, now: float) -> tuple[MemberRecord, ...]:
-        """Return the voters, with the disks of those that were heard, and the addresses of those that are heard now."""
+        """Return the voters, with the disk ids that were heard, and the addresses of the voters that answer now."""
         roster, records = self._roster, list[MemberRecord]()
         for record in roster.records:
             peer = roster.peers.get(record.name)  # None: this leader
@@ -207,7 +207,7 @@ class MemberChanges:
         return is_needed and len(self._roster.members) < quorum.FEW and self._next_change(now) is not None
 
     def _find_asking(self, now: float) -> list[MemberRecord]:
-        """Return the machines that ask to be members, and are who they say."""
+        """Return the machines that ask to be members, and have proven their name or address."""
         asking = list[MemberRecord]()
         for met in self._roster.introductions.newest(now):
             name, said = met.process.name, met.introduction.guests or ()

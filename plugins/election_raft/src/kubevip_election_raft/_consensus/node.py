@@ -1,14 +1,14 @@
-"""A member of a raft group, without input or output: messages and the time go in, what is to be done comes out.
+"""A member of a raft group, without input or output: it takes messages and the time, and returns the work to do.
 
 It reads no clock, opens no socket, draws chance from the `rng` that it is given, and never waits. The caller
 
 1. calls `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name, always
    with the `now` of one clock that goes on while the machine sleeps (CLOCK_BOOTTIME), read right before the call;
-2. may send `Ready.early` at once; writes what a Ready wants to persist to stable storage, then sends `Ready.messages`,
+2. may send `Ready.early` at once; writes the data of a Ready to stable storage, then sends `Ready.messages`,
    then calls `saved` if there was anything to persist. It goes on with 1 meanwhile: no other Ready needs the disk
    before `saved`. Messages go in any order, each at most once; any of them may be lost;
 3. looks at `state` after each Ready: it holds each of `holdings` while its `until` lies ahead;
-4. withdraws what is in `leaving`, and calls `release` only when nothing of it is up any more.
+4. withdraws the groups in `leaving`, and calls `release` only when their addresses are gone.
 
 A node has these parts, each with its own state, and passes events between them:
 
@@ -53,7 +53,7 @@ from kubevip_election_raft._consensus.values.ready import Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.sizes import OFFERS_PER_VOTE
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: Nobody can have missed so many terms: at one a millisecond they take a month and a half.
+#: No member can have missed so many terms: at one a millisecond they take a month and a half.
 MOST_TERMS_AHEAD = 2**32
 
 
@@ -277,8 +277,8 @@ class Node:
     ) -> Ready:
         """Set the groups that this member would hold, and how fit it is for each.
 
-        :param is_leaving: it is to keep only the groups that nobody else takes.
-        :param promise_seconds: how long promises to it are to be at least. Its holdings end when that gets longer.
+        :param is_leaving: the member is to keep only the groups that nobody else takes.
+        :param promise_seconds: the least length of promises to this member. Its holdings end when that gets longer.
         :param request: not 0: the leader answers with an OffersResponse that repeats it.
         """
         self._begin_step(now)
@@ -302,7 +302,7 @@ class Node:
         return self._finish_step(now)
 
     def release(self, groups: Iterable[str], now: float) -> Ready:
-        """Give back the promises for `groups`: nothing of them is up any more."""
+        """Give back the promises for `groups`: their addresses are withdrawn."""
         self._begin_step(now)
         spent, offers = self.leases.find_spent(self.leases.release(groups, now)), self.roster.offers
         if any(group in offers.by_group for group in spent):
@@ -364,7 +364,7 @@ class Node:
         self, member: MemberRecord, *, is_removal: bool, now: float, stays: bool = False
     ) -> wire.MembersResponse:
         """Add or remove one member; see `MemberChanges.change`."""
-        if self.member_changes is None:  # any more: the caller will soon hear who leads
+        if self.member_changes is None:  # no longer the leader: the caller will soon know the new one
             return refuse(f"{self.process.name} does not lead", self.timing.ask_seconds)
         return self.member_changes.change(member, is_removal=is_removal, now=now, stays=stays)
 
@@ -428,7 +428,7 @@ class Node:
 
     def _dispatch(self, sender: Process, message: wire.Message, now: float) -> None:
         raft, leases = self.raft, self.leases
-        match message:  # those of a heartbeat first
+        match message:  # the messages of a heartbeat first
             case wire.AppendEntries() | wire.InstallSnapshot():
                 if raft.on_append(sender, message, now):
                     leases.renew_with_heartbeat(now, is_own=False)

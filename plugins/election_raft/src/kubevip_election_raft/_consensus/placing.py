@@ -1,4 +1,4 @@
-"""Places groups by entries of the log, as leader: finds out who is there, and asks `placement` where groups go."""
+"""Places groups by entries of the log, as leader: finds the live members, and asks `placement` where groups go."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ class Placing:
             self.place_and_send(now)
 
     def place_soon(self, now: float) -> None:
-        """Look where groups go with the next tick, which is due at once."""
+        """Decide where groups go with the next tick, which is due at once."""
         self.placer.look_at = min(self.placer.look_at, now)
 
     def place(self, now: float) -> bool:
@@ -125,7 +125,7 @@ class Placing:
         for part in parts:
             self.propose(Place(placed=part), now)
 
-    # Who is there
+    # Live members
 
     def excuse_followers(self, now: float) -> None:
         """Leave the time by which this leader's heartbeat is late out of its followers' silence: it has not asked them.
@@ -153,7 +153,7 @@ class Placing:
         for name, follower in self._leader.followers.items():
             if follower.disk.is_on_probation and name in live:
                 live[name] = evolve(live[name], has_hung_disk=follower.disk.is_hung, is_overloaded=True)
-        for name in roster.witnesses & live.keys():  # as the log says, whatever its own file does
+        for name in roster.witnesses & live.keys():  # the log decides, not the member's own file
             live[name] = evolve(live[name], offers=_NOTHING, preferring=())
         return live
 
@@ -194,6 +194,6 @@ class Placing:
 
 
 def _why_replaced(before: Process, after: Process) -> str:
-    """Say how a member came to be another run of itself."""
+    """Say why a member has a new incarnation: a restart, or a reopened election."""
     is_same_process = 0 < before.incarnation // OPENINGS_PER_PROCESS == after.incarnation // OPENINGS_PER_PROCESS
     return f"{before.name} reopened its election" if is_same_process else f"{before.name} was restarted"

@@ -301,7 +301,7 @@ class Raft:
 
     def _ask(self, now: float) -> None:
         """Ask the voters that are due, and go on when a majority agreed."""
-        if not self.timer.is_voter:  # any more: it has learned since that others are to vote
+        if not self.timer.is_voter:  # it has lost its vote since the round began
             self._follow(None, now)
             return
         log, granted, quorum = self.log, self._ballot.granted, self._roster.quorum
@@ -462,7 +462,7 @@ class Raft:
         if message.term > self.term:
             self._enter_term(message.term, sender.name, now)
         elif self.leader is not None:
-            return False  # 3.4: one leader a term; the sender is not one of us
+            return False  # 3.4: one leader a term; the sender cannot be a leader of this group
         elif self.role is not Role.FOLLOWER or self.leader_name != sender.name:
             self._follow(sender.name, now)
         self._voter.record_leader(sender.name, message.seconds, now)

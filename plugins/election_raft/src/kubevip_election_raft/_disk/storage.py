@@ -1,9 +1,9 @@
 """Saves votes and log of a member in one file of blocks, each synced before it counts.
 
-Every save is one write and one sync, whatever it consists of: term and vote, entries, or both. It goes into space that
+Every save is one write and one sync, for term and vote, entries, or both. It goes into space that
 was written with zeros before, so neither the file's length nor the file system's journal takes part. A save that the
 machine did not survive was never reported: it is the last block, part of it is still zeros, and it is cut off at the
-next start. Anything else that is not what its checksum says is damage, and is refused rather than read past; so is the
+next start. Any other block that fails its checksum is damage, and is refused rather than read past; so is the
 state of another cluster or member. Nothing is written while nothing changes.
 
 A block begins at a multiple of 512 bytes, which disks write as a whole: eight hex digits of length, eight of its
@@ -131,7 +131,7 @@ class Storage:
     def load(self, *, only_looks: bool = False) -> Saved:
         """Return the last saved state; a fresh state if nothing ever was. Cuts off a save that was interrupted.
 
-        :param only_looks: touch nothing, as the file may be somebody else's, who may be writing to it.
+        :param only_looks: touch nothing, as another process may be writing to the file.
         :raises StorageError: when the file is damaged, or belongs to another cluster or member.
         :raises ElectionError: when the disk refuses.
         """
@@ -173,7 +173,7 @@ class Storage:
         return perf_counter() - started
 
     def replace(self, saved: Saved, aside: str) -> Path | None:
-        """Save `saved` in the place of all that there is, which is kept as a file `aside` (or `aside.1`, ...).
+        """Save `saved` in the place of the present state, which is kept as a file `aside` (or `aside.1`, ...).
 
         Return that file; None when there was nothing. A crash leaves the one state or the other.
 
@@ -190,7 +190,7 @@ class Storage:
     def set_aside_of_others(self) -> None:
         """Move a state file of another cluster to `state.old`, and begin without any.
 
-        :raises StorageError: when it is damaged.
+        :raises StorageError: when the file is damaged.
         :raises ElectionError: when the disk refuses.
         """
         try:

@@ -1,4 +1,4 @@
-"""The clock of the protocol: one that goes on while the machine sleeps, and that nobody can set."""
+"""The clock of the protocol: one that goes on while the machine sleeps, and that cannot be set."""
 
 from __future__ import annotations
 

@@ -3,7 +3,8 @@
 It decides nothing.
 
 Each event goes to the node at once, in the task in which it happened, also while the disk is at work: the node holds
-back what has to wait for it. So an answer to a heartbeat leaves before the task that read it goes back to sleep.
+back the messages that have to wait for the disk. So an answer to a heartbeat leaves before the task that read it goes
+back to sleep.
 """
 
 from __future__ import annotations
@@ -55,8 +56,8 @@ class Driver:
     ) -> None:
         """Store the arguments; nothing happens before `run`.
 
-        :param send: called with what may leave now; must not block.
-        :param changed: called with what the node is, whenever that has changed.
+        :param send: called with the messages that may leave now; must not block.
+        :param changed: called with the node's state, whenever that has changed.
         """
         self.node = node
         self._clock, self._disk, self._send, self._changed = clock, disk, send, changed

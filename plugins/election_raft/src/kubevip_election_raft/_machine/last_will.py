@@ -13,9 +13,9 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 
 class LastWill:
-    """Keeps the will of a member up to date. `secret_hash` is what its peers are to know of it.
+    """Keeps the will of a member up to date. Its peers learn `secret_hash`.
 
-    :param secret: the one of the version before, which goes on in this process; None: a new one is drawn.
+    :param secret: the secret of the previous version, which goes on in this process; None: a new one is drawn.
     """
 
     def __init__(self, leave: Will, own: Endpoint, secret: bytes | None = None) -> None:
@@ -28,7 +28,7 @@ class LastWill:
     def left(self, peers: Mapping[str, Endpoint]) -> Generator[None]:
         """Keep a will that notifies `peers` while the body runs.
 
-        A process that leaves it alive has released its groups.
+        A process that reaches the end of the body has released its groups.
         """
         self.address_to(peers)
         try:

@@ -24,7 +24,7 @@ from kubevip_election_raft._disk.storage import Storage
 
 logger = logging.getLogger("kubevip.raft")
 
-#: How far before everything ordinary a heartbeat goes. Longer promises bear being late, and are for small machines.
+#: The real-time priorities of a member. With longer promises, as on small machines, it needs none.
 FIFO_PRIORITY, FAST_FIFO_PRIORITY = 1, 10
 LONGEST_URGENT_PROMISE_SECONDS = 0.5
 
@@ -32,7 +32,7 @@ LONGEST_URGENT_PROMISE_SECONDS = 0.5
 COARSEST_TICK_SECONDS = 0.004
 CLOCK_MONOTONIC_COARSE = 6  # linux/time.h; its resolution is the kernel's tick
 
-#: How often what looks slow is measured, and the pause between.
+#: How often a bad figure is measured, and the pause between.
 TRIES, TRY_SECONDS = 3, 0.5
 
 #: So many short sleeps show how late a timer may be.
@@ -41,7 +41,7 @@ SLEEPS, SLEEP_SECONDS = 20, 0.002
 
 @frozen(kw_only=True)
 class Pace:
-    """The time spans to use here; in `warnings`, what of this machine does not suit them, a line each."""
+    """The time spans to use here; `warnings` has a line for each way in which this machine is too slow for them."""
 
     timing: Timing
     warnings: tuple[str, ...] = ()
@@ -86,13 +86,13 @@ def priority_for(config: RaftConfig) -> int:
 
 
 def timing_without_real_time(config: RaftConfig) -> Timing:
-    """Return the time spans of an ordinary process: by default those of a late member, else those that were written."""
+    """Return the time spans of an ordinary process: a late member's for the default profile, else as configured."""
     wanted = config.time_spans
     return wanted.for_lateness(ORDINARY_LATE_SECONDS) if config.timing is Profile.DEFAULT else wanted
 
 
 def describe_refusal(config: RaftConfig) -> str:
-    """Say what follows when the kernel refuses real-time scheduling."""
+    """Describe the consequence when the kernel refuses real-time scheduling."""
     wanted, used = config.time_spans.promise_seconds, timing_without_real_time(config).promise_seconds
     if used == wanted:
         return "this node may lose its addresses for a moment when the machine is busy"

@@ -16,7 +16,8 @@ from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._plain import ShapeError, parse
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
-#: A program that starts at the same time has so long to write the file before anything is said; and how often to look.
+#: A program that starts at the same time has so long to write the file before an error is raised; and how often to
+#: look.
 FILE_SECONDS, LOOK_SECONDS = 10.0, 0.1
 
 
@@ -74,7 +75,7 @@ def read_deleted(file: Path) -> frozenset[str]:
 async def await_discovery(config: RaftConfig) -> Discovery | None:
     """Return how to find the group; a file that is not there yet is awaited for some time.
 
-    :raises AwaitedFileError: when it does not come.
+    :raises AwaitedFileError: when the file does not come.
     :raises ElectionError: as `discovery_of`.
     """
     end = current_time() + FILE_SECONDS

@@ -103,9 +103,9 @@ class KeyRotation:
         return summarize(members, answers)
 
     async def watch(self, own: Endpoint, members: Callable[[], Sequence[MemberRecord]]) -> None:
-        """Ask until the previous keys are needed no more, and end this member's part with them.
+        """Ask until the previous keys are needed no more, then end this member's run with them.
 
-        :raises AnotherKeyError: then.
+        :raises AnotherKeyError: always, at that time.
         """
         while not await self.decide(survey := await self.survey(own, members())):
             warning = (

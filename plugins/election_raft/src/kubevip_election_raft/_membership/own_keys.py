@@ -1,4 +1,4 @@
-"""The keys with which a member speaks to others: from a folder that somebody filled, or made by a shared key."""
+"""The keys with which a member speaks to others: from a folder that an operator filled, or made by a shared key."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ logger = logging.getLogger("kubevip.raft")
 #: An SD card that reads a hundred modules for the first time needs some.
 MAKING_SECONDS = 30
 
-#: Where keys are that a member made itself, in its state directory.
+#: The folder, in the state directory, of the keys that a member made itself.
 OWN_KEYS = "raft-keys"
 
-#: So often it is looked whether the shared key is another one.
+#: How often a member checks whether the shared key has changed.
 WATCH_SECONDS = 5.0
 
 
 class AwaitedKeysError(Awaited, ElectionError):
-    """There are no keys yet: their folder may be mounted later, or somebody copies them there."""
+    """There are no keys yet: their folder may be mounted later, or an operator copies them there."""
 
 
 class RefusedError(Permanent, ElectionError):
@@ -57,7 +57,7 @@ class OwnKeys:
 
 @frozen(kw_only=True)
 class SharedKey:
-    """A key that all machines of a group have: its file, and the SHA-256 of it, which tells nothing of the key."""
+    """A key that all machines of a group have: its file, and its SHA-256, which reveals nothing of the key."""
 
     path: Path
     hex: str
@@ -73,7 +73,7 @@ class SharedKey:
     async def watch(self) -> None:
         """Wait until the file has another key; the same one may be written anew, as k3s does at each start.
 
-        :raises AnotherKeyError: then.
+        :raises AnotherKeyError: always, at that time.
         """
         limiter = CapacityLimiter(1)
         while True:
@@ -159,7 +159,7 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
 
 
 def _made_by(folder: Path) -> Mapping[str, object]:
-    """Return the record of the shared key that made the keys in `folder`; nothing where somebody copied them there."""
+    """Return the record of the shared key that made the keys in `folder`; nothing where an operator copied them there."""
     try:
         made: object = json.loads((folder / MADE_BY).read_text())
     except (OSError, ValueError):

@@ -1,11 +1,11 @@
-"""Ends a member's part in a group that is over, and has it join the one that goes on.
+"""Ends a member's part in a group that is over, and lets it join the group that goes on.
 
 A group is over for a member when it hears of a later epoch; and where nobody lists the members, in two more cases:
 
 - Its only voter is there again without the disk that it had. Nobody is left who could decide anything, and that machine
   has founded the group anew.
-- It consists of this member alone, and there is another group. Two machines were told to be the first, or this one was
-  told so again after it had lost its disk.
+- It consists of this member alone, and there is another group. Two machines are configured as the first, or this one
+  started as the first again after it had lost its disk.
 """
 
 from __future__ import annotations
@@ -63,7 +63,7 @@ class Rejoin:
         self._epoch, self._why, self._is_known = 0, "", Event()
 
     def note_epoch(self, peer: str, epoch: int) -> None:
-        """Note that `peer` is of `epoch`, which is later than the one of here."""
+        """Note that `peer` is of `epoch`, which is later than this member's."""
         self._epoch = max(self._epoch, epoch)
         self._record_reason(f"the group was recovered without this member, as {peer} reports")
 

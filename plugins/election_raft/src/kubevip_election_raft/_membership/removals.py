@@ -1,4 +1,4 @@
-"""Removes, as leader, members that are none any more, where nobody lists the members and no human would do it.
+"""Removes, as leader, members that are gone, in a group that organizes itself.
 
 Every voter goes on looking for a guest that stays away, so it is removed: after an hour, or within seconds if its
 cluster has deleted it. A machine that comes back without its disk has forgotten its votes: the voter that it was is
@@ -33,7 +33,7 @@ SILENCE_SECONDS = 30.0
 #: A voter that was heard a shorter time ago is beside the machine that comes under its name, with another disk.
 LOST_SECONDS = 3.0
 
-#: How often it is looked.
+#: The interval of these checks.
 LOOK_SECONDS = 2.0
 
 

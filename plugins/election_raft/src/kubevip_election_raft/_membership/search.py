@@ -1,7 +1,7 @@
 """Searches the group of a machine that has no state, and whose configuration lists no members.
 
 A member answers at the virtual IP: the machine hears that group, whose leader takes it in. Nobody answers: the machine
-that was told to be the first founds the group, and every other one waits.
+that is configured as the first founds the group, and every other one waits.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The first machine founds the group when nobody answered for so long: many times what a takeover lasts.
+#: The first machine founds the group when nobody answered for so long: many times the length of a takeover.
 FOUNDING_SECONDS = 3.0
 
 #: So many machines are asked at a time.
@@ -67,7 +67,7 @@ async def search_group(
             why = found.why
         elif others := tuple(it for it in found.members if it.name != own.name):
             logger.info("found the group of=%s by=%s", ",".join(it.name for it in others), found.answered_by)
-            return evolve(found, members=others)  # without this machine, which founds no group then, whatever it hears
+            return evolve(found, members=others)  # without this machine, so that it never founds a group
         else:
             why = "this machine alone had a vote, and has lost its disk"
         waited_seconds = clock() - began
@@ -89,7 +89,7 @@ async def search_group(
 async def watch_for_others(
     at: Sequence[Endpoint], identity: Identity, keyring: Keyring, node: Node, rejoin: Rejoin
 ) -> None:
-    """Ask who else is there for as long as this member is alone in its group, until cancelled."""
+    """Search for another group for as long as this member is alone in its group, until cancelled."""
     while True:
         await sleep(WATCH_SECONDS)
         if len(node.members) > 1 or node.guests:

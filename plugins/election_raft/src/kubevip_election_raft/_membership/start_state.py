@@ -43,7 +43,7 @@ TOGETHER_SECONDS = 15.0
 
 @frozen(kw_only=True)
 class StartState:
-    """A member before it takes part. `listed` are those that it hears until its log says who the members are."""
+    """A member before it takes part. It hears the `listed` members until its log names the members."""
 
     identity: Identity
     own: MemberRecord
@@ -78,20 +78,20 @@ async def begin(
 ) -> StartState:
     """Read the state of this machine, which has locked its `storage`, and find its group.
 
-    :param before: as what the version of kubevip before this one took part, to go on as the same.
+    :param before: the process of the previous version of kubevip, to go on as the same one.
 
     :raises NoAddressError: when it has no address for others yet.
     :raises NoGroupError: when its group is to be found, and nobody answers yet.
     :raises ElectionError: when its state cannot be used.
     """
-    if keys.cluster != config.cluster:  # or else a human named it, and has to say what becomes of the state
+    if keys.cluster != config.cluster:  # else an operator named it, and decides about the state
         await to_thread.run_sync(storage.set_aside_of_others)
     saved = await to_thread.run_sync(storage.open)
     disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
-    if not saved.hard_state.disk_id:  # on the disk before anybody hears of it
+    if not saved.hard_state.disk_id:  # on the disk before any peer learns it
         saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
     own = own_member(config, host.node_name) if discovery is None else _find_oneself(config, host, discovery, saved)
-    assert own is not None  # it was looked before
+    assert own is not None  # `open_instance` has checked that
     identity = Identity(
         process=Process(name=own.name, incarnation=_next_incarnation(host, before), disk_id=disk_id),
         cluster=keys.cluster,

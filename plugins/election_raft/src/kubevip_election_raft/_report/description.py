@@ -70,7 +70,7 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
 
 
 def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> Description:
-    """Say the same of a member whose group finds its members itself."""
+    """Describe a member whose group finds its members itself."""
     problems: list[Problem] = []
     address = config.address or own_address(outlook.machine, join)
     if address is None:
@@ -124,7 +124,7 @@ def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
     storage = Storage(folder, cluster=config.cluster, member=own.name)
     try:
         agreed = members_of(storage.load(only_looks=True))
-    except ElectionError:  # it is not for this user's eyes, or of another member: the start reports that
+    except ElectionError:  # this user may not read it, or it is another member's: the start reports that
         return ""
     is_in = any(record.name == own.name for record in agreed)
     return difference(config.records, agreed, own.name) if is_in else ""

@@ -156,7 +156,7 @@ async def _members(config: RaftConfig, own: MemberConfig) -> Sequence[Finding]:
 
 
 async def _reach(here: Endpoint, there: Endpoint) -> str:
-    """Connect to a member and leave again; return what is wrong, "" if it listens."""
+    """Connect to a member and leave again; return the problem, "" if it listens."""
     began = current_time()
     try:
         with new_connection(here) as connection, fail_after(CONNECT_SECONDS):

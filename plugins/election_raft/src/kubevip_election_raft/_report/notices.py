@@ -19,7 +19,7 @@ class Notices:
     def __init__(self, *, finds_itself: bool = False) -> None:
         """Begin without notices.
 
-        :param finds_itself: no configuration lists the members, and the leader takes in those that come.
+        :param finds_itself: no configuration lists the members, and the leader admits the machines that ask.
         """
         self._finds_itself = finds_itself
         self._logged: frozenset[str] = frozenset()
@@ -27,7 +27,7 @@ class Notices:
         self._is_overloaded = False
 
     def log_new_notices(self, node: Node, own: Endpoint, now: float) -> None:
-        """Log the notices that were not there before. Cheap while nobody introduces himself."""
+        """Log the notices that were not there before. Cheap while no introduction comes."""
         sources = (
             node.roster.introductions.count,
             id(node.records),
@@ -56,7 +56,7 @@ class Notices:
 
 
 def waits(node: Node, own: Endpoint) -> str:
-    """Say what this member, which listens at `own`, waits for that a human has to do; "" if nothing."""
+    """Name the operator's action that this member, which listens at `own`, waits for; "" if there is none."""
     name = node.process.name
     add = f"kubevip raft add {name} --address {own.address}"
     match node.roster.membership:
@@ -77,7 +77,7 @@ def waits(node: Node, own: Endpoint) -> str:
 
 
 def of_configuration(node: Node) -> str:
-    """Say how the members of the group differ from those that the configuration of here lists; "" if they do not."""
+    """Say how the members of the group differ from the list in this member's configuration; "" if they do not."""
     if node.roster.membership is not Membership.MEMBER:
         return ""
     return difference(node.roster.introductions.listed, node.records, node.process.name)
@@ -98,7 +98,7 @@ def of_overload(node: Node) -> str:
 def difference(listed: Sequence[MemberRecord], agreed: Sequence[MemberRecord], own: str) -> str:
     """Say how the configuration of `own` differs from the agreed members; "" if it does not.
 
-    Where `own` itself is does not matter: it knows best, and tells the others.
+    The address of `own` itself does not matter: the group takes it from that member.
     """
     ours, theirs = ({record.name: record for record in records} for records in (listed, agreed))
     said = [f"{name} is in the file, but no member" for name in ours.keys() - theirs.keys()]
@@ -118,7 +118,7 @@ def _place_of(record: MemberRecord) -> str:
 
 
 def of_others(node: Node, now: float) -> Iterator[str]:
-    """Say what is to be noticed of others."""
+    """Yield the notices about other machines: differing lists, requests to join, lost disks."""
     if node.roster.membership is Membership.ASKS:
         own = node.roster.introductions.listed
         for name, listed in node.roster.introductions.differing.items():

@@ -152,8 +152,8 @@ def why_nobody_leads(node: Node, silent: Sequence[str]) -> str:
 def _silence_limit(node: Node, name: str) -> float:
     """Return after how many seconds of silence a member counts as one that does not answer.
 
-    Leader and followers speak with each heartbeat, and those that elect with each round: of them is known what counts
-    for the quorum itself. Two followers have only pings for each other.
+    Leader and followers speak with each heartbeat, and candidates with each round, so the limit for them is that of the
+    quorum itself. Two followers have only pings for each other.
     """
     own, leader = node.process.name, node.state.leader
     speaks = leader in (None, own, name) or node.state.role is Role.LEADER

@@ -54,7 +54,7 @@ def authority_with(key: ec.EllipticCurvePrivateKey, label: str) -> Issued:
 def issue(authority: Issued, name: str) -> Issued:
     """Return a certificate for the member called `name`, for both sides of a connection.
 
-    :raises KeysError: when the authority's files are not what `new_authority` made.
+    :raises KeysError: when the authority's files were not made by `new_authority`.
     """
     signer, ca = _private_key(authority), _certificate(authority.certificate)
     key = ec.generate_private_key(ec.SECP256R1())

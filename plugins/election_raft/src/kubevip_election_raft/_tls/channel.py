@@ -1,8 +1,8 @@
 """Encrypts and decrypts a connection with TLS, or passes plain bytes. No socket, no clock.
 
-Both kinds are used alike: `shake` with what arrived until it returns true, sending what `outgoing` gives meanwhile;
-then `seal` what is to be sent and `open` what arrived. Every failure raises ChannelError, whose text is what `kubevip
-status` shows of the connection; `outgoing` then gives an alert that tells the other side.
+Both kinds are used alike: `shake` with the received bytes until it returns true, and send the bytes of `outgoing`
+meanwhile; then `seal` the data to send, and `open` the received bytes. Every failure raises ChannelError, whose text
+`kubevip status` shows; `outgoing` then gives an alert for the other side.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import ssl
 from typing import cast
 
-#: A handshake takes two to four thousand bytes a side; nobody is listened to for longer before it is known who it is.
+#: A handshake takes two to four thousand bytes a side; an unknown client may send no more than this.
 LARGEST_HANDSHAKE_BYTES = 64 * 1024
 
 _RECORD_BYTES = 16 * 1024  # RFC 8446 5.1, at most
@@ -129,7 +129,7 @@ class TlsChannel:
         try:
             while self._incoming.pending or self._tls.pending():  # or else it would raise, at each heartbeat
                 if not (more := self._tls.read(_RECORD_BYTES)):
-                    raise ChannelError("it ended the connection")  # nothing, for ever, is what an end reads as
+                    raise ChannelError("it ended the connection")  # an end reads as no bytes, for ever
                 opened += more
         except ssl.SSLWantReadError:
             pass

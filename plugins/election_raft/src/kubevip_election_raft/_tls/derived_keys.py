@@ -4,8 +4,9 @@ A program: KEY NAME FOLDER writes the keys of the member NAME into FOLDER. It is
 library cryptography takes some 15 MB, which a process never gives back.
 
 The shared key, for instance that of a Kubernetes cluster's CA, signs nothing here. A CA of the group's own is derived
-from it (HKDF, RFC 5869), and members trust that one alone. So whoever has the shared key can be a member. Certificates
-that the cluster's CA signed, for kubelets and users, mean nothing to members, and theirs mean nothing to the cluster.
+from it (HKDF, RFC 5869), and members trust that one alone. So any machine with the shared key can be a member.
+Certificates that the cluster's CA signed, for kubelets and users, mean nothing to members, and theirs mean nothing to
+the cluster.
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from kubevip import save_file
 from kubevip_election_raft._tls.authority import Issued, authority_with, issue
 from kubevip_election_raft._tls.keys import CA_FILE, CERTIFICATE_FILE, FILES, KEY_FILE, MADE_BY, PREVIOUS, KeysError
 
-#: Part of what is derived. Members that differ in it, or in `_secret_of`, do not believe each other: never change it.
+#: An input of the derivation. Members that differ in it, or in `_secret_of`, do not believe each other: never change
+#: it.
 PURPOSE = b"kubevip raft authority 1"
 
 #: The order of the group of P-256 (SEC 2, 2.4.2): private keys are 1 to this, less one.
@@ -83,7 +85,7 @@ def _keep_previous(folder: Path, authority_name: str) -> None:
 
 
 def _secret_of(pem: bytes) -> bytes:
-    """Return the numbers that a private key is made of, whatever format its file has."""
+    """Return the numbers that a private key is made of, regardless of its file's format."""
     try:
         key = load_pem_private_key(pem, None)
     except (ValueError, TypeError):  # TypeError: it is encrypted

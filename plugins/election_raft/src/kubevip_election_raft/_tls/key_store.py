@@ -21,7 +21,7 @@ from kubevip import save_file
 from kubevip_election_raft._tls.authority import Issued, is_issued_by, issue, new_authority
 from kubevip_election_raft._tls.keys import CA_FILE, CA_KEY_FILE, CERTIFICATE_FILE, KEY_FILE, KeysError
 
-#: Begins with what no node name begins with.
+#: No node name begins with an underscore.
 CA_FOLDER = "_ca"
 
 _NEXT_CERTIFICATE, _NEXT_KEY = "next.crt", "next.key"

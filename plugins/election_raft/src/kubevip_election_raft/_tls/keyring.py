@@ -56,7 +56,7 @@ class Keyring:
         return TlsChannel(self._keys.server if is_server else self._keys.client, is_server=is_server)
 
     def refresh(self) -> bool:
-        """Load new keys from the folder; return whether there was something. May block.
+        """Load new keys from the folder; return whether there were usable ones. May block.
 
         Files that changed since the last call are left alone until the next: the copying may be unfinished.
         """
@@ -65,7 +65,7 @@ class Keyring:
         seen, self._seen = self._seen, stamp_of(self._keys.folder)
         if self._seen == self._in_use or self._seen != seen:
             return False
-        self._in_use = self._seen  # judged once, whatever comes of it
+        self._in_use = self._seen  # judged once, also if they are unusable
         try:
             self._keys = load_keys(self._keys.folder, self._name)
         except KeysError as error:

@@ -88,7 +88,7 @@ class Keys:
 
 
 def load_keys(folder: Path, name: str | None, *, also_trusted: str = "") -> Keys:
-    """Return the keys of the member called `name`, or of whomever they are. Reads files, so it may block.
+    """Return the keys of the member called `name`, or of any member if `name` is None. Reads files, so it may block.
 
     :param also_trusted: further CAs, PEM.
     :raises NoKeysError: when there are none.
@@ -199,7 +199,7 @@ def _refuse_to_ask() -> NoReturn:
 
 
 def _introduce(folder: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> TlsChannel:
-    """Let the two sides of one member meet; return the client's, which has then seen what the peers will see."""
+    """Run a handshake between a member's own two sides; return the client's, which has seen its certificate."""
     serving, asking = TlsChannel(server, is_server=True), TlsChannel(client, is_server=False)
     try:
         has_met, data = False, b""

@@ -1,6 +1,6 @@
 """Encodes a message as the changes since the last one of its kind, since version 2 of the protocol.
 
-A connection delivers what was written, in its order, so both sides know the last message of each kind. A member repeats
+A connection delivers its frames in order, so both sides know the last message of each kind. A member repeats
 itself with each heartbeat: its holdings and requests may be thousands of groups, of which one changes now and then.
 
 Changes are an object of the fields that are different, each with its new value. Of a long list it is an object instead:
@@ -22,7 +22,7 @@ from kubevip_election_raft._plain import (
     written_name,
 )
 
-#: A list that was no longer is written whole.
+#: A list of at most so many items is written whole.
 FEW_ITEMS = 8
 
 

@@ -1,4 +1,4 @@
-"""Frames: how messages become bytes, and how bytes of anybody become messages or a refusal.
+"""Encodes messages as frames, and decodes untrusted bytes into messages or a refusal.
 
 A frame is four bytes of length (big endian) and so many bytes of JSON: an object with `v` (protocol version), `c`
 (cluster), `s`, `i` and `b` (name, incarnation and disk id of the sender), `e` (its epoch; left out: 0), `k` (kind of
@@ -6,7 +6,7 @@ the message), `m` (its fields) and, at the end, `r` (its round, if messages of i
 the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`; left out when
 nothing changed) and `r`. Long lists are packed (see `_plain`); `older_versions` writes for earlier releases. A length
 beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version may add
-some; everything else that is not as it should be raises FrameError and nothing else.
+some; any other wrong frame raises FrameError and nothing else.
 
 At rest a member says the same again and again but for the round, so neither side works out the rest more than once.
 """
@@ -37,7 +37,7 @@ FIRST_WITH_CHANGES = 2
 #: The largest frame of a member: room for the holders of as many groups as it may stand for, with long names.
 LARGEST_FRAME_BYTES = 2 * 1024 * 1024
 
-#: Of what a peer says at rest there are few kinds; so many are kept in mind of each connection.
+#: A peer of version 1 repeats a few whole frames at rest; so many are cached for each connection.
 MOST_HEARD = 8
 
 _LONGEST_ROUND = 18  # digits of 2^53, with the bracket that ends the frame, and some to be refused by name
@@ -47,12 +47,12 @@ LARGEST_GREETING_BYTES = 16 * 1024
 
 
 class FrameError(ValueError):
-    """Bytes that are not a frame of this protocol; the message says what is wrong with them."""
+    """Bytes that are not a frame of this protocol; the message names the fault."""
 
 
 @frozen(kw_only=True)
 class Hello:
-    """First frame of a connection, from the member that opened it: whom it means and what it is.
+    """First frame of a connection, from the member that opened it: names the receiver, and describes the sender.
 
     `software` is its version, for people; an `introduction` is how the sender introduces itself. `newest` is the newest
     version of the protocol that it speaks.
@@ -66,7 +66,7 @@ class Hello:
 
 @frozen(kw_only=True)
 class Welcome:
-    """Answers a Hello; `refusal` is empty when the connection stands. The rest is as there."""
+    """Answers a Hello; `refusal` is empty when the connection stands. The other fields are as in Hello."""
 
     refusal: str = ""
     newest: int = field(default=1, validator=COUNT)
@@ -110,8 +110,8 @@ class Envelope:
         if epoch:
             fields["e"] = epoch
         self._head = to_json(fields)[:-1]
-        self._said: dict[type, tuple[object, bytes]] = {}  # by kind, the fields said last, and what came of them
-        self._changed: dict[type, tuple[Payload, Payload, bytes]] = {}  # the same of changes, with what they followed
+        self._said: dict[type, tuple[object, bytes]] = {}  # by kind, the fields sent last, and their bytes
+        self._changed: dict[type, tuple[Payload, Payload, bytes]] = {}  # by kind: the last two messages, their changes
 
     def enclose(self, message: Payload) -> bytes:
         """Return the bytes of a frame with `message`."""
@@ -128,7 +128,7 @@ class Envelope:
         if before is message or _FIELDS_OF[kind](before) == _FIELDS_OF[kind](message):
             return _close(_REPEATED[kind], message)
         changed = self._changed.get(kind)
-        if changed is None or changed[0] is not before or changed[1] is not message:  # or else said to another peer
+        if changed is None or changed[0] is not before or changed[1] is not message:  # else encoded for another peer
             text = changes_between(before, message, packs=self._packs)
             changed = self._changed[kind] = before, message, b'%b,"d":%b' % (_REPEATED[kind], text.encode())
         return _close(changed[2], message)
@@ -149,7 +149,7 @@ def _close(text: bytes, message: Payload) -> bytes:
 class Decoder:
     """Cuts a stream of bytes into frames. After a FrameError it is of no use any more.
 
-    `limit` is the longest frame that is taken, in bytes; it may be raised when it is known who speaks. `versions` are
+    `limit` is the longest frame that is taken, in bytes; it may be raised once the sender is known. `versions` are
     those of the protocol that are understood.
     """
 
@@ -281,7 +281,7 @@ def _fields_but_round(cls: type[Any]) -> Callable[[Any], object]:
 
 _FIELDS_OF = {cls: _fields_but_round(cls) for cls in get_args(Payload)}
 
-#: How a frame begins that says only what has changed; by kind, such a frame when nothing has.
+#: The start of a frame of changes; and by kind, such a frame without any change.
 _CHANGED = b'{"k":'
 _REPEATED: Mapping[type[Any], bytes] = {cls: b'{"k":"%b"' % name.encode() for name, cls in _CLASS_OF.items()}
 _KIND_REPEATED: Mapping[bytes, type[Any]] = {text + b"}": cls for cls, text in _REPEATED.items()}

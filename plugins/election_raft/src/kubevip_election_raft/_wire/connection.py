@@ -35,7 +35,7 @@ class Connection:
     async def shake_hands(self) -> None:
         """Run the handshake, in which both sides prove their names. The caller limits the time.
 
-        :raises ChannelError: when the other side cannot be trusted; it is told so.
+        :raises ChannelError: when the other side cannot be trusted; it gets an alert.
         :raises OSError: when the connection breaks.
         """
         data = b""
@@ -62,9 +62,8 @@ class Connection:
     def write(self, data: bytes) -> bool:
         """Send as much of `data` as the kernel takes, without a task switch, and keep the rest.
 
-        Returns whether it took all.
-
-        Only when it `is_clear`. If it fails, the reader of this connection sees the error, and the data is lost.
+        Returns whether the kernel took all. Call it only while `is_clear`. If it fails, the reader of this connection
+        sees the error, and the data is lost.
         """
         try:
             self._unsent = self._channel.seal(data)
@@ -86,7 +85,7 @@ class Connection:
     async def read(self) -> bytes:
         """Return the next bytes from the other side; nothing when it has ended.
 
-        :raises ChannelError: when something arrived that the other side did not send, or does not speak the protocol.
+        :raises ChannelError: when the bytes are forged, or of another protocol.
         :raises OSError: when the connection breaks.
         """
         if self._may_hold:
@@ -102,7 +101,7 @@ class Connection:
     def receive(self) -> bytes | None:
         """Return the next bytes from the other side, if they are there.
 
-        Returns None when nothing that makes sense has arrived yet. After `read` only.
+        Returns None when no whole record has arrived yet. Call it only after `read`.
 
         :raises ChannelError: as `read`.
         :raises OSError: as `read`.
@@ -124,7 +123,7 @@ async def read_first_frames(connection: Connection, decoder: Decoder) -> list[Fr
 
     :raises ChannelError: as `Connection.read`.
     :raises OSError: as `Connection.read`.
-    :raises FrameError: when it says something else.
+    :raises FrameError: when the bytes are no frames.
     """
     while data := await connection.read():
         if frames := decoder.feed(data):

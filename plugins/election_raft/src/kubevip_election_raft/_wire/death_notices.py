@@ -1,9 +1,9 @@
 """Receives the notice that a peer's process is dead, from its parent process, on a connection without a handshake.
 
-Each process of a member draws a secret and tells its peers, to whom it has proven who it is, the SHA-256 of it: its
-secret hash. The secret itself is only with its parent process, which says it when nothing of the process is up any
-more. So whoever hears it knows who speaks, whatever way it came, without a handshake, which would take longer than all
-the rest. Somebody who overhears it can only say the same again, of the same process, and it is as true then.
+Each process of a member draws a secret, and sends its SHA-256, the secret hash, to its authenticated peers. Only its
+parent process has the secret itself, and sends it when all addresses of the process are withdrawn. So the secret
+authenticates the notice without a handshake, which would take longer than all the rest. An eavesdropper can only repeat
+the notice for the same process, and it is still true then.
 
 The message has a fixed length, so nothing of it is interpreted before it is believed.
 """
@@ -40,7 +40,7 @@ class SecretHashes:
             self._hashes[process.name] = process, secret_hash
 
     def dead(self, said: bytes) -> Process | None:
-        """Return the process of which a goodbye says that it is dead; None when nobody has to believe it."""
+        """Return the process of which a goodbye says that it is dead; None when its secret fits no known hash."""
         if len(said) != GOODBYE_BYTES or not said.startswith(MAGIC):
             return None
         secret_hash = hash_secret(said[len(MAGIC) :])

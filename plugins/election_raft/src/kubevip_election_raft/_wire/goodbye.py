@@ -1,4 +1,4 @@
-"""The last will of a member: its parent process tells the peers that it is dead, by the secret that it left.
+"""The last will of a member: its parent process sends the peers the secret that proves its death.
 
 Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is said only when the
 addresses of the member were taken down, so a peer that hears it need not wait for the promise to run out. Peers know it
@@ -25,7 +25,8 @@ MAGIC, SECRET_BYTES = b"\xffbye", 32
 #: A peer's answer when it has accepted the goodbye.
 HEARD = b"+"
 
-#: All peers are told side by side, which may take so long. A peer that was not told waits for the promise to run out.
+#: All peers get the goodbye side by side, which may take so long. A peer that misses it waits for the promise to run
+#: out.
 SECONDS = 0.1
 
 
@@ -41,9 +42,9 @@ def make(own: str, secret: bytes, peers: Sequence[tuple[str, str, int]]) -> byte
 def say(payload: bytes) -> Iterator[None]:
     """Send the goodbye to every peer; return when each has answered, or the time is over.
 
-    Connects before it yields, and says something after that.
+    Connects before it yields, and sends after that.
 
-    :raises OSError: when none has heard it: why not is in the text.
+    :raises OSError: when no peer has confirmed it; the message has the reasons.
     """
     will = json.loads(payload)
     said = MAGIC + bytes.fromhex(will["secret"])
@@ -116,7 +117,7 @@ class _Call:
                 return False
             except OSError as failure:
                 self.problem = _why(failure)
-            if self._tries == 1:  # it may have tired of waiting while the deeds were done
+            if self._tries == 1:  # the peer may have hung up during the cleanups
                 self.problem = ""
                 self.begin()
         return True

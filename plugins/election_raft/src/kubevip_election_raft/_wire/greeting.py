@@ -11,7 +11,7 @@ from kubevip_election_raft._wire.codec import Frame, Hello, Welcome
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
 
-#: In the place of a name: the sender knows nobody, and asks whoever is there which group this is.
+#: In the place of a name: the sender knows nobody, and asks any member there which group this is.
 ANYBODY = ""
 
 
@@ -32,19 +32,19 @@ class Greeting:
         superseded: Callable[[str, int], None],
         object_to: Callable[[Introduction | None], str],
     ) -> None:
-        """Store the callbacks; see `Transport` for what the functions are called with."""
+        """Store the callbacks; `Transport` describes their arguments."""
         self._identity, self._introduce, self._met, self._superseded = identity, introduce, met, superseded
         self._object_to = object_to
 
     # Outgoing
 
     def hello(self, to: str) -> Hello:
-        """Return the first words to the peer `to`."""
+        """Return the first message to the peer `to`."""
         identity = self._identity
         return Hello(to=to, newest=identity.versions[-1], software=identity.software, introduction=self._introduce(to))
 
     def check_welcome(self, frame: Frame, link: Link) -> str:
-        """Check the answer of a peer, whose name or address is certain; return what is wrong with it, or ""."""
+        """Check the answer of a peer, whose name or address is certain; return the problem, or ""."""
         answer, sender = frame.message, frame.sender
         if frame.cluster != self._identity.cluster:
             return "wrong cluster"
@@ -69,7 +69,7 @@ class Greeting:
     ) -> Welcome:
         """Answer the sender of a first frame; the answer says why it is not heard, if it is not.
 
-        :param links: those to the peers, by name.
+        :param links: the links to the peers, by name.
         :param proven: the names that it has proven; without keys its address decides.
         """
         identity, refusal = self._identity, self._refusal(frame, links, source, proven)
@@ -104,7 +104,7 @@ class Greeting:
         return f"{name} is not a member of the group (members: {members})"
 
     def _meet(self, frame: Frame, refusal: str, source: str) -> Introduction | None:
-        """Pass on the introduction of a peer, or of a machine that is refused only because it is none.
+        """Pass on the introduction of a peer, or of a machine that is refused only because it is no member.
 
         Returns the answer to it.
 

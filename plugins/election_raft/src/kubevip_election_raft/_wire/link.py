@@ -22,15 +22,15 @@ _TCP_INFO_RTT = struct.Struct("68xI")
 
 @define(kw_only=True, eq=False)
 class Link:
-    """Sends to one peer. `problem` says why it cannot: "refused", "no answer", "wrong CA", what the peer refuses.
+    """Sends to one peer. `problem` says why it cannot: "refused", "no answer", "wrong CA", or the peer's refusal.
 
-    `endpoint` is where the group has the peer, `listed` where the configuration of here does, and `tried` where it is
+    `endpoint` is where the group has the peer, `listed` where this member's configuration does, and `tried` where it is
     tried, or reached, now: a peer that has moved is found at one of them.
 
-    `software` and `config` name what the peer says it runs, `version` is that of the protocol to speak with it, in
-    which `encode` writes: see `Identity.encode`. `is_refused`: it said that this member is not wanted. `lateness`: so
-    many attempts in a row took too long. A message that cannot be sent at once waits in a short queue in which a newer
-    message replaces an older one of its kind.
+    `software` and `config` name the peer's version and configuration, `version` is that of the protocol to speak with
+    it, in which `encode` writes: see `Identity.encode`. `is_refused`: it said that this member is not wanted.
+    `lateness`: so many attempts in a row took too long. A message that cannot be sent at once waits in a short queue in
+    which a newer message replaces an older one of its kind.
     """
 
     name: str
@@ -91,7 +91,7 @@ class Link:
         self._wake.set()
 
     def send_ping(self, ping: Ping) -> None:
-        """Say that this member is there, unless other messages said so since the last ping, and it says nothing new."""
+        """Send a ping, unless it equals the last one and other messages were sent since then."""
         if not self._has_spoken or self._written.get(Ping) != ping:
             self.send(ping)
         self._has_spoken = False
@@ -121,7 +121,7 @@ class Link:
                 await wait_writable(self.connection.socket)
 
     async def rest(self, seconds: float) -> None:
-        """Wait before the next attempt; less if somebody knocks."""
+        """Wait before the next attempt; less if the peer connects from its side."""
         self._knocked = Event()
         with move_on_after(seconds):
             await self._knocked.wait()

@@ -72,10 +72,10 @@ LASTING_SECONDS = 1.0
 #: Of more peers than this each is tried less often: with fifty guests a part of them may be off.
 FEW_LINKS = 4
 
-#: The pause is so many times longer for whoever was told that it is not wanted: it is none of the members (any more).
+#: The pause is so many times longer after a peer has refused this node as a non-member.
 REFUSED_TIMES = 12.0
 
-#: Said to every peer so often, unless enough else is said; one that was silent for long is hung up on.
+#: The interval of pings, unless other messages flow; and the silence after which a connection is closed.
 PING_SECONDS, SILENCE_SECONDS = 1.0, 5.0
 
 #: How often the files of the keys are looked at, and the pause between one peer and the next when they changed.
@@ -108,17 +108,18 @@ class Transport:
     ) -> None:
         """Make a link for each peer; nothing is opened yet.
 
-        :param receive: called with the messages of a peer that came in one breath, in the order of its connection.
+        :param receive: called with the messages of a peer that came in one read, in the order of its connection.
         :param lost: called when a connection from or to a peer ended that had worked.
-        :param digest: names the configuration that runs here now; peers are told.
-        :param superseded: called with the name of a peer and its epoch when that is later than the one of here.
+        :param digest: names the configuration that runs here now; pings carry it.
+        :param superseded: called with the name of a peer and its epoch when that is later than this member's.
         :param introduce: returns how this member introduces itself now to a peer, given its name.
         :param object_to: says why a member that introduces itself so cannot be spoken with, or "".
-        :param met: called with how somebody did who is a peer, or has proven a name; or else with the address that it
-            came from, otherwise empty.
+        :param met: called with a sender, its introduction, and its address; the address is empty for a peer or a proven
+            name.
         :param secret_hash: by which peers are to believe that this process is dead.
         :param listed: where peers may be found that are not where `peers` has them.
-        :param takes_in: the leader takes in whoever proves its name, which is refused only until it has done so.
+        :param takes_in: the leader admits any machine that proves its name, so a refusal of such a machine is not
+            logged.
         :param complete_ping: adds to a ping that is about to be sent.
         :param hear_ping: called with the name of a peer and each of its pings.
         """
@@ -155,7 +156,7 @@ class Transport:
             link.send(message)
 
     def send_all(self, messages: Iterable[tuple[str, Payload]]) -> None:
-        """Send messages, those to one peer together. To who is no peer any more nothing is sent."""
+        """Send messages, in one write for each peer; drop those to former peers."""
         by_peer: dict[str, list[Payload]] = {}
         for to, message in messages:
             by_peer.setdefault(to, []).append(message)
@@ -182,7 +183,7 @@ class Transport:
         self._admission.expect(self._addresses)
 
     def set_listed(self, listed: Mapping[str, Endpoint]) -> None:
-        """Try these peers at these endpoints, too, where they do not answer at those that the group knows."""
+        """Try these peers at these endpoints, too, if they do not answer at the endpoints in the log."""
         self._listed |= listed
         for name, link in self.links.items():
             link.listed = listed.get(name, link.listed)
@@ -259,7 +260,7 @@ class Transport:
         return True
 
     async def _greet(self, link: Link, connection: Connection, limit: CancelScope) -> str:
-        """Connect and greet; return what is wrong, or "". Once it is connected there is more time for the rest."""
+        """Connect and greet; return the problem, or "". Once it is connected there is more time for the rest."""
         try:
             await connect(connection.socket, link.tried)
             limit.deadline = current_time() + HANDSHAKE_SECONDS * (1 + link.lateness)
@@ -343,7 +344,7 @@ class Transport:
         welcome = self._greeting.answer_hello(frames[0], self.links, source, connection.peer_names)
         connection.write(self._identity.encode(welcome))
         if welcome.refusal:
-            if self._takes_in and welcome.introduction is not None:  # it lacks nothing but that
+            if self._takes_in and welcome.introduction is not None:  # it only waits to be admitted
                 logger.debug("%s asks to be a member", frames[0].sender.name)
             else:
                 self._admission.refuse(source, f"{welcome.refusal} (it says it is {frames[0].sender.name})")

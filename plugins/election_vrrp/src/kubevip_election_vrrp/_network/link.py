@@ -23,7 +23,7 @@ _GET_FLAGS, _GET_INDEX, _RUNNING = 0x8913, 0x8933, 0x40  # netdevice(7)
 
 
 class Link:
-    """A raw socket on one device. It hears multicast also in unicast mode, to tell of a peer that uses the wrong one.
+    """A raw socket on one device. It hears multicast also in unicast mode, to report a peer that uses the wrong mode.
 
     :raises OSError: without the device, or without CAP_NET_RAW.
     """

@@ -89,7 +89,7 @@ async def _hear_from(arp: socket.socket, neighbour: IPv4Address) -> None:
 
 
 async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[], bool]) -> None:
-    """Tell the neighbours on each device that an address is here, as long as `may_send` agrees.
+    """Announce each address to the neighbours on its device, as long as `may_send` agrees.
 
     :raises OSError: when a device cannot send.
     """

@@ -115,7 +115,7 @@ class Router:
         self.pause(until, now)
 
     def set_link(self, is_up: bool, now: float) -> None:
-        """Take note of whether adverts can be sent and heard."""
+        """Record whether adverts can be sent and heard."""
         if not is_up:
             self.state, self.holder, self.due = State.FAULT, None, now + self._interval
         elif self.state is State.FAULT:
@@ -129,7 +129,7 @@ class Router:
                 self.due = now
 
     def hear(self, advert: Heard, now: float) -> None:
-        """Take note of a peer's advert."""
+        """Handle a peer's advert."""
         if self.state is State.HOLDER:
             self._hear_as_holder(advert, now)
         elif self.state is State.BACKUP and advert.priority == GOODBYE:

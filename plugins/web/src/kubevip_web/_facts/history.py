@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 MOST_TAKEOVERS = 200
 MOST_SAMPLES = 120
 MOST_GROUPS = 10_000
-MOST_LISTENERS = 1000  # of more the connections are not remembered one by one
+MOST_LISTENERS = 1000  # further listeners have no samples of their own
 TOGETHER_SECONDS = 2.0  # groups that one node takes within this time, for one reason, are one takeover
 NAMED = 3  # groups of a takeover that are remembered by name
 
@@ -65,7 +65,7 @@ class Samples:
     by_listener: Mapping[tuple[str, str], tuple[int, ...]] = field(factory=dict[tuple[str, str], tuple[int, ...]])
 
     def followed_by(self, status: Mapping[str, object]) -> Samples:
-        """Return these and one more; listeners that are gone are forgotten."""
+        """Return these samples with one more from `status`; listeners that are gone are forgotten."""
         now = {
             (text(it, "name"), text(it, "on")): int(number(it, "connections") or 0) for it in rows(status, "listeners")
         }
@@ -125,7 +125,7 @@ class History:
         before = self._led.get(group)
         if before is not None and before.holder == holder:
             return
-        # Somebody else who leads when this node begins to look has done so for some time.
+        # Another node that leads when this one starts has led for an unknown time.
         is_older = before is None and holder != self.node
         if before is None and len(self._led) == MOST_GROUPS:
             del self._led[next(iter(self._led))]
@@ -139,7 +139,7 @@ class History:
             self._takeovers.append(Takeover(at=now, holder=holder, why=why, groups=(group,)))
 
     def _note_outage(self, group: str, parts: tuple[float, ...]) -> None:
-        """Add to the takeover of a group how long an address waited, if none of it waited longer."""
+        """Add to the takeover of a group how long an address waited, unless another address waited longer."""
         for place, it in reversed(tuple(enumerate(self._takeovers))):
             if it.holder == self.node and (group in it.groups or it.count > NAMED):
                 if sum(parts) > (it.total_ms or 0):

@@ -34,7 +34,7 @@ class Filter:
     most: int = FEW_ROWS
 
     def fits(self, *said: str) -> bool:
-        """Say whether a row with these texts is wanted."""
+        """Return whether a row with these texts passes the filter."""
         row = " ".join(said).casefold()
         return all(word in row for word in self.words.casefold().split())
 
@@ -53,7 +53,7 @@ class Overview:
     """The whole page; `now` is a wall-clock time.
 
     `connections` are the open ones of all listeners, from `connections_since` until now. `silent` names members whose
-    pages say nothing of themselves: the facts that only they know are missing.
+    pages sent no report: the facts that only they know are missing.
     """
 
     node: str
@@ -166,7 +166,7 @@ def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Pro
 
 
 def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeover, ...]:
-    """Return the takeovers of all nodes, the newest last: as told by who took over, else as this node saw them."""
+    """Return the takeovers of all nodes, the newest last: as the new holder reports them, else as this node saw them."""
     began = {it.node: it.began_at for it in reports}
     untold = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
     return tuple(sorted((*untold, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))
@@ -181,7 +181,7 @@ def _table(
 ) -> Table[T_co]:
     """Return the rows that match the filter, in their order, but the troubled rows first.
 
-    :param make: is called for these alone, with how many they are.
+    :param make: builds each shown row; also gets the number of shown rows.
     """
     fitting = [it for it in found if row_filter.fits(*texts(it))] if row_filter.words else found
     troubled = [it for it in fitting if is_troubled(it)]

@@ -1,6 +1,6 @@
 """The facts that only a node itself knows, for its own page and the pages of the other nodes.
 
-Every node knows who holds which address. Since when and why, how the load balancers there do, and what went wrong,
+Every node knows who holds which address. Since when and why, how the load balancers there do, and its problems,
 only the holder knows; so the pages ask each other, and each shows the whole group.
 """
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip_web._facts.history import Past
     from kubevip_web._facts.rows import Row
 
-SPARKS = 50  # listeners whose connections are told over time
+SPARKS = 50  # listeners whose samples are in a report
 MOST_BYTES = 1 << 24
 
 
@@ -94,7 +94,7 @@ def packed(report: Report) -> bytes:
 def unpacked(data: bytes) -> Report:
     """Return the report that another node sent; a missing field, as from another version, is unknown.
 
-    :raises ValueError: when it is none.
+    :raises ValueError: when the data is no report.
     """
     first, *others = [_object(line) for line in data.splitlines()] or [{}]
     if not text(first, "node"):

@@ -62,7 +62,7 @@ def phases(milliseconds: Sequence[float], longest: float) -> Markup:
 
 
 def legend() -> Markup:
-    """Say which colour of an outage is which phase."""
+    """Return the legend of the colours of an outage's phases."""
     return join(
         "outage: ", *(element("span", phase, class_=f"key phase{number}") for number, phase in enumerate(PHASES))
     )

@@ -31,7 +31,7 @@ def page(seen: Overview, pages: Mapping[str, str], assets: Mapping[str, str], *,
 
     :param pages: where the pages of other nodes are, by their names.
     :param assets: the addresses of "style.css" and "live.js".
-    :param can_leave: whether there is somebody to sign out.
+    :param can_leave: whether the visitor is signed in, and can sign out.
     """
     urgent = sum(it.is_urgent for it in seen.problems)
     state = "bad" if urgent else "warn" if seen.problems else "good"
@@ -233,7 +233,7 @@ def _more(seen: Overview, shown: int, fitting: int, count: int) -> Markup:
 
 
 def _missing(silent: Sequence[str]) -> Content:
-    """Say whose load balancers are not shown."""
+    """Name the nodes whose load balancers are not shown."""
     return f"without those on {', '.join(silent)}, whose pages this one cannot ask" if silent else None
 
 

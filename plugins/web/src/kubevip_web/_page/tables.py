@@ -1,4 +1,4 @@
-"""The tables of the page. On a narrow screen each row becomes a card, whose cells say themselves what they are."""
+"""The tables of the page. On a narrow screen each row becomes a card, whose cells show their column's name."""
 
 from __future__ import annotations
 

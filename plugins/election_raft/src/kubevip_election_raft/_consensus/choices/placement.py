@@ -2,9 +2,8 @@
 
 A group is moved only for a reason: its holder is dead, said goodbye, runs no more, does not stand for it any more, or
 is unfit while another is fit, or cannot hold all of it while another can, or has a hung disk while another is as fit;
-somebody asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than the
-others, keeps what it has. An overloaded member gets a group only if no member that keeps up can hold as
-much of it.
+an operator asked for it; or a preferred member has been back for long enough. A holder that is well, or no worse than
+the others, keeps its groups. An overloaded member gets a group only if no member that keeps up can hold as much of it.
 
 Each member offers by its own file, and files differ while they are changed one after the other.
 """
@@ -74,11 +73,11 @@ class PartLimit:
 
 @frozen(kw_only=True)
 class LiveMember:
-    """One member that is there: which process, and by group what it stands for."""
+    """A live member: its process, and its offers by group."""
 
     process: Process
     offers: Mapping[str, Offer] = field(factory=dict[str, Offer])
-    preferring: Sequence[Offer] = ()  # of these, those whose groups would rather be somewhere
+    preferring: Sequence[Offer] = ()  # the offers whose groups prefer certain members
     is_leaving: bool = False
     is_overloaded: bool = False
     has_hung_disk: bool = False  # as the leader sees it; such a member counts as overloaded, too
@@ -107,13 +106,13 @@ class Placer:
     order: Sequence[str]
     settle_seconds: float = 0.0
     prefer_seconds: float = 0.0
-    #: by group, who is to hold it when everything in the log is committed
+    #: by group, its placement once the whole log is committed
     wanted: dict[str, Placement] = field(factory=dict[str, Placement])
     #: by member, how many groups it is to hold
     held: Counter[str] = field(factory=Counter[str])
-    #: the members that were not there when it was looked last
+    #: the members that were not there at the last decision
     gone: frozenset[str] = frozenset()
-    #: when to look again although nothing happened
+    #: when to decide again even without an event
     look_at: float = math.inf
     #: when the next part of the postponed groups moves; afterwards, when the last part did
     next_part_at: float = -math.inf
@@ -121,7 +120,7 @@ class Placer:
     _moves: PartLimit = field(factory=PartLimit)
     _firsts: PartLimit = field(factory=PartLimit)
     _unplaced: dict[str, None] = field(factory=dict[str, None])  # the groups that are offered, and nobody is to hold
-    _live: Mapping[str, LiveMember] = field(factory=dict[str, LiveMember])  # that were looked at last
+    _live: Mapping[str, LiveMember] = field(factory=dict[str, LiveMember])  # at the last decision
     _offered_at: dict[str, float] = field(factory=dict[str, float])
     _there_since: dict[tuple[str, str], float] = field(factory=dict[tuple[str, str], float])
     _moved_unfit_at: dict[str, float] = field(factory=dict[str, float])
@@ -142,8 +141,8 @@ class Placer:
 
         `look_at` says when to go on.
 
-        :param live: by name, every member that is there and said what it stands for.
-        :param gone: says of a process why it is not there.
+        :param live: by name, every member that is there and has sent its offers.
+        :param gone: returns why a process is not there.
         """
         self.look_at = math.inf
         self._note_who_is_there(live, now)
@@ -261,7 +260,7 @@ class Placer:
         return now >= due
 
     def _is_missed(self, group: str, member: LiveMember, candidates: Sequence[LiveMember]) -> bool:
-        """Return whether `member` would rather have a group at a member that is none of the candidates."""
+        """Return whether `member` prefers, for a group, a member that has not offered to hold it yet."""
         held_offer = member.offers[group]
         if not held_offer.prefer:
             return False
@@ -319,7 +318,7 @@ class Placer:
         return 1
 
     def _note_offers(self, live: Mapping[str, LiveMember]) -> None:
-        """Record the groups that are new in the members' offers; most of it was looked at before."""
+        """Record the groups that are new in the members' offers; most offers are known already."""
         offers = {name: member.offers for name, member in live.items()}
         known = {name: member.offers for name, member in self._live.items()}
         new = [offered for name, offered in offers.items() if known.get(name) is not offered]
@@ -346,7 +345,7 @@ def _offering(group: str, live: Iterable[LiveMember]) -> list[LiveMember]:
 
 
 def _choose(group: str, live: Iterable[LiveMember], load: Load) -> LiveMember | None:
-    """Return the best place for a group, the first of equally good ones; None if nobody stands for it."""
+    """Return the best place for a group, the first of equally good ones; None if no member offers to hold it."""
     best, lowest = None, None
     for member in live:
         if (offer := member.offers.get(group)) is not None:

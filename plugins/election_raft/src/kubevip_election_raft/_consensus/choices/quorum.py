@@ -1,12 +1,12 @@
-"""Decides who votes, where a group decides that itself: which member to make a voter next, or a guest.
+"""Decides who votes, in a group that organizes itself: which member to make a voter next, or a guest.
 
 One member votes until there are three, then three, then five, as far as so many may. Machines of the control plane come
 first, spread over zones. A voter that stays away is replaced by a guest that is there. The leader decides it, by an
 entry of the log, so of a partition only the side with most voters can; and one at a time (Raft thesis 4.1).
 
 The order matters, because with an even number of voters one more of them has to be there. A voter that is lost goes
-first, and then another one comes: meanwhile those that are there are enough. To have a better one in the place of a
-good one, the better one comes first.
+first, and then another one comes: meanwhile the remaining voters are enough. When a better member replaces a working
+voter, the better one is added first.
 
 The only voter passes its vote to a guest when it is stopped: the group could not go on without it.
 
@@ -20,7 +20,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from attrs import frozen
 
-#: A group with so many voters bears the loss of one. It gets no fewer because some are lost.
+#: A group with so many voters bears the loss of one. The loss of members never takes it below that.
 FEW = 3
 
 
@@ -83,7 +83,7 @@ def next_change(members: Sequence[Member], most: int, delays: Delays = DELAYS) -
     elif len(voters) == size and not going:
         ready = [guest for guest in ready if guest.here_seconds >= delays.settled_seconds]
     places = {member.name: place for place, member in enumerate(members)}
-    # Fewer voters bear fewer failures, so those that are silent now must not be the ones that stay.
+    # Fewer voters bear fewer failures, so silent voters must be the ones that go.
     doubts = {name: (len(voters) > size and name in silent, name in lost, name in going) for name in places}
     chosen = _choose([*voters, *ready], doubts, size, places)
     new = next((member for member in chosen if not member.votes), None)

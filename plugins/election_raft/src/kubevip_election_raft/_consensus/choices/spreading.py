@@ -1,7 +1,7 @@
 """Gives a member that holds few groups its share of the others' groups: one that came late, or was restarted.
 
 Without this the first machine of a cluster would keep all that was placed before the others came. A move is a short
-interruption for clients, so it needs a reason: a member gets something only if it holds less than half of the average.
+interruption for clients, so it needs a reason: a member gets groups only if it holds less than half of the average.
 It gets as much as the average, from members that hold more.
 """
 
@@ -27,11 +27,11 @@ class Spreader:
 
     look_at: float = -math.inf
     _here_since: dict[Process, float] = field(factory=dict[Process, float])
-    _had_turn: set[str] = field(factory=set[str])  # the members that were looked at since all of them were
+    _had_turn: set[str] = field(factory=set[str])  # the members that had their turn in this round
     _unfinished: str = ""  # the member that has got only a part of its share
 
     def decide(self, placer: Placer, live: Mapping[str, LiveMember], now: float) -> tuple[Placed, ...]:
-        """Return the moves to the next members that hold little; nothing if it is no time, or nobody does."""
+        """Return the moves to the next members that hold little; nothing if it is too early, or none holds little."""
         if now < self.look_at:
             return ()
         self.look_at = now + PAUSE_SECONDS
@@ -47,7 +47,7 @@ class Spreader:
             and self._is_settled(member, now)
         ]
         left, share, looks = [name for name in needy if name not in self._had_turn], dict[str, Placed](), 0
-        if needy and not left:  # they cannot hold more: those that others hold are none of theirs
+        if needy and not left:  # they do not offer to hold the others' groups
             self._had_turn.clear()
             self.look_at = now + SETTLED_SECONDS / 2
         self._unfinished = ""

@@ -1,1 +1,1 @@
-"""The promise rule: at most one process holds a group at any instant. Everything that safety needs."""
+"""The promise rule: at most one process holds a group at any instant. Safety rests on this room alone."""

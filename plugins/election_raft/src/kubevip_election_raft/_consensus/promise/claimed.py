@@ -16,11 +16,11 @@ from kubevip_election_raft._consensus.values.ready import Holding, Lease, Takeov
 class Lot:
     """Groups that this process holds or asks for, and that have fared alike since one decision placed them here.
 
-    `first_round`: the first one that asked for it; answers to earlier rounds say nothing of it. `promised`: by voter,
-    until when it has promised the lot, as far as its newest answer does not say it.
-    `tenure` is 0 while not held. `was_held`: something may be up under it, until the owner says that nothing is.
-    `is_leaving`: somebody else is to hold it; it is asked for no more, and what is up is to be withdrawn.
-    `kept_until`: the end of the lease that was held when the voters became others.
+    `first_round`: the first round that asked for the lot; answers to earlier rounds do not count for it. `promised`: by
+    voter, until when it has promised the lot, as far as its newest answer does not say it. `tenure` is 0 while not
+    held. `was_held`: its addresses may be up, until the owner releases it. `is_leaving`: another process is to hold it;
+    this one asks for it no more, and withdraws its addresses. `kept_until`: the end of the lease that was held when the
+    list of voters changed.
     """
 
     claims: dict[str, Claim]  # by group
@@ -36,7 +36,7 @@ class Lot:
 
 
 class Lots:
-    """All lots of a holder. Those that are `apart` need a look of their own; the others share one lease, or leave."""
+    """All lots of a holder. The lots in `apart` are judged one by one; the others share one lease, or leave."""
 
     def __init__(self) -> None:
         self.by_group: dict[str, Lot] = {}
@@ -66,7 +66,7 @@ class Lots:
         return [lot if len(part) == len(lot.claims) else self._split(lot, part) for lot, part in parts.items()]
 
     def set_all_apart(self) -> None:
-        """Set every lot apart, so that each is looked at by itself."""
+        """Set every lot apart, so that each is judged by itself."""
         self.apart |= dict.fromkeys(self.by_group.values())
 
     def _split(self, lot: Lot, groups: Iterable[str]) -> Lot:
@@ -89,7 +89,7 @@ def describe_holdings(
 ) -> dict[str, Holding]:
     """Return one holding for all groups of a lot; nothing if `shown` has the same already.
 
-    :param lease: the one that it shares with others; None: it has its own, until `until`.
+    :param lease: the lease that the lot shares with others; None: it has its own, until `until`.
     """
     before = shown.get(next(iter(lot.claims)))
     if before is not None and (lot.grant, lot.tenure, lot.takeover) == (before.grant, before.tenure, before.takeover):

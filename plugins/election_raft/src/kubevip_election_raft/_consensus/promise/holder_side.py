@@ -5,14 +5,14 @@ length / 1.2 from *before* it sent, so it is over here before it is over there a
 off on each side. An answer names its round; the time of its receipt is never used.
 
 One request a heartbeat goes to every voter, for all groups together. It does not matter who leads. An answer counts for
-everything that was asked for, but for what it refuses, so what is held without trouble shares one lease: its renewal
-costs the same for one group and for thousands. Groups that change together are a `Lot`, and are looked at once.
+all claims but the refused ones, so all groups without a refusal share one lease: its renewal costs the same for one
+group and for thousands. Groups that change together are a `Lot`, and are judged once.
 
 The voters are the members that are *agreed* on, as this process knows them, and a voter whose log names newer ones does
-not count before these are agreed on here as well. So of two holders that go by different lists these are neighbours,
-whose majorities share a voter: before the list after the next one is appended, whatever was promised to a holder that
-does not know of the next one is over, and a majority has that in its log and promises nothing more that counts for it.
-A list that a leader appended and nobody agreed to may be no neighbour of what the others agree on meanwhile.
+not count before these are agreed on here as well. So the lists of any two holders are neighbours, whose majorities
+share a voter. Before the list after the next one is appended, all promises to a holder that does not know the next one
+are over; a majority has the next list in its log, and its promises no longer count for that holder. An appended list
+that is not agreed on may be no neighbour of the list that the others agree on meanwhile.
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ class Holder:
         self._members_index = 0  # of the entry that set the voters
         self._ahead: dict[str, PromiseResponse] = {}  # by voter, its newest answer that names newer members
         self._lease = Lease(until=-math.inf, is_shared=True)  # of all groups that are held and not apart
-        self._first_end, self._last_end = math.inf, -math.inf  # of what is held and is apart
+        self._first_end, self._last_end = math.inf, -math.inf  # of the held lots that are apart
         self._is_lease_used = False
-        self._dropped: list[str] = []  # the groups that are asked for no more, since it was looked last
+        self._dropped: list[str] = []  # the groups that were given up since the last update
         self._is_batch = False
         self.beat_at = math.inf
         self.holdings: Mapping[str, Holding] = {}
@@ -97,7 +97,7 @@ class Holder:
         for lot in self._lots.select(groups) if is_committed else ():  # a holding goes on until the decision is certain
             if lot.grant == grant:
                 lot.is_committed = True
-            elif not lot.is_leaving:  # else the addresses have to go first; the decision is looked at again then
+            elif not lot.is_leaving:  # else the addresses have to go first; the decision is applied again then
                 lot.promised, lot.first_round = self._promised(lot), self.round + 1  # to the same process: it goes on
                 lot.claims, lot.grant, lot.takeover, lot.is_committed = (
                     _claim_all(lot.claims, grant),
@@ -114,7 +114,7 @@ class Holder:
         self._update_holdings(now)
 
     def withdraw(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
-        """Stop asking for `groups`, as is agreed; return the claims to release at once: nothing is up under them.
+        """Stop asking for `groups`, as is agreed; return the claims to release at once, which were never held.
 
         It goes on asking for a placement that this leader has decided since, and that is not agreed yet.
         """
@@ -128,7 +128,7 @@ class Holder:
         return self.release(unused, now)
 
     def release(self, groups: Iterable[str], now: float) -> tuple[Claim, ...]:
-        """Return the claims to release, now that nothing is up under them."""
+        """Return the claims to release, now that their addresses are withdrawn."""
         claims: list[Claim] = []
         for lot in self._lots.select(groups):
             self._remove(lot)
@@ -138,7 +138,7 @@ class Holder:
         return tuple(claims)
 
     def forget_uncommitted(self, now: float) -> None:
-        """Ask no more for placements that may never be committed. It is not released: it may yet be committed."""
+        """Ask no more for placements that may never be committed. They are not released: they may yet be committed."""
         for lot in [lot for lot in self._lots.apart if not lot.is_committed]:
             self._remove(lot)
         self._update_holdings(now)
@@ -167,7 +167,7 @@ class Holder:
         self.round, self.released, self.least_seconds = round_, dict(released), seconds
 
     def note_all_held(self) -> None:
-        """Note that addresses may be up under every claim: the version before may have held it."""
+        """Note that addresses may be up under every claim: the previous version may have held it."""
         for lot in self._lots.list_all():
             lot.was_held, lot.takeover = True, evolve(lot.takeover, why="upgraded")
 
@@ -247,7 +247,7 @@ class Holder:
         if len(response.refused) > FEW_REFUSALS and self._can_do_without(voter, response.round):
             return  # as if it were lost: the refused groups would get a lease of their own at each heartbeat
         refused = frozenset([refusal.group for refusal in response.refused]) if response.refused else frozenset[str]()
-        if newest is not None and response.round < newest.round:  # late: it says more of what was refused since only
+        if newest is not None and response.round < newest.round:  # late: it counts only for groups refused since
             self._count_late(voter, response.round, until, newest.refused - refused)
         else:
             if refused or (newest is not None and newest.refused):
@@ -314,7 +314,7 @@ class Holder:
         return {voter: self._promised_until(lot, voter) for voter in (*lot.promised, *self._answers)}
 
     def _until(self, lot: Lot) -> float:
-        """Return when nobody else can hold before; minus infinity before a majority promised."""
+        """Return the time before which no other process can hold a lot; minus infinity before a majority promised."""
         return max(self._end([self._promised_until(lot, voter) for voter in self._voters]), lot.kept_until)
 
     def _end(self, ends: list[float]) -> float:
@@ -340,9 +340,9 @@ class Holder:
             self._update_groups_apart(now)
 
     def _update_groups_apart(self, now: float) -> None:
-        """Work out anew which of the groups that are apart are held; those that can share the lease are so no more.
+        """Work out anew which lots that are apart are held, and let them share the lease where they can.
 
-        Those can that a majority has promised since they were asked for first, if nobody refuses them.
+        A lot can share it once a majority has promised the lot since its first round, if no voter refuses it.
         """
         answers = [answer for voter, answer in self._answers.items() if voter in self._voters]
         rounds = sorted([answer.round for answer in answers], reverse=True)
@@ -362,12 +362,12 @@ class Holder:
             elif lot.promised or lot.kept_until > -math.inf or lot.first_round <= common_round:
                 until = self._until(lot)
             else:
-                until = -math.inf  # nobody knows of it yet, or too few
+                until = -math.inf  # too few voters know of it yet
             if lot.is_leaving:
                 _discard(holdings, lot.claims)
                 leaving |= describe_holdings(lot, until, leaving)
             elif until <= now or not lot.is_committed:
-                if lot.tenure:  # it ran out, and what comes next is another tenure
+                if lot.tenure:  # it ran out, so the next tenure is a new one
                     ended = until if until > -math.inf else now
                     lot.tenure, lot.takeover = (
                         0,

@@ -3,17 +3,17 @@ whatever clocks do.
 
 A voter promises a group to one process at a time. While a promise runs, every other process, every other incarnation,
 and every older grant is refused, the voter itself included. It ends when it has run out on the voter's own clock, or
-when the process itself, or its keeper, said that nothing of it is up. Promises are not on disk; a voter that starts
-gives none for as long as the longest it may have given before.
+when the process itself, or its keeper, reported that the addresses are withdrawn. Promises are not on disk; a voter
+that starts gives none for as long as the longest it may have given before.
 
 The holder's side is in `holder_side`. Two majorities share a voter, and it is bound to one process at a time.
 Nothing else is needed for safety: terms, votes, and the log are about who should hold.
 
-A process asks for everything again with each heartbeat. One `Period` is prolonged for all that was promised to it
+A process repeats all its claims with each heartbeat. One `Period` is prolonged for all claims that were promised to it
 before, and only its other claims are judged: that costs the same for one group and for thousands.
 
-A request of which something was refused is deferred, the newest of each process. When what stood in its way is over, it
-is answered again without being asked: its promise counts from then, and the process counts from when it asked.
+A partly refused request is deferred, the newest of each process. When the promise in its way ends, the voter answers it
+again unasked: its promise counts from then, and the process counts from when it asked.
 """  # noqa: D205 -- the first sentence needs two lines
 
 from __future__ import annotations
@@ -33,14 +33,14 @@ from kubevip_election_raft._consensus.values.timing import LONGEST_PROMISE_SECON
 
 @define(eq=False)
 class Period:
-    """Until when promises last, on the voter's clock: nobody else before. Minus infinity: they were released."""
+    """The end of some promises, on the voter's clock. Minus infinity: they were released."""
 
     until: float
 
 
 @frozen(kw_only=True, eq=False)
 class Promise:
-    """A promise that was given, for one group or many; the period is that of everything that was promised with it."""
+    """A promise that was given, for one group or many; promises that were given together share the period."""
 
     to: Process
     grant: Grant
@@ -138,7 +138,7 @@ class Promises:
     ) -> PromiseResponse | None:
         """Give or refuse the promises that `process` asks for.
 
-        `now` is the time of receipt, `agreed` what is known of the log.
+        `now` is the time of receipt, `agreed` the committed placements.
 
         Returns None for a request that is older than one that was seen, or whose many claims are all refused: an answer
         to it would be of no use.
@@ -219,7 +219,7 @@ class Promises:
     def release(
         self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
     ) -> list[Answer]:
-        """Forget the promises to `process` under these grants or older ones, for good; anybody else's stays.
+        """Forget the promises to `process` under these grants or older ones, for good; promises to other processes stay.
 
         Returns answers to deferred requests that can be promised now.
         """

@@ -13,16 +13,16 @@ from random import Random
 from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, PreVoteRequest
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A voter that stands for no group stands for leader when nobody led for so many promises longer: it may be the only
-#: one left whose log has everything that was agreed (Raft thesis 3.6.1). So long, because a node that starts has no
-#: candidacy yet, and whoever can hold something should lead.
+#: A voter that stands for no group stands for leader after so many promises more than others: it may be the only
+#: one left whose log has all committed entries (Raft thesis 3.6.1). So long, because a node that starts has no
+#: candidacy yet, and a member that can hold a group should lead.
 RESERVE_PROMISES = 10
 
 
 class ElectionTimer:
     """This member's place in the order of succession, and the time at which it stands.
 
-    `fitness` is 0 (unfit) to 100, or NOT_STANDING. `position` is its place in the list of all members. `is_voter` is
+    `fitness` is 0 (unfit) to 100, or NO_CANDIDATE. `position` is its place in the list of all members. `is_voter` is
     whether it is one of them, and has a vote.
     """
 
@@ -68,7 +68,7 @@ class ElectionTimer:
         self._successors = ()
 
     def succeed(self, successor: str | None, now: float) -> None:
-        """The leader went and named `successor`, who stands now; the others stand after it."""
+        """Stand after `successor`, whom the leader named as it resigned, and who stands now."""
         successors = (
             self._successors
             if successor is None
@@ -86,7 +86,7 @@ class ElectionTimer:
         self.at = now + self._rng.uniform(self.timing.rank_seconds, self.timing.promise_seconds)
 
     def hint(self, now: float, free_at: float) -> None:
-        """The leader may have died. The first successor asks at once, to learn when the voters will be free.
+        """Stand sooner, as the leader may have died: the first successor at once, to learn when the voters are free.
 
         The others stand as soon as they are free themselves, in their order.
         """
@@ -96,7 +96,7 @@ class ElectionTimer:
     def defers(self, now: float) -> bool:
         """Return whether this member lets the fit ones go first, being unfit.
 
-        It does that once, so that somebody stands if nobody is fit.
+        It does that once, so that a member stands even if none is fit.
 
         The leader has named the fit before the unfit, so among its successors that is so already: were another one fit,
         its turn would have come before.
@@ -132,10 +132,10 @@ class Ballot:
         return min(self._ask_at.values(), default=math.inf)
 
     def due(self, now: float, again_seconds: float, longest_seconds: float) -> tuple[str, ...]:
-        """Return who is to be asked now.
+        """Return the voters to ask now.
 
         Without an answer each is due again after `again_seconds`, then twice that, and so on up to `longest_seconds`:
-        at first a connection may just be coming up; later nobody is there.
+        at first a connection may just be coming up; later the voter is probably away.
         """
         due = tuple(voter for voter, ask_at in self._ask_at.items() if ask_at <= now)
         for voter in due:

@@ -4,11 +4,11 @@ A member without state, a newcomer, may have lost its disk, and with it a vote: 
 no group exists that it was part of. It asks every member that its configuration lists.
 
 1. One has state: a group exists. The newcomer votes when the log of that group names the disk that it has now (its
-   disk id), which others see to: it is written down when it is heard for the first time, or added, or replaced.
+   disk id), which the leader records when it is heard for the first time, or added, or replaced.
 2. A majority, itself included, has no state either, and lists the same members: they found the group. A member
    of an earlier group cannot be among them, as long as most members of every group that lives still have their disks.
 
-Until then it asks on. Members whose lists differ found nothing together, and are told apart by name.
+Until then it keeps asking. Members whose lists differ found no group together, and a warning names them.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from attrs import evolve, frozen
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
 from kubevip_election_raft._consensus.values.messages import Introduction
 
-#: Others than members that are remembered: the newest ones.
+#: So many introductions of non-members are remembered: the newest ones.
 MOST_STRANGERS = 32
 
 #: A refused node comes again within two seconds; after this time it does not ask any more.
@@ -87,7 +87,7 @@ class Introductions:
             self._met.pop(name, None)
 
     def disk_id_of(self, record: MemberRecord, now: float) -> int:
-        """Return the disk id of the machine that can be taken for `record`; 0 when nobody came who can."""
+        """Return the disk id of the machine that can be taken for `record`; 0 when no such machine came."""
         met = self._met.get(record.name)
         if met is None or now > met.at + ASKING_SECONDS or met.source not in ("", record.address):
             return 0
@@ -101,8 +101,8 @@ class Introductions:
     def located(self, record: MemberRecord, process: Process | None = None, now: float = 0.0) -> MemberRecord:
         """Return `record` with the facts that this member gives of itself, such as its address.
 
-        :param process: the run of it that is heard now; of others than this member only its word counts. It has to
-            have stayed until `now`.
+        :param process: the run of that member that is heard now. For a peer only the introduction of that run counts,
+            once it has stayed until `now`.
         """
         said: Sequence[MemberRecord] = ()
         if record.name == self._own.name:
@@ -116,11 +116,11 @@ class Introductions:
         return record if new == record else new
 
     def have_stayed(self, now: float) -> bool:
-        """Return whether all that were met have stayed for long enough that `located` believes them."""
+        """Return whether all introduced machines have stayed for long enough that `located` believes them."""
         return now >= self._noted_at + STAYING_SECONDS
 
     def newest(self, now: float) -> Iterator[Greeter]:
-        """Return who came in the last seconds."""
+        """Return the introductions of the last seconds."""
         return (met for met in self._met.values() if now <= met.at + ASKING_SECONDS)
 
     def knows_guests(self, name: str) -> bool | None:
@@ -132,7 +132,7 @@ class Introductions:
         """Return the members that came last with another disk id than the known one (0: none)."""
         return (name for name, met in self._met.items() if disk_ids.get(name, 0) not in (0, met.process.disk_id))
 
-    # Of newcomers
+    # Members without state
 
     @property
     def group(self) -> Introduction | None:
@@ -142,7 +142,7 @@ class Introductions:
         told += [met for name, met in self._met.items() if name in names and met.introduction.has_state]
 
         def value(met: Greeter) -> tuple[int, bool, float]:
-            # The last word counts: an earlier one may list members that were appended and never agreed on.
+            # The newest introduction counts: an earlier one may list members that were appended and never agreed on.
             return met.introduction.members_index, met.introduction.names(self._own), met.at
 
         return max(told, key=value).introduction if told else None

@@ -1,7 +1,7 @@
 """The leader's side of replication (Raft thesis 3.5): sends each follower the entries it lacks, and counts answers.
 
-Guests follow, too, and do not vote. They get what is committed as soon as it is, and otherwise a heartbeat a second:
-they hold by the promises of voters, which they ask for themselves.
+Guests follow, too, and do not vote. They get entries as soon as these are committed, and otherwise a heartbeat a
+second: they hold by the promises of voters, which they ask for themselves.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ from kubevip_election_raft._consensus.values.messages import AppendEntries, Appe
 from kubevip_election_raft._consensus.values.sizes import ENTRIES_PER_MESSAGE, GROUPS_PER_MESSAGE, GUESTS_ASKED_AT_ONCE
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A guest for which there is nothing new is told so often that the leader lives, and answers that it does.
+#: A guest that lacks no entry gets a heartbeat so often, and answers it.
 GUEST_BEAT_SECONDS = 1.0
 
-#: After so long without an answer it is taken for dead, or deaf.
+#: After so long without an answer a guest counts as dead, or deaf.
 GUEST_SILENCE_SECONDS = 3.5
 
 #: A guest has to have answered a heartbeat that is not older than so many before it gets a vote.
@@ -40,7 +40,7 @@ class Progress:
 
     `contact`: when the newest round was sent that it answered. Of guests: `beat_at` is when it hears of the leader next
     although nothing is new, `retries` how often it is asked again before, as long as it does not answer;
-    `has_caught_up`: by its last answer it had all that was committed.
+    `has_caught_up`: by its last answer it had all committed entries.
     """
 
     next_index: int
@@ -123,7 +123,7 @@ class Leader:
         return self.log.commit if self.log.commit > self._inherited else 0
 
     def _last_for(self, name: str) -> int:
-        """Return up to where a follower is to have the log: a guest needs only what is committed."""
+        """Return up to where a follower is to have the log: a guest needs only committed entries."""
         return self.log.commit if name in self._guests else self.log.last_index
 
     def _pick_due_guests(self, now: float) -> list[str]:

@@ -139,7 +139,7 @@ class Log:
         return None
 
     def commit_to(self, index: int) -> tuple[Entry, ...]:
-        """Note that the entries up to `index` are committed; return what newly is."""
+        """Note that the entries up to `index` are committed; return the newly committed ones."""
         index = min(index, self.last_index)
         if index <= self.commit:
             return ()
@@ -178,7 +178,7 @@ class Log:
     # Saving
 
     def hand_out_unsaved(self) -> tuple[Snapshot | None, tuple[Entry, ...]]:
-        """Return the data to write next, once: a new snapshot, and entries, which replace what follows them.
+        """Return the data to write next, once: a new snapshot, and entries, which replace those from their index on.
 
         A new snapshot comes with all entries that follow it: they are written anew.
         """

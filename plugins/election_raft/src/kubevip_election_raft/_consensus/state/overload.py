@@ -12,10 +12,10 @@ from collections import deque
 
 from kubevip_election_raft._consensus.values.timing import Timing
 
-#: A single pause is none of its business; so many within this time are.
+#: A single pause is no overload; so many within this time are.
 LATE_TICKS, LATE_TICKS_SECONDS = 4, 10.0
 
-#: After so long without being late it is as before.
+#: After so long without being late a member returns to its usual time spans.
 CALM_SECONDS = 30.0
 
 
@@ -35,7 +35,7 @@ class Overload:
 
     @property
     def longest_seconds(self) -> float:
-        """By how much it was late at most, of the last times."""
+        """The longest of the recent delays."""
         return max((seconds for _, seconds in self._late), default=0.0)
 
     def forget(self) -> None:

@@ -15,11 +15,11 @@ from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Offer
 class Peer:
     """One other member; times in seconds, minus infinity for never.
 
-    `alive_at`: when it was known last, by the leader, to hear as well as to speak: when it answered. `here_since`: when
+    `alive_at`: when it last answered the leader, which shows that it hears as well as speaks. `here_since`: when
     it began to answer without a break.
 
-    `process` is the newest run of it that was heard. `offers` is what that one stands for, as far as it said so;
-    `offers_version` is the version that it has by now. `fitness` is how fit it is for all of it, or NOT_STANDING;
+    `process` is the newest run of it that was heard. `offers` are the last ones that this run sent;
+    `offers_version` is the version that it has by now. `fitness` is its lowest fitness among them, or NO_CANDIDATE;
     `fitness_among_guests` how fit it is to lead where there are guests.
     `promise_seconds`: how long the promises are that it asks for; 0 if it never did. `placed_at`: when a leader decided
     last that it is to hold something; since then it is to be heard asking for promises.
@@ -63,10 +63,10 @@ class Peer:
 
 
 def fitness_of(offers: Offers | None, *, for_others: bool = False) -> int:
-    """Return a member's lowest fitness among its offers; NOT_STANDING if it is to lead nothing.
+    """Return a member's lowest fitness among its offers; NO_CANDIDATE if it is to lead nothing.
 
     :param for_others: some members may hold and cannot lead. So every voter leads, also without anything to
-        hold, and is unfit only when it could hold nothing of what it stands for.
+        hold, and is unfit only when it is unfit for all its offers.
     """
     if offers is None or offers.is_leaving:
         return NO_CANDIDATE

@@ -1,4 +1,4 @@
-"""The members of a group as one of them knows them: who votes, who is a guest, and what each one offers.
+"""The members of a group as one of them knows them: who votes, who is a guest, and the offers of each.
 
 The log names the members. Until it does, they come from the configuration, and from the introductions of peers: a new
 member founds the group or learns of it, and a removed one learns of its removal. `introductions` has the rules.
@@ -139,7 +139,7 @@ class Roster:
 
     @property
     def own_fitness(self) -> int:
-        """The fitness of this member to lead and to hold. A witness has none, whatever its own file says."""
+        """The fitness of this member to lead and to hold. A witness by the log has none, regardless of its own file."""
         is_able = self.is_member and self.process.name not in self.witnesses
         return fitness_of(self.offers, for_others=self.leads_for_others) if is_able else NO_CANDIDATE
 
@@ -202,7 +202,7 @@ class Roster:
 
     def adopt_seeds(self, members: tuple[MemberRecord, ...]) -> bool:
         """Hear the members of an existing group, as a new member; return whether they are other ones than before."""
-        # Others may have been replaced since, so they are heard whatever their disk.
+        # Others may have been replaced since, so they are heard with any disk id.
         seeds = tuple(it if it.name == self.process.name else evolve(it, disk_id=0) for it in members)
         before, self._seeds = self._seeds, seeds
         return seeds != before
@@ -230,7 +230,7 @@ class Roster:
     def adopt_newer_members(self, met: Greeter) -> bool:
         """Hear the members that `met` names, until a leader has updated the log; return whether they are new.
 
-        Thesis 4.1: a member follows a leader that its own list does not have. Here nobody is heard that no list has, so
+        Thesis 4.1: a member follows a leader that its own list does not have. Here a member hears only listed peers, so
         the member adopts the list, from a peer that has proven its name or is where it is known to be.
         """
         newer = met.introduction

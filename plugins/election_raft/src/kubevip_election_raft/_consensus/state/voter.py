@@ -95,7 +95,7 @@ class Voter:
             self.hard_state = evolve(self.hard_state, promise_seconds=longest)
 
     def resume(self, promised: Iterable[Promised], silent_until: float) -> None:
-        """Go on as the voter that the version before was."""
+        """Go on as the voter of the previous version."""
         self.silent_until = self.settles_at = silent_until
         self.promises.resume(promised, silent_until)
 

@@ -1,1 +1,1 @@
-"""The values that the protocol is made of: entries of the log, messages, time spans, and what a member returns."""
+"""The values that the protocol is made of: entries of the log, messages, time spans, and the results of a step."""

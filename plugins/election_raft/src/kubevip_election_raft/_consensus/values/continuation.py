@@ -1,6 +1,6 @@
 """The member's unsaved state that others count on: with it the next version of kubevip goes on as that member.
 
-It is made in the last moment in which the version before does anything, and both run in the same process, one after the
+It is made in the last moment of the previous version, and both run in the same process, one after the
 other. So to all others nothing happened but a pause. Times are readings of the clock that the node is given.
 """
 
@@ -29,9 +29,9 @@ class Continuation:
     """One member between two versions.
 
     `commit`: up to where its log is agreed on. `round`: the last one in which it asked for promises. `silent_until`:
-    before that it gives no vote and no promise. `held_until`: until when it holds what it holds, if it asks no more.
+    before that it gives no vote and no promise. `held_until`: until when it holds its groups, if it asks no more.
     `promise_seconds`: for how long it asks others to promise, so that nobody takes it for dead.
-    `released`: by group, the newest grant under which it gave that back.
+    `released`: by group, the newest grant under which it gave the group back.
     """
 
     process: Process

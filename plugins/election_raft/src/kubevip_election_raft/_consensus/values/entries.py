@@ -1,6 +1,6 @@
 """The entries of the replicated log, and the state that they add up to. Values only.
 
-The log says who *should* hold which group, and who is a member; never who holds, which is what promises are for.
+The log says who *should* hold which group, and who is a member; promises decide who does hold.
 """
 
 from __future__ import annotations
@@ -74,7 +74,7 @@ class Grant:
 class NoOp:
     """Decides nothing; a leader begins its term with it (Raft thesis 6.4).
 
-    Only entries of its own term tell it what is committed (3.6.2).
+    A leader commits only by entries of its own term (3.6.2).
     """
 
 
@@ -89,17 +89,17 @@ class Placed:
 
 @frozen(kw_only=True)
 class Place:
-    """Says who is to hold some groups from now on."""
+    """Places some groups on new holders."""
 
     placed: tuple[Placed, ...]
 
 
 @frozen(kw_only=True)
 class MemberRecord:
-    """A member as the log knows it; `disk_id` 0: it was not heard yet, and whoever has the name may be it.
+    """A member as the log knows it; `disk_id` 0: it was not heard yet, and any machine with the name may be it.
 
-    `address` and `port` are where it listens; empty and 0 where only names matter. `zone` and `is_control_plane` say
-    what kind of machine it is, which decides who votes where the group decides that itself (see `quorum`).
+    `address` and `port` are where it listens; empty and 0 where only names matter. `zone` and `is_control_plane` decide
+    who votes in a group that organizes itself (see `quorum`).
     """
 
     name: str
@@ -122,9 +122,9 @@ class MemberRecord:
 
 @frozen(kw_only=True)
 class SetMembers:
-    """Says who the members are that vote, from the moment on at which it is in a member's log (Raft thesis 4.1).
+    """Sets the voters, from the moment at which it is in a member's log (Raft thesis 4.1).
 
-    Guests that it names vote from now on. `guests` are those that voted before, and stay as guests.
+    Guests that it names vote from now on. `guests` voted before, and stay as guests.
     """
 
     members: tuple[MemberRecord, ...]
@@ -238,7 +238,7 @@ class HardState:
 
 @frozen(kw_only=True)
 class Saved:
-    """Everything that a member has on its disk."""
+    """The whole state on a member's disk."""
 
     hard_state: HardState = field(factory=HardState)
     snapshot: Snapshot = field(factory=Snapshot)

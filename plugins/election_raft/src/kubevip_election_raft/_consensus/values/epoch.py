@@ -1,12 +1,12 @@
-"""Epochs: how a group whose majority is lost for good goes on without it, and how those of before join it again.
+"""Epochs: how a group whose majority is lost for good goes on without it, and how the old members join it again.
 
-The first epoch is 0. `recovered` begins the next one, with members that a human named, from what one of them has on its
-disk; every frame bears the epoch of its sender. A member that hears of a later epoch than its own was given up: it
-holds nothing any more, keeps its old state aside, and goes on as `joining`: without a vote, and without ever standing,
-until a member of the later epoch tells it who the members are. One that has no state may have been part of the later
-epoch already, with a disk that it lost: it takes over the epoch alone, and asks as every newcomer does. So of two
-epochs only the later one goes on as soon as they hear each other; before that only the word of the human stands between
-them.
+The first epoch is 0. `recovered` begins the next one, with members that a human named, from the state on the disk of
+one of them; every frame bears the epoch of its sender. A member that hears of a later epoch than its own was given up:
+it holds nothing any more, keeps its old state aside, and goes on as `joining`: without a vote, and without ever
+standing, until a member of the later epoch sends it the list of members. A member without state may have been part of
+the later epoch already, with a disk that it lost: it takes over the epoch alone, and asks as every newcomer does. So of
+two epochs only the later one goes on as soon as they hear each other; before that only the word of the human stands
+between them.
 
 No two recoveries make the same epoch, so that of two by mistake one wins.
 """
@@ -40,10 +40,10 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
 
     Of guests each may be kept as one that votes, `own` included; the others stay guests.
 
-    Everything in its log counts as agreed from now on: nobody is left who could say otherwise. Others of `keep` join it
-    without what they have on their disks.
+    Everything in its log counts as agreed from now on: nobody is left who could say otherwise. The other members of
+    `keep` join it without their old state.
 
-    :raises ValueError: when `own` is not to be kept, or one to be kept is not a member; the text says which.
+    :raises ValueError: when `keep` lacks `own`, or names a non-member; the text says which.
     """
     before = saved.snapshot.state.after(saved.entries)
     records = (*before.members, *before.guests)

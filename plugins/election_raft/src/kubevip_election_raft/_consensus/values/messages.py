@@ -75,7 +75,7 @@ class Claim:
 
 @frozen(kw_only=True)
 class Refusal:
-    """A group that is not promised; `wait_seconds` says for how long the voter is bound to somebody else.
+    """A group that is not promised; `wait_seconds` says for how long the voter is bound to another process.
 
     Without a wait the grant is not good any more: a newer one is known.
     """
@@ -88,7 +88,7 @@ class Refusal:
 class PromiseRequest:
     """Asks a voter to promise the sender that nobody else gets `claims` for `seconds` from receipt.
 
-    It names everything that the sender holds or is to hold. `round` counts up within a process; an answer names it,
+    It names all groups that the sender holds or is to hold. `round` counts up within a process; an answer names it,
     because only the time of *sending* counts for the sender.
     """
 
@@ -131,7 +131,7 @@ class Goodbye:
 
 @frozen(kw_only=True)
 class Offer:
-    """A group that a member would hold: how fit it is, 0 (unfit) to 100, and where the group would rather be.
+    """A group that a member would hold: how fit it is, 0 (unfit) to 100, and which members the group prefers.
 
     `prefer`: names of members, best first. `fail_back_seconds`: how long a preferred member must be there before the
     group returns to it; None for never. `weight`: how much of a load the group is, beside others. `spent`: it was
@@ -148,10 +148,11 @@ class Offer:
 
 @frozen(kw_only=True)
 class Offers:
-    """Everything that the sending process stands for; `version` counts up as it changes.
+    """All offers of the sending process; `version` counts up as it changes.
 
-    `is_leaving`: it holds on only to what nobody else takes. `request`, unless it is 0, is repeated by the answer.
-    `is_overloaded`: it cannot keep up, or its disk cannot, so it gets groups only as a last resort or by `move`.
+    `is_leaving`: it keeps only the groups that no other member takes. `request`, unless it is 0, is repeated by the
+    answer. `is_overloaded`: it cannot keep up, or its disk cannot, so it gets groups only as a last resort or by
+    `move`.
     """
 
     version: int = field(validator=COUNT)
@@ -167,7 +168,7 @@ class Offers:
 
     @cached_property
     def preferring(self) -> tuple[Offer, ...]:
-        """The offers whose groups would rather be somewhere."""
+        """The offers whose groups prefer certain members."""
         return tuple([offer for offer in self.offers if offer.prefer])
 
 
@@ -213,7 +214,7 @@ class MembersRequest:
 class MembersResponse:
     """Answers a members request; `refusal` is empty when the change is in the leader's log.
 
-    `wait_seconds` as in MoveResponse. `is_so`: it is as was asked for already.
+    `wait_seconds` as in MoveResponse. `is_so`: the members were as requested already.
     """
 
     request: int = field(validator=COUNT)
@@ -270,7 +271,7 @@ class VoteRequest:
 class VoteResponse:
     """Answers the vote for `asked`; `term` is the voter's own.
 
-    A granted one says what the voter stands for, so that a new leader knows at once where groups can go.
+    A granted vote carries the voter's offers, so that a new leader knows at once where groups can go.
     """
 
     term: int = field(validator=COUNT)
@@ -284,7 +285,7 @@ class VoteResponse:
 class TimeoutNow:
     """The leader of `term` leads no more; `successor` stands at once (Raft thesis 3.10), the others after it.
 
-    It holds what it holds: leading is something else. `why` is a few words for people.
+    The sender keeps its groups: leading is not holding. `why` is a few words for people.
     """
 
     term: int = field(validator=COUNT)
@@ -297,7 +298,7 @@ class TimeoutNow:
 
 @frozen(kw_only=True)
 class AppendEntries:
-    """The leader of `term` lives: appends `entries` after the one that it names, and says what is committed (3.5).
+    """The leader of `term` lives: appends `entries` after the one that it names, and names the commit index (3.5).
 
     It is the heartbeat as well. `round` counts up within a leadership and is repeated by the answer; for `seconds` from
     receipt the receiver votes for nobody else. `successors` are named in order. `unknown` are the members whose offers
@@ -334,7 +335,7 @@ class AppendResponse:
     """Answers entries or a snapshot with the sender's own term.
 
     `matched`: up to here its log is the leader's; None for a refusal, with the place to try next (`hint_index`,
-    `hint_term`) unless the request was of an older term. `offers_version` is that of what the sender stands for.
+    `hint_term`) unless the request was of an older term. `offers_version` is the version of the sender's offers.
     `promise_seconds`: the longest promise that the sender may have given, when that is longer than the leader's own.
     """
 

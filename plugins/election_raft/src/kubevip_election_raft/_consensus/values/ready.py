@@ -1,6 +1,6 @@
 """The values that a node returns: data to persist, messages to send, and its state.
 
-Those that each heartbeat makes anew are named tuples, which cost a third of a frozen class.
+The values that each heartbeat makes anew are named tuples, which cost a third of a frozen class.
 """
 
 from __future__ import annotations
@@ -65,13 +65,13 @@ class Holding:
 class SoftState:
     """The state of a member that is not kept on disk.
 
-    `holdings`: by group, what it holds; an entry may have run out. `leaving`: the groups that it must withdraw and then
-    release for another holder, each with the time until which nobody else can hold it. `agreed`: the intended holder of
-    each group, as far as it knows. The three are new objects when they change, and so is the whole. `until` is the end
-    of the lease that holdings share, or else the last one of them; its renewal changes no holding.
+    `holdings`: the groups that it holds; an entry may have run out. `leaving`: the groups that it must withdraw and
+    then release for another holder, each with the time until which nobody else can hold it. `agreed`: the intended
+    holder of each group, as far as it knows. The three are new objects when they change, and so is the whole. `until`
+    is the end of the lease that holdings share, or else the last one of them; its renewal changes no holding.
 
     `members` are those that vote, as the log names them last, agreed on or not, and `guests` the others by name; `met`
-    counts who introduced himself.
+    counts the introductions.
     """
 
     role: Role
@@ -96,8 +96,9 @@ class Outgoing(NamedTuple):
 class Ready(NamedTuple):
     """The caller's work after a step: send `early`, persist, report it to the node, then send `messages`.
 
-    `early` is what need not wait for this member's disk, because only others count on it (Raft thesis 10.2.1).
-    `entries` replace what the log on disk has from the index of the first of them on; a `snapshot` replaces all of it.
+    `early` are the messages that need not wait for this member's disk, because only others count on it (Raft thesis
+    10.2.1). `entries` replace the entries on disk from the index of the first of them on; a `snapshot` replaces all of
+    it.
     """
 
     early: tuple[Outgoing, ...] = ()

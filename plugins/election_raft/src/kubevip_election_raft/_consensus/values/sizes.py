@@ -3,11 +3,11 @@
 # Offering groups
 
 #: A member stands for no more: each heartbeat names every group that is held, and writing and reading so many takes a
-#: good part of its 50 ms. All that is said of them fits into a frame.
+#: good part of its 50 ms. Any message about them fits into a frame.
 MOST_GROUPS = 3000
 
 #: This member's offers are sent again no sooner than after so long for each group: at the start groups come one by one,
-#: and telling all costs a good part of that time, here and at every peer.
+#: and sending all offers costs a good part of that time, here and at every peer.
 OFFER_SECONDS_PER_GROUP = 1e-4
 
 #: While more than a few groups come in so short a time, this member is busy starting them. It offers them afterwards,

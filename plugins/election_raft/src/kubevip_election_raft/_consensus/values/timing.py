@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from attrs import evolve, frozen
 
-#: Longest promise that anybody may ask for; a started voter keeps silent for the longest promise that it ever gave.
+#: The longest promise that a member may ask for; a started voter keeps silent for the longest promise that it ever
+#: gave.
 LONGEST_PROMISE_SECONDS = 60.0
 
 #: A voter's clock may run up to 8.3 % fast and a holder's 8.3 % slow (what adjtimex may slew): 1.083 / 0.917 < 1.2.
@@ -78,7 +79,7 @@ class Timing:
 
     @property
     def jitter_seconds(self) -> float:
-        """Longest random delay on top of it."""
+        """The longest random delay on top of `rank_seconds`."""
         return self.promise_seconds / 9
 
     @property

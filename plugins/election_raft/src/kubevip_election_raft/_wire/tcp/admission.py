@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable
 
 logger = logging.getLogger("kubevip.raft.transport")
 
-#: A client that has not greeted yet may be anybody; beyond this many at once they are closed unread. The address of
+#: So many clients that have not greeted yet may be connected at once; more are closed unread. The address of
 #: each member has places of its own, so that nobody elsewhere can keep a member out by connecting and saying nothing.
 MOST_STRANGERS = 16
 
@@ -49,7 +49,7 @@ class Admission:
         return place
 
     def leave(self, place: str) -> None:
-        """Give back a place: it is known now who it was."""
+        """Give back a slot: its client has greeted, or is gone."""
         self._inside[place] -= 1
         if not self._inside[place]:
             del self._inside[place]

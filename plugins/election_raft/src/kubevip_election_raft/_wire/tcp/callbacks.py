@@ -1,8 +1,8 @@
-"""Calls that the event loop makes itself: when there is something to read, and at a time.
+"""Calls that the event loop makes itself: when a socket is readable, and at a set time.
 
 A heartbeat is little work, done often, on a machine that otherwise sleeps. A task that waits for it is woken in a
-further turn of the loop, and anyio tells the kernel anew of the socket for each wait; both together cost more than the
-work. So on asyncio, which a daemon runs on, the loop is asked for the call as it is; elsewhere anyio's means do it.
+further turn of the loop, and anyio registers the socket anew for each wait; both together cost more than the
+work. So on asyncio, which a daemon runs on, the loop makes the call directly; on other loops a task does.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Alarm:
         self._scope = CancelScope()
 
     def set(self, seconds: float) -> None:
-        """Ring in so many seconds, and not when it was to before; zero or less: in the next turn of the event loop."""
+        """Ring in so many seconds, instead of at the time set before; zero or less: in the next turn of the event loop."""
         loop = self._loop
         self._at = (current_time() if loop is None else loop.time()) + max(seconds, 0.0)
         if loop is None:
@@ -105,7 +105,7 @@ def _asyncio_loop() -> asyncio.AbstractEventLoop | None:
 
 
 def _settle(outcome: asyncio.Future[None], call: Callable[[], bool]) -> None:
-    """Call; end `outcome` when that returns true, or raises. The loop itself would only write an error down."""
+    """Run `call`, and end `outcome` when it returns true or raises. The loop itself would only log an error."""
     if outcome.done():
         return
     try:

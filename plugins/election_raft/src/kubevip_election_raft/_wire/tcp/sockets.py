@@ -12,7 +12,7 @@ from attrs import frozen
 from kubevip import IPAddress
 from kubevip.errors import Awaited, ElectionError
 
-#: The kernel gives a connection up when what was sent is unacknowledged for so long. Below the pause to which its
+#: The kernel gives a connection up when sent data is unacknowledged for so long. Below the pause to which its
 #: retransmissions would grow in a long cut, so that a new connection works soon after it is mended.
 USER_TIMEOUT_SECONDS = 1.0
 
