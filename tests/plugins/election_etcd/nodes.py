@@ -17,7 +17,7 @@ from kubevip_election_etcd._driver.election import EtcdElection, open_instance
 
 
 class Node:
-    """One node with its election, and what it was told last of each group that it stands for."""
+    """One node with its election, and the last report for each of its groups."""
 
     def __init__(self, name: str, election: EtcdElection) -> None:
         self.name, self.election, self.fitness = name, election, Latest(100)
@@ -92,7 +92,7 @@ class Nodes:
 
 @asynccontextmanager
 async def opened(folder: Path, endpoints: Any, *names: str, **options: Any) -> AsyncGenerator[list[Node]]:
-    """Open nodes that stand for nothing yet; their keys are those of this test."""
+    """Open nodes without candidacies, under a prefix that only this test uses."""
     defaults: dict[str, Any] = {"ttl": Duration(3), "prefix": f"/{folder.name}"}
     config = EtcdConfig(endpoints=endpoints, **defaults | options)
     async with AsyncExitStack() as stack:
@@ -108,7 +108,7 @@ async def opened(folder: Path, endpoints: Any, *names: str, **options: Any) -> A
 async def standing(
     folder: Path, endpoints: Any, *names: str, placement: Placement | None = None, **options: Any
 ) -> AsyncGenerator[Nodes]:
-    """Have nodes stand for "api", the first one first, so that it holds the group."""
+    """Let nodes stand for "api", the first one first, so that it holds the group."""
     async with opened(folder, endpoints, *names, **options) as nodes, create_task_group() as tg:
         for node in nodes:
             tg.start_soon(node.stand, "api", placement)

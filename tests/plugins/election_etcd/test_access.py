@@ -1,4 +1,4 @@
-"""Who etcd is and who we are: certificates, users, tokens."""
+"""The authentication of etcd and of nodes: certificates, users, tokens."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def files(keys: Path, authority: str = "client", name: str = "client") -> dict[s
 
 
 async def problem(folder: Path, url: str, **options: Any) -> str:
-    """Return what the status says of an etcd that is of no use."""
+    """Return the problem that the status shows of an unusable etcd."""
     async with opened(folder, url, "n1", **options) as (node,), create_task_group() as tg:
         tg.start_soon(node.stand)
         with fail_after(20):

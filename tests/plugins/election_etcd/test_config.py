@@ -1,4 +1,4 @@
-"""The section `elections.etcd`: what is refused, and what `kubevip check` says of it."""
+"""The section `elections.etcd`: refused values, and the output of `kubevip check`."""
 
 from __future__ import annotations
 

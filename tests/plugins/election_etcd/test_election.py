@@ -81,7 +81,7 @@ async def test_unfit_node_gives_its_group_away(etcd_server: Member, tmp_path: Pa
 
 
 async def test_etcds_own_candidates_take_part(etcd_server: Member, tmp_path: Path) -> None:
-    """What `etcdctl elect` does, the server does for those who ask its Election service; it is the same code."""
+    """The server's Election service runs the same code as `etcdctl elect`."""
 
     async def ask(path: str, body: object) -> Any:
         return await to_thread.run_sync(etcd_server.ask, f"{path}", body)

@@ -1,4 +1,4 @@
-"""What `kubevip doctor` finds out about etcd."""
+"""The findings of `kubevip doctor` about etcd."""
 
 from __future__ import annotations
 

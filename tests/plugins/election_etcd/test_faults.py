@@ -1,4 +1,4 @@
-"""What breaks in etcd: an endpoint that is killed or frozen, its leader, most of its members, its memory."""
+"""Faults of etcd: an endpoint that is killed or frozen, and the loss of its leader, its majority or its data."""
 
 from __future__ import annotations
 
@@ -81,4 +81,4 @@ async def test_nobody_holds_beside_one_whom_the_store_forgot(tmp_path_factory: p
             began = current_time()
             await nodes.watch(2)  # fails when two hold
             await nodes.holder()
-            assert current_time() - began > 2.5  # a time to live, less what it took to notice
+            assert current_time() - began > 2.5  # a time to live, less the time to notice

@@ -1,4 +1,4 @@
-"""What follows the keys, when etcd forgets the past between its list and its watch."""
+"""The follower of the keys, when etcd compacts its history between a list and a watch."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.anyio, pytest.mark.etcd]
 
 
 class Late:
-    """A connection whose first list is so old that etcd has forgotten what came after it."""
+    """A connection whose first list is so old that etcd has compacted the later revisions."""
 
     def __init__(self, connection: Connection) -> None:
         self._connection, self._lists = connection, 0

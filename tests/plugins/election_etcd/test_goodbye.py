@@ -1,4 +1,4 @@
-"""What the parent process asks of etcd when a node has died: it revokes the lease, with the standard library alone."""
+"""The parent process of a dead node revokes its lease, with the standard library alone."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Wills = dict[tuple[int, str], bytes | None]
 
 
 def carry_out(payload: bytes) -> None:
-    """Do it as the keeper does: what comes before the first yield, then the rest."""
+    """Run a will as the keeper does: the part before the first yield, then the rest."""
     will = goodbye.say(payload)
     next(will)
     with pytest.raises(StopIteration):
@@ -36,7 +36,7 @@ def carry_out(payload: bytes) -> None:
 
 
 async def left_by(folder: Path, options: dict[str, Any], then: Callable[[bytes], Any]) -> None:
-    """Have a node hold the group, and do `then` with the will that it has left."""
+    """Let a node hold the group, and call `then` with the will that it has left."""
     wills: Wills = {}
 
     def leave(order: int, function: str, payload: bytes | None) -> None:

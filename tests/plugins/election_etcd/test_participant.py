@@ -1,4 +1,4 @@
-"""What a node decides about a group, as a table: no etcd, no clock."""
+"""A node's decisions about a group, as a table: no etcd, no clock."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ LEASES = {f"n{number}": number for number in range(1, 10)}
 
 
 class Store:
-    """The line of the group "api", and what node n1 makes of it."""
+    """The line of the group "api", and the participant of node n1."""
 
     def __init__(self, placement: Placement | None = None, *, fitness: int = 100) -> None:
         self.table, self.revision = GroupTable("n1", KEYS), 0

@@ -18,7 +18,7 @@ NODES = ("n1", "n2", "n3", "n4")
 
 
 class Store:
-    """What etcd does: it carries out writes one after the other, and tells everybody in that order."""
+    """A model of etcd: it carries out writes one after the other, and reports them to all nodes in that order."""
 
     def __init__(self) -> None:
         self.keys: dict[bytes, KeyValue] = {}
@@ -39,7 +39,7 @@ class Store:
 
 
 class Node:
-    """One node: what it has not heard yet, and what it wrote that has not arrived."""
+    """One node, with the events and the writes that are still on their way."""
 
     def __init__(self, name: str, lease: int, placement: Placement) -> None:
         self.name, self.lease, self.table = name, lease, GroupTable(name, KEYS)
@@ -67,7 +67,7 @@ class Node:
 
 
 def run(seed: int, placement: Placement) -> tuple[list[Node], Store, float]:
-    """Let chance decide who does what next; in the end nothing is late any more. Fails when two hold."""
+    """Let chance choose each next step; in the end all messages arrive. Fails when two nodes hold."""
     rng, store, now = Random(seed), Store(), 0.0
     nodes = [Node(name, lease, placement) for lease, name in enumerate(NODES, 1)]
 

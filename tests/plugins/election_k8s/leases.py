@@ -32,7 +32,7 @@ class LoopClock:
 
 
 class Leases:
-    """What the API server keeps; `log` is every change: when, and what the Lease was then."""
+    """The API server's store; `log` has the time of every change, and the Lease after it."""
 
     def __init__(self) -> None:
         self.objects: dict[str, dict[str, Any]] = {}

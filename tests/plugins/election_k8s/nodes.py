@@ -1,4 +1,4 @@
-"""Nodes that stand for groups, and what each of them holds when."""
+"""Nodes that stand for groups, and the times at which each of them holds."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ CONFIG = LeaseConfig(lease="kube-system/lock")
 
 
 class Stand:
-    """One candidacy of a node: what was reported, and whether the node holds the group now."""
+    """One candidacy of a node: its reports, and whether the node holds the group now."""
 
     def __init__(self, node: Node, group: str, **candidacy: Any) -> None:
         self.node, self.group, self.fitness = node, group, Latest(100)
@@ -40,7 +40,7 @@ class Stand:
 
     @property
     def tenures(self) -> list[Leading]:
-        """All that it was told of leading."""
+        """All reports that this node leads."""
         return [now for now in self.reports if isinstance(now, Leading)]
 
     @property

@@ -149,7 +149,7 @@ class Machine:
 
 
 class Stream:
-    """A machine's watch: what it tells comes late and in order, and after a loss it begins anew with a list."""
+    """A machine's watch: its events come late and in order, and after a loss it begins anew with a list."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine, self._is_up, self._changes = machine, False, list[tuple[str, Any, str]]()
@@ -165,7 +165,7 @@ class Stream:
             self._send("LISTED", deepcopy(world.lease), str(world.version))
 
     def change(self, lease: Any, version: str) -> None:
-        """Tell of a change, or break."""
+        """Report a change, or break."""
         world = self._machine.world
         if self._is_up and world.is_lost(self._machine):
             self._is_up = False
@@ -180,7 +180,7 @@ class Stream:
         world.at(world.now + world.travel(), lambda: self._machine.do(self._arrive))
 
     def _arrive(self) -> None:
-        kind, lease, version = self._changes.pop(0)  # whichever arrives, the oldest is told first
+        kind, lease, version = self._changes.pop(0)  # whichever arrives, the oldest is delivered first
         if kind == "BROKEN":
             self.absent_since = math.inf
             return
@@ -190,7 +190,7 @@ class Stream:
 
 
 class World:
-    """The server, the network, and what goes wrong."""
+    """The server, the network, and their faults."""
 
     def __init__(self, seed: int, machines: int) -> None:
         self.rng, self.now, self.version = Random(seed), 0.0, 100
@@ -201,8 +201,8 @@ class World:
         self.loss, self.delay = self.rng.choice([0.0, 0.05, 0.3]), self.rng.choice([0.01, 0.3, 2.0])
         self.takeovers = 0
         self._holder = ""
-        self.has_replicas = self.rng.random() < 0.3  # that answer a read with what was a while ago
-        self.has_streams = self.rng.random() < 0.7  # else what is told comes in any order, and proves nothing
+        self.has_replicas = self.rng.random() < 0.3  # that answer a read with an older version
+        self.has_streams = self.rng.random() < 0.7  # else events come in any order, and prove nothing
         self.fail_back_seconds = self.rng.choice([None, 1.0, 10.0])  # to machines of lower numbers
         self.machines = [Machine(f"n{number}", self, self.rng) for number in range(1, machines + 1)]
         for machine in self.machines if self.has_streams else ():

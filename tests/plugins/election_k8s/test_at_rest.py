@@ -1,4 +1,4 @@
-"""What an election at rest asks of the API, in half an hour of virtual time: docs/kubernetes.md says it."""
+"""The requests of an election at rest, in half an hour of virtual time, as docs/kubernetes.md counts them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 
 
 class Counted:
-    """A node's way to the API, which counts what goes there."""
+    """A node's way to the API, which counts the requests."""
 
     def __init__(self, cluster: FakeCluster) -> None:
         self._api = cluster.api()

@@ -27,7 +27,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 async def test_holder_survives_a_stall_shorter_than_its_deadline(
     server: Leases, tmp_path: Path, seconds: float
 ) -> None:
-    """What is sent right before the stall has to be renewed one deadline later, at the latest."""
+    """A renewal that is sent right before the stall has to be repeated one deadline later, at the latest."""
     async with running(server, "n1", tmp_path) as n1:
         stand = n1.stand()
         await stand.leads()
@@ -59,7 +59,7 @@ async def test_holder_survives_a_stall_just_after_a_renewal(server: Leases, tmp_
 async def test_holder_asks_an_api_that_is_back_before_its_deadline(
     server: Leases, tmp_path: Path, how: str, seconds: float
 ) -> None:
-    """It goes away right before a renewal: what is left is the deadline without a retry period."""
+    """The API goes away right before a renewal: the deadline less a retry period is left."""
     async with running(server, "n1", tmp_path) as n1:
         stand = n1.stand()
         await stand.leads()

@@ -41,7 +41,7 @@ def anyio_backend() -> str:
 
 
 class Elector:
-    """client-go's, as a process; what it said last is in its log."""
+    """An elector of client-go, as a process; its log has its last state."""
 
     def __init__(self, process: subprocess.Popen[bytes], log: Path) -> None:
         self._process, self._log = process, log
@@ -56,7 +56,7 @@ class Elector:
         self._process.send_signal(signal.SIGSTOP)
 
     def stop(self) -> None:
-        """Have it release the Lease and end."""
+        """Make the elector release the Lease and end."""
         self._process.send_signal(signal.SIGTERM)
         self._process.wait(30)
 

@@ -1,4 +1,4 @@
-"""Electors on one Lease, in virtual time: who holds when, what is written, what is asked."""
+"""Electors on one Lease, in virtual time: their tenures, records and requests."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who holds when nodes are not well: whole groups of three nodes on one Lease, ten minutes each, in virtual time."""
+"""The holder when nodes are unfit: whole groups of three nodes on one Lease, ten minutes each, in virtual time."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def server() -> Leases:
 
 
 class Ground:
-    """What the announcers of one node do: `unready` and `refused` name addresses that cannot be."""
+    """The announcers of one node: `unready` and `refused` name the addresses that fail."""
 
     def __init__(self, name: str, told: Callable[[str, str, str], None]) -> None:
         self.unready: set[str] = set()
@@ -117,7 +117,7 @@ class Machine:
 
 
 class World:
-    """Some machines, and what became of each address: (when, "up" or "down", on which machine, address)."""
+    """Some machines, and the history of each address: (when, "up" or "down", on which machine, address)."""
 
     def __init__(self) -> None:
         self.log: list[tuple[float, str, str, str]] = []
@@ -167,7 +167,7 @@ async def test_address_without_a_ready_node_leaves_its_group_alone(server: Lease
         assert (it.ups("a"), it.ups("b"), it.ups("c")) == (["n1"], ["n1"], [])
         it.machines["n1"].drain()
         await sleep(TEN_MINUTES)
-        assert len(holders(server)) == 2  # it does not stand in the way of what another node does do better
+        assert len(holders(server)) == 2  # it gives way to a node that can hold more
         assert len(it.ups("a")) == 2
         assert it.silent_seconds("a") < 0.1
 

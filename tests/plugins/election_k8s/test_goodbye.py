@@ -1,4 +1,4 @@
-"""What the parent process asks of the API: it releases this tenure and no other, over HTTP and TLS, bounded in time."""
+"""The parent process releases this tenure and no other, over HTTP and TLS, bounded in time."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ PATH = "/apis/coordination.k8s.io/v1/namespaces/kube-system/leases/lock"
 
 @contextmanager
 def answering(*answers: bytes, keys: Path | None = None) -> Generator[tuple[int, Future[bytes]]]:
-    """Serve one connection on loopback: an answer for each request; what was asked is the future's result."""
+    """Serve one connection on loopback: an answer for each request; the requests are the future's result."""
     with socket.create_server(("127.0.0.1", 0)) as server, ThreadPoolExecutor(1) as pool:
         server.settimeout(20)
 

@@ -1,4 +1,4 @@
-"""Leases of groups that are gone are deleted, and no other is, whatever happens meanwhile. In virtual time."""
+"""Leases of groups that are gone are deleted, and no other is, despite concurrent changes. In virtual time."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def test_node_deletes_leftover_leases_of_kubevip_only(server: Leases, tmp_
 
 
 async def test_group_keeps_its_lease_while_nobody_can_serve_it(server: Leases, tmp_path: Path) -> None:
-    """Somebody holds it all the same, and renews."""
+    """Another node holds the Lease all the same, and renews it."""
     async with AsyncExitStack() as stack:
         n1, n2 = await opened(stack, server, tmp_path, "n1", "n2", config=EACH)
         stand = n1.stand("unfit")
@@ -74,7 +74,7 @@ async def test_group_keeps_its_lease_when_it_returns_in_time(server: Leases, tmp
         going = n2.stand("going")
         await going.leads()
         await going.stop()
-        n1.way.watch_is_deaf = True  # so it does not know that somebody stands again, and asks
+        n1.way.watch_is_deaf = True  # so it misses that a node stands again, and asks to delete
         for _ in range(60):
             again = n2.stand("going")
             await sleep(14)

@@ -1,4 +1,4 @@
-"""More Leases than the API bears are never a storm: what is held is kept, and no more is taken."""
+"""More Leases than the API bears cause no storm: a node keeps its Leases, and takes no more."""
 
 from __future__ import annotations
 

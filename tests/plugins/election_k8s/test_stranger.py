@@ -1,4 +1,4 @@
-"""A Lease that is held by somebody else than kubevip, or for very long, is told with the remedy."""
+"""A Lease that another program holds, or that lasts very long, is reported with the remedy."""
 
 from __future__ import annotations
 

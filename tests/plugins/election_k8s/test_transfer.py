@@ -1,4 +1,4 @@
-"""A Lease that goes to a node that is named: because somebody asked for it, or because the node is preferred."""
+"""A Lease goes to a named node, because an operator asked for it, or because the node is preferred."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ async def test_holder_releases_after_it_has_withdrawn_everything(server: Leases,
         withdrawn_at: list[float] = []
 
         async def withdrawn() -> None:
-            server.put(LEASE, server.objects[LEASE])  # news of a Lease that is still ours must not bring it back
+            server.put(LEASE, server.objects[LEASE])  # an event of a Lease that is still ours must not bring it back
             await sleep(0.7)
             withdrawn_at.append(current_time())
 
@@ -120,7 +120,7 @@ async def test_holder_forgets_an_old_wish(server: Leases, tmp_path: Path) -> Non
 
 
 async def test_lost_holder_stops_before_its_successor_holds(server: Leases, tmp_path: Path) -> None:
-    """What it counts from is what the others count from, whatever it wrote for."""
+    """Holder and followers count from the same write, also if that only changed an annotation."""
     async with AsyncExitStack() as stack:
         first, second = await held_and_followed(stack, server, tmp_path)
 

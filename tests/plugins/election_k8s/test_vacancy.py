@@ -94,7 +94,7 @@ async def test_successor_waits_when_the_maker_of_a_lease_never_held(server: Leas
             await sleep(0.1)
         assert re.match(r"waiting (3.9|4.0) s: the Lease is new", str(n1.election.status()["waiting"]))
         await sleep(1)
-        assert set(wills) <= {None}  # nor may a parent release what was never held
+        assert set(wills) <= {None}  # nor may a parent release a Lease that was never held
         await first.stop()
         assert server.holder(LEASE) == ""
         (n2,) = await opened(stack, server, tmp_path, "n2")
@@ -142,7 +142,7 @@ async def test_later_group_is_held_at_once_on_a_new_lease(server: Leases, tmp_pa
 
 
 async def test_node_waits_after_the_lease_of_a_group_was_deleted(server: Leases, tmp_path: Path) -> None:
-    """The watch has shown it: so whoever held it may do so still."""
+    """The watch has shown the Lease, so its holder may still hold."""
     async with AsyncExitStack() as stack:
         n1, n2 = await opened(stack, server, tmp_path, "n1", "n2", config=evolve(CONFIG, scope=Scope.SERVICE))
         n2.stand("other")

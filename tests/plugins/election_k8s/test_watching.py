@@ -1,4 +1,4 @@
-"""The watch of Leases: what a silence means."""
+"""The watch of Leases, and its reaction to silence."""
 
 from __future__ import annotations
 

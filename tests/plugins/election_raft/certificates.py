@@ -1,4 +1,4 @@
-"""Keys for tests: those that `kubevip raft keys` makes, and those that somebody else might."""
+"""Keys for tests: made by `kubevip raft keys`, or as other tools make them."""
 
 from __future__ import annotations
 

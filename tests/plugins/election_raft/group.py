@@ -44,7 +44,7 @@ class InFlight:
 
 @define(eq=False)
 class Member:
-    """A node, what is on its disk, and whether its process runs."""
+    """A node, its saved state, and whether its process runs."""
 
     node: Node
     disk: Saved
@@ -105,7 +105,7 @@ class Group:
         self.offer(name)
 
     def invite(self, *names: str) -> None:
-        """Start machines that stand for the same groups, and have whoever leads take them in as guests."""
+        """Start machines that stand for the same groups, and let the leader add them as guests."""
         (leader,) = self.leaders
         for name in names:
             self.join(name)
@@ -122,16 +122,16 @@ class Group:
 
     @property
     def leaders(self) -> list[str]:
-        """Who leads now."""
+        """The members that lead now."""
         return [name for name, member in self.members.items() if member.is_up and member.node.raft.leader is not None]
 
     @property
     def holders(self) -> list[str]:
-        """Who holds the first group now."""
+        """The holders of the first group now."""
         return self.holders_of(self.groups[0])
 
     def holders_of(self, group: str) -> list[str]:
-        """Who holds `group` now."""
+        """Return the holders of `group` now."""
         return [name for name, member in self.members.items() if member.is_up and self.lease(name, group) > self.now]
 
     def lease(self, name: str, group: str = "g") -> float:
@@ -146,7 +146,7 @@ class Group:
         return self.do(name, lambda node, now: node.offer(offers, now, is_leaving=leaving, request=request))
 
     def do(self, name: str, action: Callable[[Node, float], Ready]) -> Ready:
-        """Let something happen to a node, and carry out what it wants: persist, then send."""
+        """Apply an event to a node, and carry out its Ready: persist, then send."""
         member = self.members[name]
         if not member.is_up:
             return Ready()
@@ -189,7 +189,7 @@ class Group:
                 self._told(name, f"holds {group} no more")
 
     def take(self, *, to: str | None = None, sender: str | None = None) -> list[InFlight]:
-        """Take what is in flight, of one sender or to one node, off the wire."""
+        """Take the messages in flight, of one sender or to one node, off the wire."""
         taken = [m for m in self.in_flight if to in (None, m.to) and sender in (None, m.sender.name)]
         self.in_flight = [m for m in self.in_flight if m not in taken]
         return taken
@@ -233,7 +233,7 @@ class Group:
         self.now = until
 
     def elect(self, name: str = "n1") -> None:
-        """Let time pass until `name` leads, and holds what there is."""
+        """Let time pass until `name` leads, and holds all groups."""
         while self.leaders != [name] or self.holders != [name]:
             self.advance(0.005)
             assert self.now < 10.0, f"{name} is not elected"
@@ -247,11 +247,11 @@ class Group:
         self.blocked.clear()
 
     def crash(self, name: str) -> None:
-        """Kill a node; what it sent last still arrives."""
+        """Kill a node; its last messages still arrive."""
         self.members[name].is_up = False
 
     def restart(self, name: str, fitness: int = 100) -> None:
-        """Start a node again with what is on its disk."""
+        """Start a node again with its saved state."""
         member = self.members[name]
         incarnation = member.node.process.incarnation + 1
         self.members[name] = Member(self._new_node(name, incarnation, member.disk), member.disk)
@@ -273,12 +273,12 @@ def _add_guests(node: Node, guests: list[MemberRecord], now: float) -> Ready:
 
 
 def fresh(term: int = 0, vote: str | None = None, promise_seconds: float = 0.0) -> Saved:
-    """Return what a member has on its disk that never saw an entry."""
+    """Return the saved state of a member that never saw an entry."""
     return Saved(hard_state=HardState(term=term, vote=vote, promise_seconds=promise_seconds))
 
 
 def show_persisted(ready: Ready) -> str:
-    """Write what is persisted the way a person would."""
+    """Describe the persisted data for people."""
     parts: list[str] = []
     if ready.hard_state is not None:
         parts.append(f"term={ready.hard_state.term} vote={ready.hard_state.vote}")
@@ -304,7 +304,7 @@ def show_entry(entry: Entry) -> str:
 
 
 def show(value: object) -> str:
-    """Write a message the way a person would: its kind, and what is not obvious."""
+    """Describe a message for people: its kind, and its unusual fields."""
     from kubevip_election_raft._consensus.values import messages as m
 
     match value:

@@ -1,6 +1,6 @@
 """Schedules with guests: machines that hold and do not vote, in groups that grow, shrink and change who votes.
 
-The faults are those of `simulator`, and so is what must hold. Some machines are members from the beginning, often only
+The faults and the invariants are those of `simulator`. Some machines are members from the beginning, often only
 one; all others ask to be let in. Either the group organizes itself, or people say who is a guest and who votes.
 Everybody is impatient here: who votes changes as often as it can, in the middle of everything else.
 
@@ -22,7 +22,8 @@ from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Saved
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
-from .simulator import LIVENESS_SECONDS, World, main
+from .cluster import LIVENESS_SECONDS
+from .simulator import World, main
 from .weather import HARMS, Machine, Weather, draw_weather
 
 #: The voters change as soon as there is any reason.
@@ -90,7 +91,7 @@ class WithGuests(World):
     def run(self) -> None:
         """Play the schedule to its end.
 
-        :raises ViolationError: naming the seed and what does not hold.
+        :raises ViolationError: naming the seed and the broken invariant.
         """
         for machine in self.machines.values():
             if not self.weather.most_voters and machine.name not in self._founders:
@@ -134,11 +135,11 @@ class WithGuests(World):
     # Faults
 
     def _exclude(self, machine: Machine) -> None:
-        """Remove a member, as somebody does whose node was deleted; where the group organizes itself it comes again."""
+        """Remove a member, as after the deletion of its node; where the group organizes itself it comes again."""
         self._ask_leaders(partial(_remove, machine.name))
 
     def _delete(self, machine: Machine) -> None:
-        """Tell most members that a machine was deleted from the cluster, until the faults end."""
+        """Mark a machine as deleted from the cluster at most members, until the faults end."""
         for other in self.machines.values():
             if other.node is not None and self.rng.random() < 0.8:
                 other.node.roster.deleted |= {machine.name}
@@ -147,7 +148,7 @@ class WithGuests(World):
                 )
 
     def _appoint(self, machine: Machine) -> None:
-        """Have a stranger be a guest, a guest vote, and a voter be a guest."""
+        """Make a stranger a guest, a guest a voter, and a voter a guest."""
         self._ask_leaders(partial(_appoint, machine.name))
 
     def _ask_leaders(self, change: Callable[[Node, float], Ready]) -> None:

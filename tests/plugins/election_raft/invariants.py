@@ -1,4 +1,4 @@
-"""The safety properties of Raft itself, as `simulator` lists them; the simulator checks the holders of groups."""
+"""The safety properties of Raft itself, as `simulator` lists them; `cluster` checks the holders of groups."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Invariants:
         self.answered_at: defaultdict[str, dict[str, float]] = defaultdict(dict)  # by leader and follower
 
     def check_entries(self, machine: Machine, ready: Ready) -> None:
-        """Log matching, for what a member is about to write."""
+        """Log matching, for the entries that a member is about to write."""
         assert machine.node is not None
         log = machine.node.raft.log
         for entry in ready.entries:
@@ -42,7 +42,7 @@ class Invariants:
                 self._fail(f"entry {entry.term}.{entry.index} is {seen} at {machine.name}, and {before} elsewhere")
 
     def check_saved(self, machine: Machine, message: Message) -> None:
-        """A member vouches only for what is on its disk, unless a later term is there."""
+        """A member vouches only for the state on its disk, unless a later term is there."""
         disk = machine.disk
         last_index = disk.snapshot.index + len(disk.entries)
         match message:
@@ -88,7 +88,7 @@ class Invariants:
             self._fail(f"{machine.name} leads although no majority answers it")
 
     def _check_complete(self, machine: Machine) -> None:
-        """Leader completeness: whoever comes to lead has all that was committed in earlier terms (3.6.3)."""
+        """Leader completeness: a new leader has all entries that were committed in earlier terms (3.6.3)."""
         assert machine.node is not None
         log = machine.node.raft.log
         for index, (term, _, committed_in) in self.committed.items():

@@ -59,7 +59,7 @@ def host(folder: Path, name: str, **options: Any) -> Host:
 
 
 class Stand:
-    """A candidacy of the core: what was reported, and work that has to be withdrawn."""
+    """A candidacy of the core: its reports, and work that has to be withdrawn."""
 
     grace_seconds = 2.0
 

@@ -1,9 +1,9 @@
-"""Schedules in which a majority is lost for good, an operator recovers the group, and those of before come back.
+"""Schedules in which a majority is lost for good, an operator recovers the group, and the old members come back.
 
 First the same faults as ever, in `simulator`. Then most machines are off; a human makes sure of it, begins the next
-epoch on one that is left, alone or with all that are left, and adds who waits to be added. Those of before run again
-later, with what they have on their disks, and reach the others: from then on they hear of the later epoch. When all are
-members again, one loses its disk. What must hold is the same, within each epoch; at any instant there is at most one
+epoch on one that is left, alone or with all that are left, and adds the machines that wait. The old members run again
+later, with their old disks, and reach the others: from then on they hear of the later epoch. When all are
+members again, one loses its disk. The invariants are the same, within each epoch; at any instant there is at most one
 holder of a group, of whatever epoch; and nobody votes with a new disk that no log names, in an epoch in which it voted
 with another one.
 
@@ -27,11 +27,12 @@ from kubevip_election_raft._consensus.values.epoch import joining, recovered
 from kubevip_election_raft._consensus.values.messages import Message, VoteResponse
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 
+from .cluster import LIVENESS_SECONDS
 from .invariants import Invariants
-from .simulator import LIVENESS_SECONDS, World, main
+from .simulator import World, main
 from .weather import Machine, Weather, draw_weather
 
-#: What happens when, after the last of the ordinary faults.
+#: The times of the events after the last of the ordinary faults.
 LOSS_SECONDS, RECOVERY_SECONDS, RETURN_SECONDS, LAST_RETURN_SECONDS = 1.5, 2.0, 2.5, 3.5
 
 #: When a disk is lost, and for how long leaders resign then.
@@ -66,7 +67,7 @@ class Recovery(World):
     def run(self) -> None:
         """Play the schedule to its end.
 
-        :raises ViolationError: naming the seed and what does not hold.
+        :raises ViolationError: naming the seed and the broken invariant.
         """
         lost = self.rng.sample(list(self.machines.values()), len(self.machines) // 2 + 1)
         left = [machine for machine in self.machines.values() if machine not in lost]
@@ -103,7 +104,7 @@ class Recovery(World):
         self.at(self.now + self.rng.uniform(0.0, 0.2), partial(self.start, own))
 
     def _add_one(self) -> None:
-        """Have whoever leads in the newest epoch add somebody who waits for it."""
+        """Let the leader of the newest epoch add a machine that waits for it."""
         newest = max(self._epochs.values())
         strangers = [
             machine.name
@@ -134,7 +135,7 @@ class Recovery(World):
         return self._epochs.get((machine.name, machine.incarnation), 0)
 
     def _hears(self, machine: Machine, sender: Process, epoch: int) -> bool:
-        """Return whether a machine takes what a process of `epoch` sent; whoever is of an earlier one begins anew."""
+        """Return whether a machine accepts a message of `epoch`; a member of an earlier epoch begins anew."""
         own, other = self._epoch_of(machine), self.machines[sender.name]
         if epoch > own:
             self._supersede(machine, epoch)
@@ -164,7 +165,7 @@ class Recovery(World):
         self._open(machine)
         super()._deliver(sender, to, message)
 
-    # What must hold, within an epoch
+    # Invariants, within an epoch
 
     def _check_sent(self, machine: Machine, message: Message) -> None:
         super()._check_sent(machine, message)

@@ -68,7 +68,7 @@ class Growing(WithGuests):
             self.at(moment, partial(self.start, self.machines[name]))
 
     def _crash_quickly(self, machine):
-        """The founder's next run may stand for nothing, so that nobody removes what the run before has left."""
+        """The founder's next run may stand for nothing, so that nobody removes the addresses of the run before."""
         machine.is_bystander = machine.name == "n1" and self.rng.random() < 0.5
         super()._crash_quickly(machine)
 

@@ -1,4 +1,4 @@
-"""TLS between two members, without a network: who is believed, what others hear, and that noise harms nobody."""
+"""TLS between two members, without a network: trust, secrecy, and harmless noise."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def server(folder: Path) -> TlsChannel:
 
 
 def meet(asking: Channel, serving: Channel) -> tuple[str, str]:
-    """Let two channels shake hands and say a word each; return what each complains of."""
+    """Let two channels shake hands and send a word each; return the error of each."""
     complaints = dict[Channel, str]()
 
     def run(channel: Channel, action: Callable[[], object]) -> None:
@@ -190,7 +190,7 @@ def test_channel_raises_only_channel_errors_for_any_first_bytes(keys: Path, data
 @given(st.integers(0, 2**32), st.integers(0, 255), st.integers(0, 3))
 @settings(deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=EXAMPLES)
 def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, value: int, flight: int) -> None:
-    """Whatever is changed in what a client sends: the server knows the client's name, or ends with a ChannelError."""
+    """After any change of a client's bytes the server knows the client's name, or ends with a ChannelError."""
     asking, serving = client(keys / "n1"), server(keys / "n2")
     data = b""
     try:
@@ -209,7 +209,7 @@ def test_handshake_with_one_byte_changed_proves_nothing(keys: Path, at: int, val
 
 
 def test_endless_handshake_is_ended(keys: Path) -> None:
-    """Scenario 149: what is taken of a stranger has a limit."""
+    """Scenario 149: a stranger's handshake has a limit in bytes."""
     serving = server(keys / "n2")
     hello = client(keys / "n1")
     hello.shake(b"")
@@ -243,7 +243,7 @@ def test_end_of_the_other_side_is_an_error_and_not_silence(keys: Path) -> None:
 
 
 def test_handshake_fits_into_a_sockets_buffer(keys: Path) -> None:
-    """What a refusal sends is sent without waiting."""
+    """The alert of a refusal is sent without waiting."""
     asking, serving = client(keys / "n1"), server(keys / "n2")
     asking.shake(b"")
     serving.shake(asking.outgoing())

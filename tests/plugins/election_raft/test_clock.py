@@ -10,7 +10,7 @@ from kubevip_election_raft._machine.clock import SLEEP_SECONDS, Clock
 
 
 class Times:
-    """What the clocks of a machine show."""
+    """The readings of a machine's clocks."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.boot, self.monotonic = 1000.0, 990.0

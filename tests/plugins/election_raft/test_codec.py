@@ -1,4 +1,4 @@
-"""Frames: what is encoded comes back, and whatever else comes raises FrameError and nothing else."""
+"""Frames: an encoded message comes back, and any other bytes raise FrameError and nothing else."""
 
 from __future__ import annotations
 
@@ -280,7 +280,7 @@ def test_decoder_raises_only_frame_errors_for_a_changed_field(frame: Frame, data
         decoded = decode(json.dumps(envelope).encode())
     except FrameError:
         return
-    assert Decoder().feed(encode(decoded)) == [decoded]  # what was taken is sound
+    assert Decoder().feed(encode(decoded)) == [decoded]  # the accepted frames are sound
 
 
 @given(frames, st.data())

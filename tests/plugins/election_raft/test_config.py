@@ -1,4 +1,4 @@
-"""What the configuration accepts, and what `kubevip plan` says of it."""
+"""The checks of the configuration, and its description in `kubevip plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Who holds what is known while a leader is, and a little longer; in virtual time."""
+"""A member knows the holders while it knows a leader, and a little longer; in virtual time."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def test_contact_lasts_until_nobody_has_led_for_a_while() -> None:
     async with create_task_group() as tg:
         tg.start_soon(follow_contact, state, lambda: 0.18, seen.append)
         await sleep(10)
-        assert seen == []  # what is on the disk from before says nothing of now
+        assert seen == []  # the saved state does not show the present holders
         state.set(led_by("n1"))
         await sleep(1)
         state.set(led_by(None))

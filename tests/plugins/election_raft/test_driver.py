@@ -45,7 +45,7 @@ HEARTBEAT = AppendEntries(term=5, round=1, previous_index=0, previous_term=0, co
 
 
 class FakeClock:
-    """A clock that goes when it is told to."""
+    """A clock that the test advances."""
 
     def __init__(self, now: float = 100.0) -> None:
         self.time, self.slept = now, False
@@ -59,7 +59,7 @@ class FakeClock:
 
 
 class FakeDisk:
-    """A disk that notes what it saves, and takes until `go` is set for each."""
+    """A disk that records its saves; each lasts until `go` is set."""
 
     def __init__(self, events: list[object], *, error: Exception | None = None) -> None:
         self._events, self._error = events, error
@@ -167,7 +167,7 @@ async def test_entries_are_saved_before_they_are_answered_for() -> None:
 
 
 async def test_follower_answers_heartbeats_while_its_disk_hangs() -> None:
-    """It vouches for no entry meanwhile, and only the newest of the answers that do is kept."""
+    """The member vouches for no entry meanwhile, and keeps only the newest answer that does."""
     rig = Rig()
     async with rig.running():
         rig.receive(evolve(HEARTBEAT, entries=(Entry(term=5, index=1, command=NoOp()),)))

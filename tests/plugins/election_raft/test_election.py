@@ -259,7 +259,7 @@ async def test_move_away_moves_all_groups_while_they_are_still_held(tmp_path: Pa
                 await rig.elections[holder].relieve()
             told = rig.stands[holder].reports
             following = next(now for now in reversed(told) if isinstance(now, Following))
-            assert following.valid_until > -math.inf  # what is up may answer until it is withdrawn
+            assert following.valid_until > -math.inf  # the addresses may answer until they are withdrawn
             assert isinstance(rig.stands[holder].last, Following)
             assert rig.stands[holder].withdrawals == 1
             await until(lambda: len(rig.holders) == 1)

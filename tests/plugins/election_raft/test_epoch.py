@@ -1,4 +1,4 @@
-"""The loss of a majority for good: recovery by hand, and those of before that come back."""
+"""The loss of a majority for good: recovery by hand, and old members that come back."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def begin(*keep: str, saved: Saved = OLD, own: str = "n1", seed: int = 1) -> Sav
     return recovered(saved, own=own, keep=keep, rng=Random(seed))
 
 
-# What a state becomes
+# The recovered state
 
 
 def test_recovery_keeps_the_placements_and_the_named_members() -> None:
@@ -104,7 +104,7 @@ def test_joining_member_keeps_silent_for_its_longest_promise() -> None:
 
 
 def test_joining_member_without_state_does_not_vote() -> None:
-    """It may have lost its disk, and with it a vote of this very epoch."""
+    """The member may have lost its disk, and with it a vote of this very epoch."""
     fresh = Saved(hard_state=HardState(disk_id=77, promise_seconds=0.18))
     state = joining(fresh, own="n2", epoch=7, known=NAMES)
     assert state == Saved(hard_state=HardState(promise_seconds=0.18, epoch=7))
@@ -116,7 +116,7 @@ def test_joining_member_without_state_does_not_vote() -> None:
     assert (node.roster.membership, ask_for_vote(node, "n1", 5, 20.0).is_granted) == (Membership.REPLACED, False)
 
 
-# What a group does with it; its members have no disk ids
+# A group after the recovery; its members have no disk ids
 
 
 def test_joining_member_does_not_stand_until_it_is_added() -> None:

@@ -1,4 +1,4 @@
-"""What `kubevip doctor` finds out about a member: on loopback, with one peer that listens and one that does not."""
+"""The findings of `kubevip doctor` about a member: on loopback, with one peer that listens and one that does not."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What the first version wrote is read, and what it has to read is written as it did: frames, entries, the state file.
+"""This version reads the first version's frames, entries and state file, and writes them so that it can read them.
 
-`first_version/` holds what that version wrote; it does not change.
+`first_version/` holds the data that the first version wrote; it does not change.
 """
 
 from __future__ import annotations
@@ -111,7 +111,7 @@ def test_member_speaks_with_a_peer_of_the_first_version() -> None:
 
 
 def holds_all_of(new: Any, old: Any) -> bool:
-    """Whether the first version reads in `new` what it would have written as `old`: it ignores unknown fields."""
+    """Return whether the first version reads `new` as it would read its own `old`: it ignores unknown fields."""
     if isinstance(old, dict):
         return all(name in new and holds_all_of(new[name], value) for name, value in old.items())
     if isinstance(old, list):

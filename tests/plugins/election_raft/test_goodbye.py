@@ -1,4 +1,4 @@
-"""What a member's parent process tells the peers: it is heard at once, by those that are there, and bounded in time."""
+"""The goodbye of a member's parent process: live peers hear it at once, and it is bounded in time."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def peer(request: pytest.FixtureRequest, port: int, keys: Path) -> Callable[[str
 
 
 def will(port: int, secret: bytes = SECRET) -> bytes:
-    """Return the will of n1, or of somebody who guesses."""
+    """Return the will of n1, or one with a guessed secret."""
     return goodbye.make("127.0.0.1", secret, [(peer, f"127.0.0.{peer[1]}", port) for peer in PEERS])
 
 
@@ -88,7 +88,7 @@ async def test_goodbye_reaches_every_peer(port: int, peer: Callable[[str], Peer]
 
 
 async def test_member_tells_its_commitment_before_anything_else(port: int, keys: Path) -> None:
-    """Of a frozen member: its own connections stand, and say nothing."""
+    """The member is frozen: its own connections stand, and are silent."""
     one, two = member("n1", port, keys), member("n2", port, keys)
     one.transport._secret_hash = hash_secret(SECRET)
     async with two.running(), one.running():
@@ -175,7 +175,7 @@ async def test_goodbye_ends_in_time_when_a_peer_does_not_accept(port: int, monke
     monkeypatch.setattr(goodbye, "SECONDS", 0.05)
     with ExitStack() as stack:
         stack.enter_context(socket.create_server(("127.0.0.2", port), backlog=0))
-        for _ in range(3):  # more than its queue takes: what comes then is not answered
+        for _ in range(3):  # more than its queue takes: later connections get no answer
             waiting = stack.enter_context(socket.socket())
             waiting.setblocking(False)
             with suppress(BlockingIOError):
@@ -234,7 +234,7 @@ def test_each_process_draws_a_secret_of_its_own() -> None:
 
 
 class Wills:
-    """What a keeper has been left."""
+    """The wills that a keeper was given."""
 
     def __init__(self) -> None:
         self.left: dict[tuple[int, str], bytes] = {}
@@ -256,7 +256,7 @@ async def test_member_revokes_its_goodbye_when_it_stops(port: int, keys: Path, t
             ((order, function), payload), *others = wills.left.items()
             assert others == []
             assert (order, function) == (goodbye.ORDER, goodbye.FUNCTION)
-            assert order >= FIRST_NOTICE  # it rests on the deeds
+            assert order >= FIRST_NOTICE  # it comes after the cleanups
             await until(lambda: two.transport._peer_hashes._hashes)
             await say(payload)
             assert ("n1", Goodbye()) in two.received
@@ -280,7 +280,7 @@ def test_goodbye_imports_only_the_standard_library() -> None:
 
 
 def test_member_without_peers_leaves_no_goodbye():
-    """Its keeper would report that nobody heard it."""
+    """The member's keeper would report that no peer heard the goodbye."""
     left = []
     will = LastWill(lambda order, function, data: left.append(data), Endpoint(address=ip_address("127.0.0.1"), port=1))
     will.address_to({})

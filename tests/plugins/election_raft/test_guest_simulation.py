@@ -1,4 +1,4 @@
-"""Groups with guests keep every promise of `simulator`, whoever votes.
+"""Groups with guests keep every invariant of `simulator`, with any voters.
 
 KUBEVIP_SEEDS=5000 plays more schedules.
 """
@@ -39,7 +39,7 @@ def test_simulator_draws_every_kind_of_group() -> None:
 
 
 def test_guests_hold_in_the_schedules() -> None:
-    """Or else they would show nothing."""
+    """Otherwise the schedules would show nothing."""
     worlds = [WithGuests(seed) for seed in range(8)]
     for world in worlds:
         world.run()

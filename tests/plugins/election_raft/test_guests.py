@@ -62,7 +62,7 @@ def test_guest_holds_on_when_the_leader_dies() -> None:
 
 @pytest.mark.anyio
 async def test_member_knows_the_marks_of_guests() -> None:
-    """Or it would take their announcements for a stranger's, and ask the network for 0.8 s before it takes over."""
+    """Else a member would take a guest's announcements for a stranger's, and probe for 0.8 s before it takes over."""
     group = lead()
     node = group["n1"]
     election = RaftElection(SimpleNamespace(node=node), clock=Clock(), rng=Random(1), last_terms={}, describe=dict)
@@ -106,7 +106,7 @@ def test_groups_of_a_dead_member_go_to_voters_and_guests() -> None:
 
 
 def test_members_that_come_late_get_their_share() -> None:
-    """From those that hold more than the average, once, and after a while."""
+    """The groups come from members that hold more than the average, once, and after a while."""
     group = Group(1, most_voters=3, groups=tuple(f"g{number}" for number in range(12)))
     group.elect()
     group.invite("n2", "n3", "n4")
@@ -124,7 +124,7 @@ def held(group: Group, name: str) -> int:
 
 
 def test_earlier_release_votes_in_no_group_with_guests() -> None:
-    """It would lose them from its log: the first guest waits for it, and later it is refused."""
+    """An older voter would lose guests from its log: the first guest waits for it, and later it is refused."""
     group = Group()
     group.elect()
     group.meet("n1", "n2")
@@ -159,7 +159,7 @@ def test_guest_that_is_cut_off_knows_no_leader_after_a_while() -> None:
 
 
 def test_guest_goes_on_when_all_voters_are_lost_for_good() -> None:
-    """A human begins the next epoch on it; the other guests stay what they are."""
+    """An operator begins the next epoch on a guest; the other guests stay guests."""
     group = lead("n4", "n5")
     group.advance(1)
     saved = recovered(group.members["n4"].disk, own="n4", keep=["n4"], rng=Random(1))
@@ -185,7 +185,7 @@ def test_leader_says_little_to_guests() -> None:
 
 
 def test_group_grows_from_its_first_member() -> None:
-    """Those that come ask for it themselves; with three, three vote."""
+    """New machines ask to join by themselves; with three, three vote."""
     group = Group(1, most_voters=5)
     group.elect()
     group.invite("n2")
@@ -251,7 +251,7 @@ def test_guest_votes_for_a_leader_that_was_making_it_a_voter() -> None:
 
 
 def test_guest_gets_no_vote_before_it_has_the_log() -> None:
-    """It has lost its disk. If the only voter restarted now, the guest might never learn that its vote is needed."""
+    """The guest has lost its disk. If the only voter restarted now, the guest might never learn that it votes."""
     group = Group(1)
     group.elect()
     group.invite("n2")
@@ -265,7 +265,7 @@ def test_guest_gets_no_vote_before_it_has_the_log() -> None:
 
 
 def _promote(group: Group, name: str) -> str:
-    """Have the leader of one make a guest a voter; return why not."""
+    """Ask the leader of one to make a guest a voter; return the refusal."""
     refusals = list[str]()
 
     def promote(node: Node, now: float) -> Ready:
@@ -277,7 +277,7 @@ def _promote(group: Group, name: str) -> str:
 
 
 def test_leader_leaves_its_vote_to_voters_that_hold_nothing():
-    """It alone stands for a group, so nobody else wanted to lead: it was elected again each time that it resigned."""
+    """The member alone stands for a group, so no other wanted to lead: it was elected again whenever it resigned."""
     group = lead(most_voters=3)
     for name in group.names:
         group.offer(name, 100 if name == "n1" else None)

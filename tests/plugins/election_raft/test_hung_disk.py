@@ -239,7 +239,7 @@ def test_new_leader_gives_no_group_to_a_member_with_a_hung_disk(groups):
 
 
 def test_hung_member_stays_heard_when_it_needs_a_snapshot(monkeypatch):
-    """It gets the snapshot once, and vouches for it only after the save. As the only fit member it holds all groups."""
+    """The member gets the snapshot once, and vouches for it after the save. As the only fit one it holds all groups."""
     monkeypatch.setattr(raft, "MOST_COMMITTED_ENTRIES", 4)
     world = start_three()
     leader, name = find_leader(world), pick(world, "follower")

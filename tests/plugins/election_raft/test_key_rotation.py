@@ -1,4 +1,4 @@
-"""A new shared key: which keys a member keeps, and what it makes of the answers of the others."""
+"""A new shared key: which keys a member keeps, and how it judges the answers of the others."""
 
 import json
 

@@ -1,4 +1,4 @@
-"""The files of a member: which are good, what is said of the others, and how new ones are taken over."""
+"""The key files of a member: good ones, the errors for bad ones, and how new ones are taken over."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`kubevip raft keys`: what it makes, that nobody else can read it, and that a CA is replaced without a gap."""
+"""`kubevip raft keys`: its files, their permissions, and the replacement of a CA without a gap."""
 
 from __future__ import annotations
 
@@ -145,7 +145,7 @@ def test_show_tells_what_is_wrong(out: str, capsys: pytest.CaptureFixture[str]) 
 
 
 def meets(one: Keys, other: Keys) -> str:
-    """Let two members meet; return what goes wrong, or ""."""
+    """Let two members meet; return the problem, or ""."""
     asking, serving = TlsChannel(one.client, is_server=False), TlsChannel(other.server, is_server=True)
     try:
         data, has_met = b"", False
@@ -159,7 +159,7 @@ def meets(one: Keys, other: Keys) -> str:
 
 
 def test_members_one_ca_step_apart_accept_each_other(tmp_path: Path) -> None:
-    """Scenario 146: in whatever order the copies of a step arrive."""
+    """Scenario 146: the copies of a step may arrive in any order."""
     store = KeyStore(tmp_path / "keys")
     store.create(("n1", "n2"))
 

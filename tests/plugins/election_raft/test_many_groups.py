@@ -1,4 +1,4 @@
-"""A thousand groups cost what one does, and a node that cannot keep up disturbs nobody."""
+"""A thousand groups cost as much as one, and a node that cannot keep up disturbs nobody."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ class SlowNode(World):
 
 
 def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
-    """It is late by more than leases last, from the moment on at which it knows that it is slow."""
+    """The node is late by more than leases last, from the moment at which it knows that it is slow."""
     world = SlowNode(3, weather=CALM)
     world.begin()
     world.play(1.0)
@@ -116,7 +116,7 @@ def test_member_asks_for_usual_promises_when_it_keeps_up_again() -> None:
 
 
 def test_groups_keep_one_lease_while_a_voter_restarts() -> None:
-    """It refuses everything at first; each heartbeat would cost a look at every group."""
+    """The voter refuses all claims at first; each heartbeat would cost a look at every group."""
     world = SlowNode(3, weather=evolve(CALM, groups=300))
     world.begin()
     world.play(1.0)

@@ -47,7 +47,7 @@ async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
         assert said.startswith(f"{others[1]} is no member any more. ")
         assert "are left, and two cannot fail over: add a third member, or a witness" in said
         await until(lambda: asked.status()["quorum"] == "2/2")
-        assert address[others[1]].encode() not in rig.wills[others[0]]  # it is told nothing when that one dies
+        assert address[others[1]].encode() not in rig.wills[others[0]]  # it gets no goodbye when that one dies
         fields = {"name": others[1], "address": address[others[1]], "port": int(rig.config.port)}
         assert await asked.request("add", fields) == f"{others[1]} is a member"
         await until(lambda: asked.status()["quorum"] == "3/3")
@@ -71,7 +71,7 @@ async def test_group_is_held_while_members_are_changed(tmp_path: Path) -> None:
 
 
 async def test_member_removes_itself_when_asked_to(tmp_path: Path) -> None:
-    """Of whoever leads and of a follower; asked again it is so already, which is no failure."""
+    """The leader and a follower are asked; a repeated request finds it done, which is no failure."""
     rig = Rig(tmp_path, size=4)
     async with rig.running():
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))
@@ -128,7 +128,7 @@ async def test_member_change_is_retried_when_lost_with_the_leader(
 
 
 async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
-    """It hears no leader any more."""
+    """The removed member hears no leader any more."""
     node = SimpleNamespace(process=SimpleNamespace(name="n3"), roster=SimpleNamespace(membership=Membership.MEMBER))
     state = Latest(SimpleNamespace(leader=None))
     questions = LeaderRequests(SimpleNamespace(node=node), state, clock=Clock(), rng=Random(1))
@@ -185,7 +185,7 @@ async def test_group_records_the_disk_of_a_member_when_it_is_heard(tmp_path: Pat
 
 
 async def test_member_that_lost_its_disk_waits_until_it_is_replaced(tmp_path: Path) -> None:
-    """Scenario A 16: the others go on; it votes for nobody, says what to do, and is a member again afterwards."""
+    """Scenario A 16: the others go on; the member votes for nobody, names the remedy, and joins again afterwards."""
     rig = Rig(tmp_path)
     async with rig.running():
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))
@@ -294,7 +294,7 @@ async def test_members_with_keys_find_a_peer_at_an_unknown_address(tmp_path: Pat
 
 
 async def test_status_warns_when_the_file_differs_from_the_group(tmp_path: Path) -> None:
-    """A witness by the log holds nothing, whatever its file says; who is not listed is a member all the same."""
+    """A witness by the log holds nothing, despite its file; a member that its file omits stays a member."""
     rig = Rig(tmp_path)
     four = evolve(config(4), port=rig.config.port)
     async with rig.running():

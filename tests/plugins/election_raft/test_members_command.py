@@ -1,4 +1,4 @@
-"""`kubevip raft list|add|remove|replace`: what is asked of the daemon, and what is printed."""
+"""`kubevip raft list|add|remove|replace`: the requests to the daemon, and the output."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from kubevip_election_raft.plugin import COMMAND
 
 
 class FakeClient:
-    """A daemon that answers whatever is asked."""
+    """A daemon that answers every request."""
 
     def __init__(self, answer: object) -> None:
         self.answer, self.asked = answer, list[tuple[str, dict[str, object], object]]()

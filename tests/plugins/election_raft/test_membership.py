@@ -86,7 +86,7 @@ def test_shared_key_that_cannot_be_read_is_refused() -> None:
 
 
 def test_certificate_of_the_shared_ca_lets_nobody_in(tmp_path: Path) -> None:
-    """That of a kubelet, or of a user: the group trusts the CA that was derived, and no other."""
+    """A kubelet's or a user's certificate is refused: the group trusts the derived CA, and no other."""
     cluster = new_authority()
     write_keys(shared(tmp_path, cluster.key), "n1", tmp_path / "n1")
     assert load_keys(tmp_path / "n1", "n1").names == ("n1",)
@@ -257,8 +257,8 @@ def test_group_is_over_when_its_only_voter_founds_another(
 @pytest.mark.parametrize(
     ("voters", "is_over"),
     [
-        ({"n2": 5}, True),  # both were told to be the first
-        ({"n1": 9, "n2": 5, "n3": 6}, True),  # it has lost its disk, and was told to be the first again
+        ({"n2": 5}, True),  # both are configured as the first
+        ({"n1": 9, "n2": 5, "n3": 6}, True),  # it has lost its disk, and starts as the first again
         ({"n1": 7, "n2": 5, "n3": 6}, False),  # this group, as it was or will be
         ({"n1": 0, "n2": 0, "n3": 0}, False),  # others join this group after a recovery
         ({"n1": 9}, False),  # the group that it had before, and nobody else votes in
@@ -362,7 +362,7 @@ def test_deleted_node_loses_its_vote_and_then_its_place(name):
 
 
 def test_only_the_majority_removes_deleted_nodes():
-    """Each side of a partition is told that the other one was deleted."""
+    """Each side of a partition reads that the other one was deleted."""
     group = lead(most_voters=3)
     group.cut_off("n1")
     group["n1"].roster.deleted = frozenset({"n2", "n3"})

@@ -1,4 +1,4 @@
-"""What the log says of members that are not heard."""
+"""The log lines about members that are not heard."""
 
 from __future__ import annotations
 

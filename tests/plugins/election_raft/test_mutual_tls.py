@@ -1,4 +1,4 @@
-"""Members with keys over real sockets on loopback: who is heard, what others are told, how keys are replaced."""
+"""Members with keys over real sockets on loopback: admission, refusals, and the replacement of keys."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ async def test_member_trusts_the_certificate_not_the_address(
 
 
 async def test_member_is_heard_from_whatever_address_it_comes(port: int, keys: Path) -> None:
-    """Behind another router, say: the certificate is what counts."""
+    """Behind another router, say: only the certificate counts."""
     one = member("n1", port, keys)
     async with one.running():
         answer = await converse(port, keys / "n2", frame(Hello(to="n1")), source="127.0.0.9")
@@ -110,7 +110,7 @@ async def test_member_is_heard_from_whatever_address_it_comes(port: int, keys: P
 
 
 async def converse(port: int, keys: Path, data: bytes, *, source: str) -> bytes:
-    """Say something to n1 with the keys of a folder; return what it answers first."""
+    """Send bytes to n1 with the keys of a folder; return its first answer."""
 
     def run() -> bytes:
         context = load_keys(keys, None).client
@@ -141,7 +141,7 @@ async def test_stranger_with_good_keys_is_told_it_is_no_member(port: int, tmp_pa
 async def test_member_reads_no_frame_before_the_handshake(
     port: int, keys: Path, noise: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Scenario 149: nothing is decoded of somebody who has proven nothing."""
+    """Scenario 149: a member decodes no frame of a client that has not proven its name."""
 
     def refuse(decoder: Decoder, data: bytes) -> list[object]:
         raise AssertionError("decoded")

@@ -65,7 +65,7 @@ def process(name: str, disk_id: int = 0) -> Process:
 
 
 def newcomer(name: str = "n1", records: tuple[MemberRecord, ...] = THREE, saved: Saved | None = None) -> Node:
-    """Return a node that stands for a group, at time 0, with what it has on its disk."""
+    """Return a node that stands for a group, at time 0, with a saved state."""
     node = Node(
         process=process(name),
         members=tuple(record.name for record in records),
@@ -196,7 +196,7 @@ def test_warning_names_both_files_when_they_differ() -> None:
 
 
 def test_restarted_member_is_known_before_it_formed_a_group() -> None:
-    """Its disk id was saved, and those that founded the group with it know it."""
+    """The member's disk id was saved, and the other founders know it."""
     node = newcomer("n2")
     node.meet(process("n1"), Introduction(members=born("n1", "n2", "n3")), 0.01)
     assert node.roster.membership is Membership.MEMBER
@@ -264,7 +264,7 @@ def test_added_member_votes_when_the_log_names_its_disk() -> None:
 
 @pytest.mark.parametrize(("disk_id", "votes"), [(11, True), (99, False)])
 def test_member_votes_when_a_peers_log_names_its_disk(disk_id: int, votes: bool) -> None:
-    """Else a group of two could wait for it for ever: nobody can lead who would tell it."""
+    """Else a group of two could wait for the member for ever: without its vote no leader could inform it."""
     known = (THREE[0], *born("n2", "n3"))
     saved = Saved(hard_state=HardState(disk_id=11), snapshot=Snapshot(state=GroupState(members=known)))
     node = newcomer(saved=saved)
@@ -333,7 +333,7 @@ def test_single_member_adds_only_a_member_that_answers() -> None:
 def test_removed_member_stops_standing_when_it_is_told() -> None:
     node = member("n3")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=3), 1.0)
-    assert node.roster.membership is Membership.MEMBER  # older than what it knows itself
+    assert node.roster.membership is Membership.MEMBER  # older than its own list
     node.meet(process("n1", disk_id=99), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     assert node.roster.membership is Membership.MEMBER  # nobody that it knows
     assert node.raft.timer.due < float("inf")
@@ -365,7 +365,7 @@ def test_removed_member_is_one_again_when_added_again() -> None:
 
 @pytest.mark.parametrize(("source", "hears"), [("", True), ("192.0.2.4", True), ("192.0.2.9", False)])
 def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, hears: bool) -> None:
-    """It is told who the members are, and stands again when its log says so as well."""
+    """The member learns the list of members, and stands again when its log has that list as well."""
     filling = tuple(Entry(term=3, index=index, command=SetMembers(members=born("n1", "n2"))) for index in range(1, 5))
     saved = Saved(hard_state=HardState(term=3, disk_id=DISK_IDS["n1"]), entries=filling)
     node = newcomer("n1", listed("n1", "n2", "n4"), saved)
@@ -383,7 +383,7 @@ def test_member_hears_a_leader_that_its_log_does_not_name_yet(source: str, *, he
     assert node.raft.timer.due < 2.0
 
 
-# What members know of others
+# The members' knowledge of others
 
 
 def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
@@ -415,7 +415,7 @@ def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, sec
     ("address", "incarnation", "seconds_ago", "expected"),
     [
         ("192.0.2.22", 1, STAYING_SECONDS, "192.0.2.22"),
-        ("192.0.2.22", 1, 0.5 * STAYING_SECONDS, "192.0.2.2"),  # somebody else may come in its name
+        ("192.0.2.22", 1, 0.5 * STAYING_SECONDS, "192.0.2.2"),  # another machine may come in its name
         ("192.0.2.22", 2, STAYING_SECONDS, "192.0.2.2"),  # another run of it is heard
         ("nowhere", 1, STAYING_SECONDS, "192.0.2.2"),
         ("", 1, STAYING_SECONDS, "192.0.2.2"),
@@ -451,14 +451,14 @@ def member(name: str) -> Node:
 
 
 def save(node: Node, ready: Ready, now: float) -> Ready:
-    """Let a node's disk do what it has to; return `ready`."""
+    """Save the data of `ready` on a node's disk; return `ready`."""
     if ready.needs_disk:
         save(node, node.saved(ready, now), now)
     return ready
 
 
 def lead(node: Node, *voters: str) -> float:
-    """Have a node elected by `voters`; return when."""
+    """Let `voters` elect a node; return when."""
     now = node.deadline
     save(node, node.tick(now), now)
     for voter in voters:

@@ -46,7 +46,7 @@ async def test_restarted_member_goes_on_in_its_term(tmp_path: Path) -> None:
 
 
 async def test_peers_accept_a_member_that_is_reopened_at_once(tmp_path: Path) -> None:
-    """Its disk was full, or its configuration changed: its rounds begin anew, and must not be taken for old ones."""
+    """After a full disk or a new configuration a member's rounds begin anew, and must not be taken for old ones."""
     settings = config(3)
     async with AsyncExitStack() as stack:
         others = await stack.enter_async_context(create_task_group())

@@ -1,4 +1,4 @@
-"""What this machine's disk and timers are worth, and what is said of it."""
+"""The measurement of this machine's disk and timers, and its warnings."""
 
 from __future__ import annotations
 

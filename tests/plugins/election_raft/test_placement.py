@@ -1,4 +1,4 @@
-"""Where the leader places groups, from what members stand for."""
+"""Where the leader places groups, by the offers of members."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The promise rule: what a voter gives and refuses, and what a holder may conclude from it."""
+"""The promise rule: a voter's promises and refusals, and the lease that a holder gets from them."""
 
 from __future__ import annotations
 
@@ -196,7 +196,7 @@ def test_longer_promise_than_ever_is_saved_with_it() -> None:
 
 
 def test_voter_forgets_a_long_promise_when_it_is_over() -> None:
-    """The profile was shortened: whoever starts again before that keeps silent for as long once more."""
+    """The profile was shortened: a voter that starts again before that keeps silent for as long once more."""
     voter = voter_that_starts(HardState(promise_seconds=1.2), 100.0)
     voter.settle(101.199)
     assert voter.hard_state.promise_seconds == voter.longest_seconds == 1.2

@@ -27,7 +27,7 @@ def member(text: str) -> Member:
 
 
 def play(members: list[Member], most: int) -> tuple[list[str], list[Member]]:
-    """Make changes until there is nothing to change; return them in words, and what came of it."""
+    """Make changes until there is nothing to change; return them in words, and the resulting members."""
     changes = list[str]()
     while (change := next_change(members, most)) is not None:
         changes.append(("+" if change.votes else "-") + change.name)
@@ -89,7 +89,7 @@ MEMBERS = st.lists(st.tuples(*map(st.sampled_from, WORDS)).map(" ".join), min_si
 
 @given(MEMBERS, st.sampled_from((1, 3, 5)))
 def test_changes_come_to_an_end(members: list[Member], most: int) -> None:
-    """An odd number of members votes then, and nobody lost whom somebody could replace."""
+    """An odd number of members votes then, and no lost voter that a guest could replace."""
     members = [evolve(members[0], votes=True, away_seconds=0.0), *members[1:]]
     _, after = play(members, most)
     voters = [it for it in after if it.votes]

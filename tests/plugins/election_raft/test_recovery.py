@@ -1,4 +1,4 @@
-"""A majority that is lost for good, in simulation: those of before come back, and never two hold (scenario A 18).
+"""A majority that is lost for good, in simulation: old members come back, and never two hold (scenario A 18).
 
 KUBEVIP_SEEDS=5000 plays more schedules.
 """
@@ -39,7 +39,7 @@ class _HeedlessOfEpochs(Recovery):
 
 
 def test_simulator_finds_a_lost_disk_that_votes_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As if whoever hears of a later epoch had given no vote in it."""
+    """As if a member that hears of a later epoch had given no vote in it."""
 
     def with_a_vote(saved: Saved, *, own: str, epoch: int, known: Collection[MemberRecord]) -> Saved:
         state = evolve(saved.snapshot.state, members=tuple(known))
@@ -58,7 +58,7 @@ def test_simulator_finds_members_that_do_not_heed_epochs() -> None:
 
 
 def _violation_of(schedule: Recovery) -> str:
-    """Return what does not hold in a schedule; "" if everything does."""
+    """Return the broken invariant of a schedule; "" if there is none."""
     try:
         schedule.run()
     except ViolationError as violation:

@@ -1,4 +1,4 @@
-"""A running member follows its file, fits its promises to the scheduler, and tells its peers how it does."""
+"""A running member follows its file, fits its promises to the scheduler, and reports its state to its peers."""
 
 from __future__ import annotations
 

@@ -123,7 +123,7 @@ def test_leader_follows_its_successor_when_nobody_hears_it() -> None:
 
 
 def test_leader_steps_down_when_it_hears_nobody() -> None:
-    """Scenario A 10: all hear it, and it hears no answer; its term ends, and what it holds; others can hold then."""
+    """Scenario A 10: all hear the leader, and it hears no answer; its term and its leases end, and others hold."""
     group = Group(3)
     group.elect()
     group.blocked |= {("n2", "n1"), ("n3", "n1")}
@@ -144,7 +144,7 @@ def test_frozen_leader_finds_its_lease_over() -> None:
     group.advance(0.5)
     assert group.holders == ["n2"]
     group.members["n1"].is_up = True
-    assert group["n1"].state.role is Role.LEADER  # it does not know yet, but its lease tells it
+    assert group["n1"].state.role is Role.LEADER  # it does not know yet, but its lease runs out
     assert group.lease("n1") < group.now
     group.advance(0.2)
     assert group.leaders == group.holders == ["n2"]
@@ -215,7 +215,7 @@ def test_preferred_member_gets_its_group_back_after_a_while() -> None:
 
 
 def test_witness_leads_when_it_alone_has_the_whole_log() -> None:
-    """Raft thesis 3.6.1: whoever lacks it cannot be elected, and who held it with the witness may be gone for good."""
+    """Raft thesis 3.6.1: a member without the entry cannot be elected, and the other one with it may be gone."""
     newest, older = (Saved(hard_state=HardState(term=2), entries=(no_op(term),)) for term in (2, 1))
     disks = {"n1": newest, "n2": older, "n3": newest}
     group = Group(disks=disks)
@@ -224,7 +224,7 @@ def test_witness_leads_when_it_alone_has_the_whole_log() -> None:
     group.advance(4.0)
     assert group["n2"].raft.log.term_at(1) == 2
     assert group.holders == ["n2"]
-    assert group.leaders == ["n2"]  # it hands leading over as soon as somebody lacks nothing
+    assert group.leaders == ["n2"]  # it hands leadership over as soon as another member has the whole log
 
 
 def test_leader_without_groups_hands_over_to_a_full_log() -> None:

@@ -36,7 +36,7 @@ class Session:
         self._said: list[str] = []
 
     def run(self, command: str) -> str:
-        """Return what happens on `command`."""
+        """Return the trace of `command`."""
         self._said = []
         verb, *words = command.split()
         action: Callable[..., None] = getattr(self, f"_on_{verb}")
@@ -170,7 +170,7 @@ def _seconds(span: str) -> float:
 
 
 def replay(text: str) -> str:
-    """Return the script with what really happens."""
+    """Return the script with the actual traces."""
     session, blocks = Session(), list[str]()
     for block in text.strip().split("\n\n"):
         lines = block.splitlines()

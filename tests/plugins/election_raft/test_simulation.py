@@ -1,4 +1,4 @@
-"""The simulator finds nothing wrong with the protocol, and finds what is wrong with each broken variant of it.
+"""The simulator finds no fault in the protocol, and finds the fault of each broken variant of it.
 
 KUBEVIP_SEEDS=5000 plays more schedules. Scenarios A 5 (repeated partitions, also of five), A 9 (slow links), A 10
 (asymmetric links), A 11 (pauses), A 13 (clocks at different rates) and A 19 (crashes around a save) are part of them.
@@ -165,7 +165,7 @@ def answers_before_its_disk_does(node: Node) -> None:
 
 
 def lets_others_be_released_with_its_own(node: Node) -> None:
-    """As if a deferred request were answered whatever else stands in its way."""
+    """As if a deferred request were answered despite other promises in its way."""
     promises = node.voter.promises
     ask = promises.ask
 
@@ -242,7 +242,7 @@ def lets_an_old_release_count(node: Node) -> None:
 
 
 def ignores_the_grant_of_an_answer(node: Node) -> None:
-    """As if a late answer for what was given back counted for what was placed here since."""
+    """As if a late answer for a released claim counted for a newer placement."""
     holder = node.leases.holder
     place = holder.place
 
@@ -257,7 +257,7 @@ def ignores_the_grant_of_an_answer(node: Node) -> None:
 
 
 def releases_what_is_still_up(node: Node) -> None:
-    """As if it gave back what it was told to withdraw before that has happened."""
+    """As if a member released a group before its addresses are withdrawn."""
     withdraw = node.leases.holder.withdraw
 
     def hasty(groups: list[str], now: float) -> tuple[Claim, ...]:
@@ -359,7 +359,7 @@ def holds_by_members_that_nobody_agreed_to(node: Node) -> None:
 
 
 class _Hasty(Introductions):
-    """What a newcomer would know that asked nobody."""
+    """As if a newcomer asked no other member."""
 
     group = None
     is_complete = True

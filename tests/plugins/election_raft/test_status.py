@@ -1,4 +1,4 @@
-"""What a member says of who answers, for `kubevip status`."""
+"""A member's report of the peers that answer, for `kubevip status`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ PROMISE = 0.18
 
 @pytest.fixture
 def described(monkeypatch: pytest.MonkeyPatch) -> Any:
-    """Return what node n1 says at 100 s of a group whose members were heard at `heard`."""
+    """Return the status of node n1 at 100 s, in a group whose members were heard at `heard`."""
     monkeypatch.setattr(status, "of_others", lambda node, now: ())
     monkeypatch.setattr(status, "waits", lambda node, endpoint: None)
     monkeypatch.setattr(status, "of_configuration", lambda node: "")

@@ -1,4 +1,4 @@
-"""What is on disk: scenarios A 19 (a crash between any two steps) and A 20 (damaged, half-written, foreign)."""
+"""The state file: scenarios A 19 (a crash between any two steps) and A 20 (damaged, half-written, foreign)."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def test_file_that_is_full_is_replaced_and_nothing_is_lost(storage: Storage, mon
 
 
 def test_save_changes_neither_the_size_nor_another_sector(used: Storage) -> None:
-    """So the file system's journal has no part in it, and what was saved before stays whole whatever happens."""
+    """So the file system's journal has no part in a save, and earlier saves always stay whole."""
     before, end = used.path.read_bytes(), end_of(used)
     used.save(THIRD)
     after = used.path.read_bytes()
@@ -170,19 +170,19 @@ def test_crash_during_a_save_leaves_the_old_state_or_the_new(
 
 
 def interrupted(storage: Storage) -> tuple[bytes, int, int]:
-    """What is on disk after OLD and NEW, and where the last save begins and ends."""
+    """Return the file after OLD and NEW, and where the last save begins and ends."""
     start = end_of(storage)
     storage.save(THIRD)
     return storage.path.read_bytes(), start, end_of(storage)
 
 
 def test_save_that_was_interrupted_at_any_byte_is_cut_off(used: Storage) -> None:
-    """Scenario A 19: the process was killed while the system copied; it was never told that it is saved."""
+    """Scenario A 19: the process was killed while the system copied; the save was never confirmed."""
     whole, start, end = interrupted(used)
     size = len(whole[start:end].rstrip(b"\0"))
     for length in sorted(
         {*range(64), *range(0, size, 7 if "KUBEVIP_SEEDS" in os.environ else 61), *range(size - 64, size)}
-    ):  # whatever begins and ends there
+    ):  # wherever it begins and ends
         used.path.write_bytes(whole[: start + length].ljust(len(whole), b"\0"))
         restarted = reopened(used)
         assert restarted.load() == OLD
@@ -192,7 +192,7 @@ def test_save_that_was_interrupted_at_any_byte_is_cut_off(used: Storage) -> None
 
 
 def test_save_of_which_any_sector_is_missing_is_cut_off(used: Storage) -> None:
-    """Scenario A 19: the machine lost its power while the disk wrote, in whatever order it likes."""
+    """Scenario A 19: the machine lost its power while the disk wrote, in any order."""
     whole, start, end = interrupted(used)
     sectors = range(start, end, SECTOR_BYTES)
     assert len(sectors) > 2
@@ -219,7 +219,7 @@ def test_crash_during_the_first_save_leaves_nothing_or_the_state(
     is_renamed = step > RENAME or (step == RENAME and not is_before)
     restarted = reopened(storage)
     assert restarted.load() == (Saved(hard_state=OLD.hard_state) if is_renamed else Saved())
-    restarted.save(Ready(hard_state=HARD_STATE))  # what the crash left behind is in nobody's way
+    restarted.save(Ready(hard_state=HARD_STATE))  # the crash's leftovers are in nobody's way
     assert reopened(storage).load() == Saved(hard_state=HARD_STATE)
 
 
@@ -341,7 +341,7 @@ def test_disk_that_refuses_is_an_error_and_the_old_state_stays(used: Storage, mo
 
 
 def test_member_counts_only_on_state_that_the_disk_has(used: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a sync that failed, the kernel may show what was never written; a loss of power then shows the truth."""
+    """After a sync that failed, the kernel may show data that was never written; a loss of power then shows the truth."""
     on_disk, fsync = used.path.read_bytes(), os.fsync
 
     def fail(file: int) -> None:

@@ -88,7 +88,7 @@ def test_5_3_snapshot_ends_what_it_places_elsewhere() -> None:
 
 
 def test_6_2_leader_steps_down_without_a_majority() -> None:
-    """Scenarios A 4 and A 6: what it holds is over before a rival can hold, and the minority elects nobody."""
+    """Scenarios A 4 and A 6: the leader's leases end before a rival can hold, and the minority elects nobody."""
     group = Group(5)
     group.elect()
     group.advance(0.2)
@@ -119,11 +119,11 @@ def test_6_2_leader_that_was_frozen_notices_before_anything_else() -> None:
     assert group["n1"].state.holdings == {}
 
 
-# 6.4 What a new leader knows
+# 6.4 The commit index of a new leader
 
 
 def test_6_4_leader_begins_with_an_entry_that_decides_nothing() -> None:
-    """Without it a leader that decides nothing would not know what is committed."""
+    """Without that entry a leader that decides nothing would not know the commit index."""
     group = free_group()
     lead(group)
     assert group["n1"].raft.log.between(0, 1) == (entry(2, 1),)
@@ -183,7 +183,7 @@ def test_9_6_returning_follower_does_not_unseat_the_leader() -> None:
 
 
 def test_9_6_returning_follower_would_unseat_it_without_pre_vote() -> None:
-    """That the test above can fail; scenario A 8 (a member without PreVote among others) is safe and loses a term."""
+    """Shows that the test above can fail; scenario A 8 (one member without PreVote) is safe and loses a term."""
     group = Group(3)
     group.elect()
     group.cut_off("n3")

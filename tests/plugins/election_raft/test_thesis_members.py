@@ -48,7 +48,7 @@ def test_4_1_member_is_in_effect_as_soon_as_it_is_in_the_log() -> None:
 
 
 def test_4_1_leader_follows_the_member_that_it_could_not_remove() -> None:
-    """Its own log leaves out who leads now, and nobody agreed to that."""
+    """The member's own log leaves out the present leader, by an entry that is not committed."""
     group = Group()
     group.elect()
     group.advance(1)
@@ -105,7 +105,7 @@ def test_4_1_member_change_waits_for_the_longest_promise() -> None:
 
 
 def test_holder_with_longer_promises_is_succeeded_later() -> None:
-    """Whatever else the timing says: a machine without a fence."""
+    """A machine without a fence asks for longer promises than the timing has."""
     group = Group(3)
     group.elect()
     offers = group["n1"].roster.offers.offers
@@ -227,7 +227,7 @@ def test_4_1_holder_counts_only_committed_members() -> None:
 
 
 def test_member_with_another_disk_id_is_another_member() -> None:
-    """It lost its disk, and with it its votes and entries: it counts for nothing until it is replaced."""
+    """The member lost its disk, and with it its votes and entries: it counts for nothing until it is replaced."""
     group = Group(3)
     group.elect()
     records = (MemberRecord(name="n1", disk_id=7), MemberRecord(name="n2", disk_id=7), MemberRecord(name="n3"))

@@ -53,7 +53,7 @@ NAMES = ("n1", "n2", "n3")
 
 
 class Peer:
-    """A member's transport, what it received and which ends it noticed."""
+    """A member's transport, its received messages, and the ends of connections that it noticed."""
 
     def __init__(
         self,
@@ -371,7 +371,7 @@ def link_to_n2(connection: Connection | None = None, version: int = 1) -> Link:
 
 @pytest.mark.parametrize("version", VERSIONS)
 async def test_link_keeps_the_newest_of_what_a_peer_does_not_read(version: int) -> None:
-    """Whatever is left out of a frame was in one that was written."""
+    """Each field that a frame leaves out was in a frame that was written."""
     ours, theirs = socket.socketpair()
     with ours, theirs:
         ours.setblocking(False)

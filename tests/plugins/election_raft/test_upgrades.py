@@ -27,7 +27,7 @@ HELD_SECONDS = 0.6
 
 
 class UpgradingWorld(World):
-    """One in three harms is an upgrade: a member that knows nothing but its disk and what was handed over."""
+    """One in three harms is an upgrade: a member that knows only its disk and the handover."""
 
     def __init__(self, seed: int) -> None:
         weather = draw_weather(Random(seed))

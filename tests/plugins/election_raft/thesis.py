@@ -38,7 +38,7 @@ def append(
     commit: int = 0,
     successors: tuple[str, ...] = (),
 ) -> AppendEntries:
-    """What a leader says; `after` is term and index of the entry before."""
+    """Return a leader's AppendEntries; `after` is term and index of the entry before."""
     return AppendEntries(
         term=term,
         round=1,
@@ -57,7 +57,7 @@ def vote_request(term: int, last: tuple[int, int] = (0, 0)) -> VoteRequest:
 
 
 def with_log(*terms: int, term: int = 1) -> Saved:
-    """What a member has on its disk whose entries are of these terms."""
+    """Return the saved state of a member whose entries are of these terms."""
     entries = tuple(entry(of, index) for index, of in enumerate(terms, 1))
     return Saved(hard_state=HardState(term=term, promise_seconds=P), entries=entries)
 

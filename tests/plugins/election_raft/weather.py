@@ -19,7 +19,7 @@ from kubevip_election_raft._consensus.values.timing import Timing
 #: How far a clock may be slewed to either side.
 LARGEST_RATE_ERROR = 0.083
 
-#: What is done to machines; what is there twice is twice as likely.
+#: The faults of machines; a fault that is listed twice is twice as likely.
 HARMS = (
     *("crash", "crash", "crash_quickly", "pause", "pause"),
     *("cut", "cut_off", "mute", "mute", "mend"),
@@ -51,7 +51,7 @@ class Weather:
     loses_one: bool = False  # for good; not the bystander
     latest_start: float = 0.0  # of a machine
     promises: tuple[float, ...] = (0.0,)  # for how long at least a process asks for them: one without a fence
-    splits: float = 0.0  # how often the network falls in two just as members change, or somebody begins to hold
+    splits: float = 0.0  # how often the network falls in two just as members change, or a member begins to hold
 
 
 def draw_weather(rng: Random) -> Weather:
@@ -106,28 +106,28 @@ class Machine:
     tick_at: float = math.inf
     holds_until: dict[str, float] = field(
         factory=dict[str, float]
-    )  # by group and its own clock: the latest that it was told
+    )  # by group and its own clock: the latest end reported
     withdrawing: set[str] = field(factory=set[str])
     fitness: int = 100
     promise_seconds: float = 0.0  # that its process asks for at least
     is_bystander: bool = False
     is_lost: bool = False
     holdings: Mapping[str, Holding] = field(factory=dict[str, Holding])  # the last that were seen
-    checked_gains: int = -1  # of the world, when all of them were compared with what others hold
+    checked_gains: int = -1  # of the world, when all were compared with others' holdings
     shared_until: float = -math.inf
 
     @property
     def disk_id(self) -> int:
-        """What its state file was made with; 0 without one."""
+        """The disk id in its state file; 0 without one."""
         return self.disk.hard_state.disk_id
 
     @property
     def is_born(self) -> bool:
-        """Whether what it has on its disk names it as a member with this very disk."""
+        """Whether its saved state names it as a member with this very disk."""
         return any(record.name == self.name and record.disk_id == self.disk_id != 0 for record in members_of(self.disk))
 
     def local(self, real: float) -> float:
-        """Return what the clock of this machine shows."""
+        """Return the reading of this machine's clock."""
         return self.offset + self.rate * real
 
     def real(self, local: float) -> float:

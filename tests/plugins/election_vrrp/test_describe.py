@@ -1,4 +1,4 @@
-"""The keys of the election, and what `check` and `plan` say of them."""
+"""The keys of the election, and their description in `check` and `plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Where metrics are served, as users write it, and what `kubevip plan` says of it."""
+"""The key `listen`, as users write it, and its description in `kubevip plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is served follows from the status and from events; the examples name what is there."""
+"""The metrics follow from the status and from events; the examples name the metrics that exist."""
 
 from __future__ import annotations
 

@@ -112,7 +112,7 @@ async def test_silent_clients_make_room_for_one_that_asks() -> None:
 async def test_server_leaves_a_client_that_reads_nothing(
     limit: str, value: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its time is over, or another client needs its place."""
+    """A client's time is over, or another client needs its place."""
     monkeypatch.setattr(server, limit, value)
     port, is_asked, size = free_port(), Event(), 50_000_000  # more than the kernel keeps
 
@@ -148,4 +148,4 @@ async def test_server_reads_little_of_an_endless_upload() -> None:
     async with server.serving(answer, "127.0.0.1", port, name="test"):
         with socket.create_connection(("127.0.0.1", port), timeout=10) as client:
             client.sendall(GET)
-            assert await aside(upload, client) < 64  # what it drops, and the buffers of the kernel
+            assert await aside(upload, client) < 64  # the dropped bytes, and the buffers of the kernel

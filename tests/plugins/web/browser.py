@@ -33,7 +33,7 @@ SECONDS = 60.0
 
 
 class Browser:
-    """One tab. `complaints` has what its console says: errors of scripts, and what the page's own rules refuse."""
+    """One tab. `complaints` has the lines of its console: errors of scripts, and violations of the page's policy."""
 
     def __init__(self, connection: ClientConnection) -> None:
         self._connection, self._count, self._events = connection, 0, list[str]()
@@ -97,7 +97,7 @@ class Browser:
         )
 
     def picture(self, file: Path, *, is_whole: bool = False) -> None:
-        """Save what is seen, or the whole page."""
+        """Save the visible part, or the whole page."""
         file.write_bytes(b64decode(self.call("Page.captureScreenshot", captureBeyondViewport=is_whole)["data"]))
 
 
@@ -118,7 +118,7 @@ def open_browser(folder: Path) -> Generator[Browser]:
 
 
 def _tab(folder: Path) -> str:
-    """Return the address of the first tab, of which Chromium tells when it is ready."""
+    """Return the address of the first tab, which Chromium reports when it is ready."""
     end, file = time.monotonic() + SECONDS, folder / "DevToolsActivePort"
     while not file.exists() or not file.read_text().strip():
         assert time.monotonic() < end, "Chromium does not start"

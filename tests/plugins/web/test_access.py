@@ -1,4 +1,4 @@
-"""Who may see the page, and where it may be."""
+"""Access to the page, and the addresses on which it may listen."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ from kubevip_web._site import Site
 
 pytestmark = [pytest.mark.anyio, on_asyncio, pytest.mark.skipif(PROGRAM is None, reason="chromium is not installed")]
 
-#: All texts whose contrast to what is behind them is below 4.5 (WCAG 2.2, 1.4.3), with that contrast.
+#: All texts whose contrast to their background is below 4.5 (WCAG 2.2, 1.4.3), with that contrast.
 TOO_FAINT = """
 (() => {
   const light = (colour) => {
@@ -78,7 +78,7 @@ async def in_thread(look: Callable[[], None]) -> None:
 
 
 async def test_page_follows_the_node_without_a_reload(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What is in focus stays there; the filter works while it is typed; a node that is gone is told of."""
+    """The focus stays; the filter works while it is typed; the page reports a node that is gone."""
     monkeypatch.setattr(_site, "FRESH_SECONDS", 0.0)
     monkeypatch.setattr(_site, "SHARE", 1.0)
     said = status(vips=[vip(0), vip(1, "n2")])
@@ -130,7 +130,7 @@ async def test_page_works_without_scripts(browser: Browser) -> None:
 
 
 async def test_browser_stays_signed_in_from_page_to_page(browser: Browser) -> None:
-    """It sends no cookie with a link from another site, as that of another node is (SameSite=Strict)."""
+    """A browser sends no cookie with a link from another site, such as another node's (SameSite=Strict)."""
     token, port = "0123456789abcdef", free_port()
     members = [member("n1", address="127.0.0.1:1"), member("n2", address="127.0.0.2:1")]
     said = {name: status(node=name, elections=[election(*members)]) for name in ("n1", "n2")}

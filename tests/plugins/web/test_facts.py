@@ -1,4 +1,4 @@
-"""What the page says, worked out of a status and of what happened."""
+"""The facts of the page, worked out of a status and the history."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ TROUBLES: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("trouble", TROUBLES)
 def test_page_shows_a_problem_whenever_status_is_degraded(trouble: str) -> None:
-    """What makes `kubevip status --check` fail stands at the top of the page, as many things, and nothing else does."""
+    """The top of the page shows exactly the problems that make `kubevip status --check` fail."""
     said = status(**TROUBLES[trouble])
     assert len(seen(said).problems) == len(degraded(said)) == 1
 

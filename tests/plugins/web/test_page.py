@@ -71,7 +71,7 @@ def test_page_has_all_facts() -> None:
 
 
 def test_page_escapes_whatever_others_say() -> None:
-    """Names, reasons, words of the filter: of peers, backends, clusters and whoever sends a link."""
+    """Names, reasons and words of the filter may come from peers, backends, clusters, or a link."""
     said = status(
         node=EVIL,
         version=EVIL,

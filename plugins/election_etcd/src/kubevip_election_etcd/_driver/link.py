@@ -44,7 +44,7 @@ class Link:
         return "" if self.is_up else next(reversed(self.problems.values()), "not connected yet")
 
     async def run(self, use: Callable[[Connection], Awaitable[None]]) -> None:
-        """Run `use` over one connection after the other, until cancelled; an `EtcdError` of `use` moves on to the next."""
+        """Run `use` over one connection after the other, until cancelled; after an `EtcdError` over the next."""
         for endpoint in cycle(self.endpoints):
             self.endpoint = endpoint
             try:

@@ -159,7 +159,7 @@ def _make_keys(config: RaftConfig, shared: Path, host: Host) -> OwnKeys:
 
 
 def _made_by(folder: Path) -> Mapping[str, object]:
-    """Return the record of the shared key that made the keys in `folder`; nothing where an operator copied them there."""
+    """Return the record of the shared key that made the keys in `folder`; nothing for keys that were copied."""
     try:
         made: object = json.loads((folder / MADE_BY).read_text())
     except (OSError, ValueError):

@@ -166,7 +166,7 @@ def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Pro
 
 
 def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeover, ...]:
-    """Return the takeovers of all nodes, the newest last: as the new holder reports them, else as this node saw them."""
+    """Return the takeovers of all nodes, the newest last: by the new holder's report, else as seen here."""
     began = {it.node: it.began_at for it in reports}
     untold = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
     return tuple(sorted((*untold, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))

@@ -219,7 +219,7 @@ class Promises:
     def release(
         self, process: Process, claims: Collection[Claim], agreed: Mapping[str, Placement], now: float
     ) -> list[Answer]:
-        """Forget the promises to `process` under these grants or older ones, for good; promises to other processes stay.
+        """Forget the promises to `process` under these grants or older ones, for good; other promises stay.
 
         Returns answers to deferred requests that can be promised now.
         """

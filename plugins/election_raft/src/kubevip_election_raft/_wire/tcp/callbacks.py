@@ -49,7 +49,7 @@ class Alarm:
         self._scope = CancelScope()
 
     def set(self, seconds: float) -> None:
-        """Ring in so many seconds, instead of at the time set before; zero or less: in the next turn of the event loop."""
+        """Ring in so many seconds, instead of as set before; zero or less: in the next turn of the event loop."""
         loop = self._loop
         self._at = (current_time() if loop is None else loop.time()) + max(seconds, 0.0)
         if loop is None:

@@ -1,0 +1,392 @@
+"""The simulated machines of a raft group: virtual time, processes, disks, the network, and the check of holders."""
+
+from __future__ import annotations
+
+import heapq
+import math
+from collections.abc import Callable
+from functools import partial
+from random import Random
+from typing import Any
+
+from attrs import evolve
+
+from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.entries import Process, SetMembers
+from kubevip_election_raft._consensus.values.messages import (
+    AppendResponse,
+    Message,
+    Offer,
+    PreVoteResponse,
+)
+from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
+from kubevip_election_raft._consensus.values.timing import FAST, RELAXED, Timing
+
+from .group import receive
+from .invariants import Invariants
+from .weather import Machine, RecklessNode, Weather, draw_weather
+
+#: The largest error of the conversion between real and local time.
+ROUNDING_SECONDS = 1e-8
+
+#: The most events in one moment: messages and ticks take time, and each causes only a few events at once.
+MOST_AT_ONCE = 1000
+
+#: How long after the last fault each group must have a holder: a few rounds with random timeouts.
+LIVENESS_SECONDS = 4.0
+
+
+class ViolationError(AssertionError):
+    """An invariant does not hold."""
+
+
+class Cluster:
+    """The machines of a group, and their network. `faults.World` adds a schedule of faults."""
+
+    def __init__(
+        self,
+        seed: int,
+        *,
+        weather: Weather | None = None,
+        prepare: Callable[[Node], None] | None = None,
+        syncs: bool = True,
+        trace: bool = False,
+    ) -> None:
+        """Draw a schedule.
+
+        :param weather: how bad it is; drawn if it is None.
+        :param prepare: called with each node as it starts, to break something in it.
+        :param syncs: whether a member waits for its disk before it sends; without, a crash loses its last writes.
+        """
+        self.seed, self.rng, self.now = seed, Random(seed), 0.0
+        self.weather = weather or draw_weather(self.rng)
+        self.trace: list[str] | None = [] if trace else None
+        self._prepare, self._syncs = prepare, syncs
+        self._events: list[tuple[float, int, Callable[[], None]]] = []
+        self._count = 0
+        self._blocked: set[tuple[str, str]] = set()
+        self.invariants = Invariants(self)
+        self.groups = tuple(f"g{number + 1}" for number in range(self.weather.groups))
+        self.has_good_network = self._has_wiped = False
+        self._alone_at = -math.inf  # when a member was last the only one: others may have to wait for its long lease
+        self._gains = 0  # how often a machine got other holdings
+        names = [f"n{number + 1}" for number in range(self.weather.members)]
+        self.machines = {name: self._new_machine(name) for name in names}
+        for name in names[len(names) - self.weather.bystanders :]:
+            self.machines[name].is_bystander = True
+
+    def _new_machine(self, name: str) -> Machine:
+        timing = self.rng.choice((Timing(), FAST, RELAXED)) if self.weather.mixed_timing else Timing()
+        rate = 1.0 + self.rng.choice((-1.0, 1.0, self.rng.uniform(-1.0, 1.0))) * self.weather.skew
+        return Machine(name=name, timing=timing, rate=rate, offset=self.rng.uniform(0.0, 1e6))
+
+    # Running
+
+    def at(self, moment: float, action: Callable[[], None]) -> None:
+        """Do `action` at `moment` in real time."""
+        self._count += 1
+        heapq.heappush(self._events, (moment, self._count, action))
+
+    def play(self, until: float) -> None:
+        at_once = 0
+        while self._events and self._events[0][0] <= until:
+            before = self.now
+            self.now, _, action = heapq.heappop(self._events)
+            at_once = at_once + 1 if self.now == before else 0
+            if at_once > MOST_AT_ONCE:
+                self.fail("somebody is busy without end")
+            action()
+        self.now = until
+
+    # Processes
+
+    def start(self, machine: Machine) -> None:
+        if machine.node is not None or machine.is_lost:
+            return
+        machine.incarnation += 1
+        machine.is_syncing = False
+        machine.queue.clear()
+        if not machine.disk_id:  # saved before anything else
+            born = evolve(machine.disk.hard_state, disk_id=self.rng.getrandbits(40) + 1)
+            machine.disk = evolve(machine.disk, hard_state=born)
+        machine.node = (RecklessNode if self.weather.is_reckless else Node)(
+            process=Process(name=machine.name, incarnation=machine.incarnation, disk_id=machine.disk_id),
+            timing=machine.timing,
+            saved=machine.disk,
+            rng=Random(self.rng.random()),
+            now=machine.local(self.now),
+            asks=True,
+            **self._options_of(machine),
+        )
+        machine.withdrawing.clear()
+        if len(self.weather.promises) > 1:
+            machine.promise_seconds = self.rng.choice(self.weather.promises)
+        if self._prepare is not None:
+            self._prepare(machine.node)
+        self._note(machine, "starts with %s", machine.disk.hard_state)
+        self.do(machine, self._become(machine))
+        for name in self.machines:
+            if name != machine.name:
+                self.at(self.now + self._delay(), partial(self._greet, machine, machine.incarnation, name, 0))
+
+    def _options_of(self, machine: Machine) -> dict[str, Any]:
+        """Return the further arguments of a node: its members."""
+        return {"members": tuple(self.machines)}
+
+    def _become(self, machine: Machine) -> Callable[[Node, float], Ready]:
+        offers = tuple(Offer(group=group, fitness=machine.fitness) for group in self.groups if not machine.is_bystander)
+        return lambda node, now: node.offer(offers, now, promise_seconds=machine.promise_seconds)
+
+    def crash(self, machine: Machine) -> None:
+        if machine.node is None:
+            return
+        self._note(machine, "crashes")
+        machine.node, machine.tick_at, machine.frozen_until = None, math.inf, 0.0
+        for other in self.machines.values():  # its kernel ends its connections
+            if other is not machine and (machine.name, other.name) not in self._blocked and self.rng.random() < 0.8:
+                self.at(self.now + self._delay(), partial(self.do, other, lost_connection(machine.name)))
+
+    def _freeze(self, machine: Machine, seconds: float) -> None:
+        if machine.node is not None:
+            self._note(machine, "is frozen for %.3f s", seconds)
+            machine.frozen_until = max(machine.frozen_until, self.now + seconds)
+            self.at(machine.frozen_until, partial(self._drain, machine))
+
+    def do(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
+        """Let the process of `machine` do something, as soon as it runs; also while its disk is at work."""
+        if machine.node is not None:
+            machine.queue.append(action)
+            self._drain(machine)
+
+    def _drain(self, machine: Machine) -> None:
+        while machine.queue and machine.node is not None:
+            if machine.frozen_until > self.now:
+                return
+            self._perform(machine, machine.queue.popleft())
+        self._schedule(machine)
+
+    def _perform(self, machine: Machine, action: Callable[[Node, float], Ready]) -> None:
+        assert machine.node is not None
+        ready = action(machine.node, machine.local(self.now))
+        for entry in ready.entries:
+            if isinstance(entry.command, SetMembers):
+                self._split()
+        self.invariants.check_entries(machine, ready)
+        self._emit(machine, ready.early)
+        self._check(machine)
+        if not ready.needs_disk:
+            self._emit(machine, ready.messages)
+            return
+        if not self._syncs:  # as if it were saved: the disk has it later, and only if the process lives on
+            self.at(self.now + 1.0, partial(self._write, machine, machine.incarnation, ready))
+            self._report_saved(machine, ready)
+            return
+        if machine.is_syncing:
+            self.fail(f"{machine.name} begins a save before the last one has ended")
+        machine.is_syncing = True
+        seconds = self.rng.choice(self.weather.disk) + max(machine.stalls_until - self.now, 0.0)
+        if self.rng.random() < 0.3:  # it may be on disk although the node does not know yet
+            self.at(self.now + seconds * 0.9, partial(self._write, machine, machine.incarnation, ready))
+        self.at(self.now + seconds, partial(self._synced, machine, machine.incarnation, ready))
+
+    def _write(self, machine: Machine, incarnation: int, ready: Ready) -> None:
+        if machine.incarnation == incarnation and machine.node is not None:
+            disk = machine.disk.after(ready.hard_state, ready.snapshot, ready.entries)
+            if disk.hard_state.term < machine.disk.hard_state.term:
+                self.fail(f"{machine.name} takes back its term")
+            machine.disk = disk
+
+    def _synced(self, machine: Machine, incarnation: int, ready: Ready) -> None:
+        self._write(machine, incarnation, ready)
+        if machine.incarnation == incarnation and machine.node is not None:
+            machine.is_syncing = False
+            machine.queue.appendleft(partial(self._saved, machine, ready))
+            self._drain(machine)
+
+    def _saved(self, machine: Machine, ready: Ready, node: Node, now: float) -> Ready:
+        self._emit(machine, ready.messages)
+        return node.saved(ready, now)
+
+    def _report_saved(self, machine: Machine, ready: Ready) -> None:
+        machine.queue.appendleft(partial(self._saved, machine, ready))
+
+    def _schedule(self, machine: Machine) -> None:
+        is_able = machine.node is not None and machine.frozen_until <= self.now
+        if machine.node is None or not is_able or machine.node.deadline == math.inf:
+            return
+        moment = max(machine.real(machine.node.deadline), self.now)
+        if moment < machine.tick_at or machine.tick_at < self.now:
+            machine.tick_at = moment
+            self.at(moment, partial(self._tick, machine, machine.incarnation, moment))
+
+    def _tick(self, machine: Machine, incarnation: int, moment: float) -> None:
+        if machine.incarnation != incarnation or machine.node is None or machine.tick_at != moment:
+            return
+        machine.tick_at = math.inf
+        if machine.local(self.now) + ROUNDING_SECONDS >= machine.node.deadline:
+            self.do(machine, _tick)
+        else:
+            self._schedule(machine)
+
+    # The network
+
+    def _emit(self, machine: Machine, messages: tuple[Outgoing, ...]) -> None:
+        assert machine.node is not None
+        for outgoing in messages:
+            self._check_sent(machine, outgoing.message)
+            if self._syncs:
+                self.invariants.check_saved(machine, outgoing.message)
+            self._send(machine.node.process, outgoing.to, outgoing.message)
+
+    def _send(self, sender: Process, to: str, message: Message) -> None:
+        if (sender.name, to) in self._blocked or self.rng.random() < self._loss:
+            return
+        for _ in range(1 + (not self.has_good_network and self.rng.random() < self.weather.duplication)):
+            self.at(self.now + self._delay(), partial(self._deliver, sender, to, message))
+
+    def _deliver(self, sender: Process, to: str, message: Message) -> None:
+        if (sender.name, to) not in self._blocked:
+            machine = self.machines[to]
+            if self.trace is not None:
+                self._note(machine, "<- %s: %s", sender, message)
+            if isinstance(message, PreVoteResponse) and message.is_granted:
+                self.invariants.agreed_to[to, message.asked].add(sender.name)
+            if isinstance(message, AppendResponse):
+                self.invariants.answered_at[to][sender.name] = self.now
+            self.do(machine, partial(receive, sender, message))
+
+    def _greet(self, machine: Machine, incarnation: int, name: str, connected: int) -> None:
+        """Let a machine and another one introduce themselves when it connects: again and again until it is welcome.
+
+        `connected`: the incarnation of the other one that it is connected to; 0 for none.
+        """
+        if machine.incarnation != incarnation or machine.node is None:
+            return
+        other, pause = self.machines[name], self.rng.uniform(0.03, 0.12)
+        is_welcome = other.node is not None and machine.name in other.node.roster.peers
+        if not is_welcome or connected != other.incarnation:
+            connected = 0
+        is_cut = bool({(machine.name, name), (name, machine.name)} & self._blocked)
+        if other.node is None or is_cut or name not in machine.node.roster.peers or other.frozen_until > self.now:
+            pass
+        elif connected:
+            pause = 0.3
+        else:
+            self._introduce(machine, other)
+            self._introduce(other, machine)
+            connected = other.incarnation if is_welcome else 0
+        self.at(self.now + pause, partial(self._greet, machine, incarnation, name, connected))
+
+    def _introduce(self, machine: Machine, other: Machine) -> None:
+        """Let one machine hear how another one introduces itself now, a little later."""
+        assert machine.node is not None
+        process, incarnation = machine.node.process, other.incarnation
+        introduction = machine.node.roster.introduce_to(other.name)
+
+        def meet() -> None:
+            if other.incarnation == incarnation:
+                self._note(other, "meets %s: %s", process, introduction)
+                self.do(other, lambda node, now: node.meet(process, introduction, now))
+
+        self.at(self.now + self._delay(), meet)
+
+    @property
+    def _loss(self) -> float:
+        return 0.0 if self.has_good_network else self.weather.loss
+
+    def _delay(self) -> float:
+        if not self.has_good_network and self.rng.random() < self.weather.slow:
+            return self.rng.uniform(0.0, self.weather.slowest)
+        return self.rng.uniform(0.0001, 0.002)
+
+    def _split(self) -> None:
+        """Perhaps let the network fall in two for a while, whatever it was before."""
+        if self.has_good_network or not self.weather.splits or self.rng.random() >= self.weather.splits:
+            return
+        half = self.rng.sample(list(self.machines), self.rng.randint(1, len(self.machines) // 2))
+        pairs = {(one, two) for one in self.machines for two in self.machines if (one in half) != (two in half)}
+        self._blocked.clear()
+        self._blocked |= pairs
+        self.at(self.now + self.rng.uniform(0.1, 1.0), partial(self._blocked.difference_update, pairs))
+        if self.trace is not None:
+            self.trace.append(f"{self.now * 1000:9.2f} ms  the network is {' '.join(sorted(half))} and the others")
+
+    # Invariants
+
+    def _holds(self, machine: Machine, group: str) -> bool:
+        return machine.holds_until.get(group, -math.inf) > machine.local(self.now)
+
+    def _check_sent(self, machine: Machine, message: Message) -> None:
+        self.invariants.check_sent(machine, message)
+
+    def _check(self, machine: Machine) -> None:
+        assert machine.node is not None
+        node = machine.node
+        state = node.state
+        if node.leases.is_alone:
+            self._alone_at = min(self.now, self.weather.seconds + LIVENESS_SECONDS)
+        self.invariants.check_step(machine)
+        self._check_holders(machine, state)
+        for group in state.leaving:
+            if group not in machine.withdrawing:
+                machine.withdrawing.add(group)
+                self.at(self.now + 0.002, partial(self._withdraw, machine, machine.incarnation, group))
+
+    def _check_holders(self, machine: Machine, state: SoftState) -> None:
+        """Check that no other machine holds this one's groups; a mere renewal of the shared lease needs no check."""
+        if state.holdings is not machine.holdings:
+            machine.holdings = state.holdings
+            self._gains += 1
+        if machine.checked_gains == self._gains and machine.shared_until <= state.until:
+            for group in state.holdings:  # a shorter lease may not have reached the fence
+                machine.holds_until[group] = max(machine.holds_until.get(group, -math.inf), state.until)
+            machine.shared_until = state.until
+            return
+        for group, holding in state.holdings.items():
+            if holding.until > machine.local(self.now):
+                self._check_only_holder(machine, group, holding.until)
+        is_shared = all(holding.lease.is_shared for holding in state.holdings.values())
+        machine.checked_gains, machine.shared_until = self._gains if is_shared else -1, state.until
+
+    def _check_only_holder(self, machine: Machine, group: str, until: float) -> None:
+        if not self._holds(machine, group):
+            self._note(machine, "holds %s", group)
+            self._split()
+        for other in self.machines.values():
+            if other is not machine and self._holds(other, group):
+                left = other.real(other.holds_until[group]) - self.now
+                self.fail(f"{machine.name} holds {group} {left * 1000:.1f} ms before the lease of {other.name} is over")
+        machine.holds_until[group] = max(machine.holds_until.get(group, -math.inf), until)
+
+    def _withdraw(self, machine: Machine, incarnation: int, group: str) -> None:
+        """Act as the owner of a node that loses a group: withdraw, then release."""
+
+        def release(node: Node, now: float) -> Ready:
+            machine.withdrawing.discard(group)
+            if group not in node.state.leaving:
+                return node.tick(now)
+            machine.holds_until.pop(group, None)
+            self._note(machine, "withdrew %s", group)
+            return node.release((group,), now)
+
+        if machine.incarnation == incarnation:
+            self.do(machine, release)
+
+    def fail(self, message: str) -> None:
+        raise ViolationError(f"seed {self.seed}, {self.now:.4f} s: {message}")
+
+    def _note(self, machine: Machine, message: str, *args: object) -> None:
+        if self.trace is not None:
+            role = machine.node.state.role.value if machine.node is not None else "down"
+            term = machine.node.raft.term if machine.node is not None else machine.disk.hard_state.term
+            text = f"{self.now * 1000:9.2f} ms  {machine.name} {role:13} term {term:3}  {message % args}"
+            self.trace.append(text)
+
+
+def _tick(node: Node, now: float) -> Ready:
+    is_due = now < node.deadline <= now + ROUNDING_SECONDS  # but for the rounding between real and local time
+    return node.tick(node.deadline if is_due else now)
+
+
+def lost_connection(name: str) -> Callable[[Node, float], Ready]:
+    return lambda node, now: node.disconnected(name, now)

@@ -1,0 +1,239 @@
+"""Plays a schedule of faults on the simulated machines. `weather.HARMS` names the methods that cause them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+
+from kubevip_election_raft._consensus.node import Node
+from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
+from kubevip_election_raft._consensus.values.messages import (
+    Goodbye,
+    Offer,
+)
+from kubevip_election_raft._consensus.values.ready import Ready, Role
+from kubevip_election_raft._consensus.values.timing import ALONE_PROMISE_SECONDS, FAST, Timing
+
+from .cluster import LIVENESS_SECONDS, Cluster, lost_connection
+from .weather import Machine
+
+
+class World(Cluster):
+    """A group and the faults that happen to it."""
+
+    def run(self) -> None:
+        """Play the schedule to its end.
+
+        :raises ViolationError: naming the seed and the broken invariant.
+        """
+        self._play_all(self.weather.seconds + LIVENESS_SECONDS)
+
+    def _play_all(self, until: float) -> None:
+        """Start all machines, do harm for a while, heal everything, and see in the end that every group is held."""
+        for machine in self.machines.values():
+            self.at(self.rng.uniform(0.0, self.weather.latest_start), partial(self.start, machine))
+        moment = 0.0
+        while (moment := moment + self.rng.expovariate(self.weather.faults_per_second)) < self.weather.seconds:
+            self.at(moment, self._do_harm)
+        self.at(self.weather.seconds, self.heal)
+        self.play(until)
+        self.play(max(until, self._alone_at + 2 * ALONE_PROMISE_SECONDS + LIVENESS_SECONDS))
+        for group in self.groups if not self.weather.is_reckless else ():
+            if not any(self._holds(machine, group) for machine in self.machines.values()):
+                self.fail(f"nobody holds {group} although the network is good")
+
+    # Faults
+
+    def _do_harm(self) -> None:
+        machine = self.rng.choice(list(self.machines.values()))
+        leaders = [other for other in self.machines.values() if other.node and other.node.state.role is Role.LEADER]
+        if leaders and self.rng.random() < 0.5:  # a leader's faults show most
+            machine = self.rng.choice(leaders)
+        name = self.rng.choice(self.weather.harms)
+        harm: Callable[[Machine], None] = getattr(self, "crash" if name == "crash" else f"_{name}")
+        harm(machine)
+
+    def heal(self) -> None:
+        """End all faults: from now on the network is good and every member runs, but for the one that is lost."""
+        self.has_good_network = True
+        lost = self.rng.choice([machine for machine in self.machines.values() if not machine.is_bystander])
+        if self.weather.loses_one and self._can_spare(lost):
+            self.crash(lost)
+            lost.is_lost = True
+        self._blocked.clear()
+        for machine in self.machines.values():
+            machine.frozen_until = min(machine.frozen_until, self.now)
+            machine.fitness = max(machine.fitness, 0)
+            self.start(machine)
+            self.do(machine, self._become(machine))
+
+    def _pause(self, machine: Machine) -> None:
+        self._freeze(machine, self.rng.choice((0.02, 0.1, 0.16, 0.2, 0.5)) * self.rng.uniform(0.5, 1.5))
+
+    def _stall_disk(self, machine: Machine) -> None:
+        machine.stalls_until = min(self.now + self.rng.uniform(0.1, 1.5), self.weather.seconds)
+        self._note(machine, "saves nothing until %.3f s", machine.stalls_until)
+
+    def _crash_quickly(self, machine: Machine) -> None:
+        self.crash(machine)
+        self.at(self.now + self.rng.uniform(0.0, 0.05), partial(self.start, machine))
+
+    def _cut(self, machine: Machine) -> None:
+        """Cut one direction of one link."""
+        other = self.rng.choice([name for name in self.machines if name != machine.name])
+        self._blocked.add((machine.name, other))
+        self._note(machine, "is not heard by %s", other)
+
+    def _cut_off(self, machine: Machine) -> None:
+        """Cut off a machine from all others, perhaps for a moment only."""
+        pairs = {pair for name in self.machines for pair in ((machine.name, name), (name, machine.name))}
+        self._blocked |= pairs
+        self._note(machine, "is cut off")
+        if self.rng.random() < 0.5:
+            self.at(self.now + self.rng.uniform(0.05, 0.5), partial(self._blocked.difference_update, pairs))
+
+    def _mute(self, machine: Machine) -> None:
+        """Let a machine hear, and not be heard, for a while."""
+        pairs = {(machine.name, name) for name in self.machines}
+        self._blocked |= pairs
+        self._note(machine, "is mute")
+        self.at(self.now + self.rng.uniform(0.2, 1.0), partial(self._blocked.difference_update, pairs))
+
+    def _mend(self, machine: Machine) -> None:
+        self._blocked.clear()
+        for other in self.machines.values():
+            self.start(other)
+        self._note(machine, "and all others run, and all links work")
+
+    def _can_spare(self, machine: Machine) -> bool:
+        """Return whether the group can do without a machine's saved state."""
+        others = [other for other in self.machines.values() if other is not machine and other.is_born]
+        return len(others) > len(self.machines) // 2
+
+    def _wipe(self, machine: Machine) -> None:
+        """Lose the disk of a machine while most others have theirs; an operator has it replaced then."""
+        if not self._can_spare(machine) or self._has_wiped:
+            return
+        self._has_wiped = True
+        self.crash(machine)
+        self._note(machine, "loses its disk")
+        machine.disk = Saved()
+        self.at(self.now + self.rng.uniform(0.0, 0.1), partial(self.start, machine))
+        began = self.now + self.rng.uniform(0.2, 1.0)
+        for turn in range(12):
+            self.at(began + turn * 0.25, partial(self._replace, machine))
+
+    def _replace(self, machine: Machine) -> None:
+        """Let the leader take the next step towards a machine with its new disk."""
+
+        def change(node: Node, now: float) -> Ready:
+            disk_ids = {record.name: record.disk_id for record in node.records}
+            if disk_ids.get(machine.name, -1) in (0, machine.disk_id):
+                return node.tick(now)
+            is_removal = machine.name in disk_ids
+            answer = node.change_members(MemberRecord(name=machine.name), is_removal=is_removal, now=now)
+            self._note(machine, "is to be replaced (removal: %s): %s", is_removal, answer.refusal or "yes")
+            return node.tick(now)
+
+        for leader in self.machines.values():
+            if leader.node is not None and leader.node.state.role is Role.LEADER and machine.node is not None:
+                self.do(leader, change)
+
+    def _stop(self, machine: Machine) -> None:
+        """Stop gracefully: be relieved, withdraw the rest, release, give leadership away, end; come back."""
+        offers = () if machine.is_bystander else tuple(Offer(group=group) for group in self.groups)
+        self._note(machine, "stops gracefully")
+        seconds = machine.promise_seconds
+        self.do(machine, lambda node, now: node.offer(offers, now, is_leaving=True, promise_seconds=seconds))
+        leave_at = self.now + self.rng.choice((0.0, 0.02, 0.05))
+        self.at(leave_at, partial(self.do, machine, partial(self._leave, machine)))
+        self.at(leave_at + 0.1, partial(self.crash, machine))
+        self.at(leave_at + self.rng.uniform(0.1, 0.5), partial(self.start, machine))
+
+    def _leave(self, machine: Machine, node: Node, now: float) -> Ready:
+        machine.holds_until.clear()  # withdrawn before the release
+        machine.queue.appendleft(lambda node, now: node.resign(now))
+        machine.queue.appendleft(lambda node, now: node.offer((), now))
+        return node.release(self.groups, now)
+
+    def _die(self, machine: Machine) -> None:
+        """The process dies; its keeper makes sure that nothing is up, and says so."""
+        if machine.node is None:
+            return
+        process = machine.node.process
+        self.crash(machine)
+        self.at(self.now + self.rng.uniform(0.001, 0.02), partial(self._say_goodbye, machine, process))
+        self.at(self.now + self.rng.uniform(0.0, 0.5), partial(self.start, machine))
+
+    def _say_goodbye(self, machine: Machine, process: Process) -> None:
+        if machine.incarnation == process.incarnation:  # a keeper starts the next one only after that
+            machine.holds_until.clear()
+            self.invariants.given_up |= {
+                term
+                for term, leader in self.invariants.leaders.items()
+                if leader.name == process.name and leader.incarnation <= process.incarnation  # earlier runs are over
+            }
+            self._note(machine, "is spoken for by its keeper")
+            for name in self.machines:
+                if name != machine.name:
+                    self._send(process, name, Goodbye())
+
+    def _move(self, machine: Machine) -> None:
+        to, group = self.rng.choice(list(self.machines)), self.rng.choice(self.groups)
+
+        def move(node: Node, now: float) -> Ready:
+            refusal = node.move(group, to, now)
+            self._note(machine, "is to move %s to %s: %s", group, to, refusal or "yes")
+            return node.tick(now)
+
+        self.do(machine, move)
+
+    def _reshape(self, machine: Machine) -> None:
+        """Add or remove a member, as the leader is asked to again and again until it is done."""
+        name = self.rng.choice(list(self.machines))
+
+        def change(node: Node, now: float) -> Ready:
+            is_removal = name in node.members
+            answer = node.change_members(MemberRecord(name=name), is_removal=is_removal, now=now)
+            verb = "remove" if is_removal else "add"
+            self._note(machine, "is to %s %s: %s", verb, name, answer.refusal or "yes")
+            return node.tick(now)
+
+        for leader in self.machines.values():
+            if leader.node is not None and leader.node.state.role is Role.LEADER:
+                for turn in range(10):
+                    self.at(self.now + turn * 0.06, partial(self._do_as_leader, leader, change, name))
+
+    def _do_as_leader(self, machine: Machine, change: Callable[[Node, float], Ready], name: str) -> None:
+        if machine.node is not None and machine.node.state.role is Role.LEADER and not self.has_good_network:
+            self.do(machine, change)
+
+    def _resign(self, machine: Machine) -> None:
+        self.do(machine, lambda node, now: node.resign(now))
+
+    def _hint(self, machine: Machine) -> None:
+        for other in self.machines.values():
+            if other is not machine:
+                self.do(other, lost_connection(machine.name))
+
+    def _change_fitness(self, machine: Machine) -> None:
+        machine.fitness = self.rng.choice((0, 50, 100))
+        self.do(machine, self._become(machine))
+
+    def _stand(self, machine: Machine) -> None:
+        """Let a member stand out of turn."""
+
+        def stand(node: Node, now: float) -> Ready:
+            if node.state.role is Role.FOLLOWER:
+                node.raft.timer.at = now
+            return node.tick(now)
+
+        self.do(machine, stand)
+
+    def _retime(self, machine: Machine) -> None:
+        """Give a running member other time spans, at once."""
+        timing = machine.timing = self.rng.choice((Timing(), FAST, Timing(promise_seconds=0.6)))
+        self.do(machine, lambda node, now: node.set_timing(timing, now))
+
+    def _suspend(self, machine: Machine) -> None:
+        self.do(machine, lambda node, now: node.suspended(now))
