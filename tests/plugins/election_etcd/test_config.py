@@ -10,7 +10,7 @@ from kubevip import Machine, Outlook, Section, structure
 from kubevip.errors import ConfigError
 from kubevip_election_etcd._client.endpoint import Endpoint, parse_endpoint
 from kubevip_election_etcd._config import EtcdConfig
-from kubevip_election_etcd._description import describe
+from kubevip_election_etcd.plugin import describe_etcd
 
 URL = "https://192.168.0.81:2379"
 
@@ -63,9 +63,9 @@ def test_bad_section_is_refused_at_its_place(section: dict[str, object], place: 
 
 def test_check_names_missing_files_and_a_lack_of_https(tmp_path: Path) -> None:
     outlook = Outlook(node_name="n1", instance="kubevip", machine=Machine())
-    described = describe(config(endpoints=URL, caFile=str(tmp_path / "ca.crt")), outlook)
+    described = describe_etcd(config(endpoints=URL, caFile=str(tmp_path / "ca.crt")), outlook)
     assert [problem.place.path for problem in described.problems] == [("caFile",)]
     assert described.firewall == ("out 2379/tcp to 192.168.0.81",)
-    assert describe(config(endpoints="http://127.0.0.1"), outlook).problems == ()
-    (problem,) = describe(config(endpoints="http://192.168.0.81"), outlook).problems
+    assert describe_etcd(config(endpoints="http://127.0.0.1"), outlook).problems == ()
+    (problem,) = describe_etcd(config(endpoints="http://192.168.0.81"), outlook).problems
     assert "without https" in problem.message

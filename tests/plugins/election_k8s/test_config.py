@@ -8,8 +8,8 @@ from attrs import evolve
 from kubevip import Duration, Outlook
 from kubevip._contract.machine import Machine
 from kubevip_election_k8s._config import LeaseConfig, Scope
-from kubevip_election_k8s._description import describe
 from kubevip_election_k8s._election import instance
+from kubevip_election_k8s.plugin import describe_lease
 from kubevip_k8s import Access, own_server
 from kubevip_k8s.leases import LeaseName, lease_of_group, parse_lease_name
 
@@ -65,18 +65,18 @@ def outlook() -> Outlook:
 
 
 def test_plan_names_the_lease_and_its_time_spans() -> None:
-    described = describe(LeaseConfig(), outlook())
+    described = describe_lease(LeaseConfig(), outlook())
     assert described.lines == ("Lease kube-system/plndr-cp-lock as n2, 5/3/1 s; node lost 6 s",)
     assert described.problems == ()
 
 
 def test_plan_says_that_each_group_has_a_lease() -> None:
-    (line,) = describe(evolve(LeaseConfig(), scope=Scope.SERVICE), outlook()).lines
+    (line,) = describe_lease(evolve(LeaseConfig(), scope=Scope.SERVICE), outlook()).lines
     assert line.startswith("a Lease for each group, like kube-system/plndr-cp-lock as n2")
 
 
 def test_plan_warns_of_a_missing_kubeconfig(tmp_path: Path) -> None:
-    (problem,) = describe(LeaseConfig(kubeconfig=tmp_path / "admin.conf"), outlook()).problems
+    (problem,) = describe_lease(LeaseConfig(kubeconfig=tmp_path / "admin.conf"), outlook()).problems
     assert "admin.conf is not there" in problem.message
 
 

@@ -341,7 +341,7 @@ def test_disk_that_refuses_is_an_error_and_the_old_state_stays(used: Storage, mo
 
 
 def test_member_counts_only_on_state_that_the_disk_has(used: Storage, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After a sync that failed, the kernel may show data that was never written; a loss of power then shows the truth."""
+    """After a sync that failed, the kernel may show unwritten data; a loss of power then shows the truth."""
     on_disk, fsync = used.path.read_bytes(), os.fsync
 
     def fail(file: int) -> None:

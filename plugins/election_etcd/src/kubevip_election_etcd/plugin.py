@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from contextlib import AbstractAsyncContextManager
+from pathlib import Path
 
-from kubevip import Description, ElectionProvider, Finding, Host, Outlook, Provider, hookimpl
+from kubevip import Description, ElectionProvider, Finding, Host, Outlook, Place, Problem, Provider, Severity, hookimpl
 from kubevip.abc import Election
 from kubevip_election_etcd._config import EtcdConfig
+
+_LOOPBACK = ("localhost", "127.0.0.1", "::1")
 
 
 def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Election]:
@@ -18,10 +21,31 @@ def open_etcd(config: EtcdConfig, host: Host) -> AbstractAsyncContextManager[Ele
 
 
 def describe_etcd(config: EtcdConfig, outlook: Outlook) -> Description:
-    """Describe the election on this machine."""
-    from kubevip_election_etcd._description import describe
+    """Name the endpoints and how long clients wait; warn of each missing file at its key."""
+    urls = ", ".join(endpoint.url for endpoint in config.places)
+    line = f"etcd at {urls} as {outlook.node_name}, keys below {config.prefix}; node lost {config.ttl + 1:g} s"
+    files: dict[str, Path | None] = {
+        "caFile": config.ca_file,
+        "certFile": config.cert_file,
+        "keyFile": config.key_file,
+        "passwordFile": config.password_file,
+    }
+    problems = [_warning(key, f"{path} is not there") for key, path in files.items() if path and not path.exists()]
+    if not config.places[0].is_secure and any(it.host not in _LOOPBACK for it in config.places):
+        problems.append(_warning("endpoints", "without https anybody on the network can take every group"))
+    return Description(
+        lines=(line,),
+        firewall=tuple(
+            f"out {endpoint.port}/tcp to {endpoint.host}"
+            for endpoint in config.places
+            if endpoint.host not in _LOOPBACK
+        ),
+        problems=tuple(problems),
+    )
 
-    return describe(config, outlook)
+
+def _warning(key: str, message: str) -> Problem:
+    return Problem(place=Place(file="", path=(key,)), message=message, severity=Severity.WARNING)
 
 
 async def examine_etcd(config: EtcdConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -68,11 +68,11 @@ def configure_command(parser: argparse.ArgumentParser) -> None:
     """Add the verbs of `kubevip raft`. Each has the default `carry_out_verb`, a function like `run_command`."""
     from argparse import SUPPRESS
 
-    from kubevip_election_raft._commands import keys, members, recover
+    from kubevip_election_raft._commands import keys, members
 
     verbs = parser.add_subparsers(dest="raft_command", required=True, metavar="COMMAND")
-    for module in (keys, members, recover):
-        module.configure(verbs)
+    keys.configure(verbs)
+    members.configure(verbs)
     for verb in verbs.choices.values():  # as people write it: `kubevip raft list --instance blue`
         for option in ("--instance", "--state-dir"):
             verb.add_argument(option, default=SUPPRESS, help=SUPPRESS)

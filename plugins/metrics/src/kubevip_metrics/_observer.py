@@ -1,19 +1,22 @@
-"""Counts events, and writes them as metrics together with the current state."""
+"""Counts events, and serves them with the current state as `/metrics`; also serves `/livez` and `/readyz`."""
 
 from __future__ import annotations
 
 from time import sleep  # noqa: TID251 -- in a thread of its own
 from typing import TYPE_CHECKING, cast
 
+from anyio import CapacityLimiter, to_thread
 from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessCollector, disable_created_metrics
 from prometheus_client.exposition import choose_encoder
 
 from kubevip import Cause
+from kubevip.status import problems_of
 from kubevip_metrics._kube_vip import KubeVipNames
 from kubevip_metrics._state import PHASES, state_metrics
+from kubevip_observing.server import Answer, Request
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
 
     from prometheus_client import Metric
 
@@ -136,3 +139,29 @@ class _Scrape:
             if written >= _SAMPLES_AT_ONCE:
                 written = 0
                 sleep(_PAUSE_SECONDS)
+
+
+class Pages:
+    """Answers by path; `await status()` returns the JSON status."""
+
+    def __init__(self, metrics: Metrics, status: Callable[[], Awaitable[Mapping[str, object]]]) -> None:
+        self._metrics, self._status = metrics, status
+        self._scrapes = CapacityLimiter(1)  # however many clients there are, one thread works for them
+
+    async def answer(self, request: Request) -> Answer:
+        """Return the page that is asked for, metrics in the newest format that the header `Accept` names."""
+        match request.path:
+            case "/metrics":
+                status = await self._status()
+                body, content_type = await to_thread.run_sync(
+                    self._metrics.text, status, request.header("accept"), abandon_on_cancel=True, limiter=self._scrapes
+                )
+                return Answer(body=body, content_type=content_type)
+            case "/livez" | "/healthz":  # the second is kube-vip's
+                return Answer()
+            case "/readyz":
+                reasons = [it.message for it in problems_of(await self._status()) if it.is_unready]
+                body = "".join(f"{it}\n" for it in reasons).encode(errors="replace")
+                return Answer(status=503, body=body) if reasons else Answer()
+            case _:
+                return Answer(status=404, body=b"there are /metrics, /livez and /readyz\n")

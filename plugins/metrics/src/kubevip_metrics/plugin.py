@@ -24,8 +24,7 @@ async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Obse
 
     # Its libraries take a tenth of a second, in which the event loop would renew no lease.
     await to_thread.run_sync(import_module, "kubevip_metrics._observer")
-    from kubevip_metrics._observer import Metrics
-    from kubevip_metrics._pages import Pages
+    from kubevip_metrics._observer import Metrics, Pages
     from kubevip_observing.server import serving
 
     metrics = Metrics(kube_vip_names=config.kube_vip_names)

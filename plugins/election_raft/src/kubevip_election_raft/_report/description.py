@@ -36,17 +36,9 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     problems: list[Problem] = []
     position = config.members.index(own)
     if not outlook.machine.device_of(own.address):
-        problems.append(
-            _problem(
-                f"{own.address} is not an address of this machine",
-                "members",
-                position,
-                "address",
-                severity=Severity.WARNING,
-            )
-        )
+        problems.append(_warning(f"{own.address} is not an address of this machine", "members", position, "address"))
     if differs := _difference(config, own, outlook):
-        problems.append(_problem(differs, "members", severity=Severity.WARNING))
+        problems.append(_warning(differs, "members"))
     if len(config.members) == 1:
         line = f"{own.name} alone, quorum 1, listens nowhere"
         return Description(lines=(line, "client waits: node lost = no VIP"), problems=tuple(problems))
@@ -75,11 +67,11 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
     address = config.address or own_address(outlook.machine, join)
     if address is None:
         message = f"this machine has no address on the network of {join}: set address"
-        problems.append(_problem(message, "join", severity=Severity.WARNING))
+        problems.append(_warning(message, "join"))
     if config.ca_key is None:
         problems += _problems_of_keys(config, outlook.node_name, address, outlook)
     elif not config.ca_key.exists():
-        problems.append(_problem(f"{config.ca_key}: not there yet", "caKey", severity=Severity.WARNING))
+        problems.append(_warning(f"{config.ca_key}: not there yet", "caKey"))
     role = "founds the group" if config.first else "joins the group"
     return Description(
         lines=(
@@ -109,7 +101,7 @@ def _problems_of_keys(config: RaftConfig, name: str, address: IPAddress | None, 
         yield _problem(no_keys(config, name, error), path, severity=severity)
         return
     for warning in keys.warnings:
-        yield _problem(warning, path, severity=Severity.WARNING)
+        yield _warning(warning, path)
 
 
 def _difference(config: RaftConfig, own: MemberConfig, outlook: Outlook) -> str:
@@ -136,3 +128,7 @@ def _round(seconds: float) -> int:
 
 def _problem(message: str, *path: str | int, severity: Severity = Severity.ERROR) -> Problem:
     return Problem(place=Place(file="", path=path), message=message, severity=severity)
+
+
+def _warning(message: str, *path: str | int) -> Problem:
+    return _problem(message, *path, severity=Severity.WARNING)
