@@ -107,7 +107,7 @@ class World(Cluster):
 
     def _can_spare(self, machine: Machine) -> bool:
         """Return whether the group can do without a machine's saved state."""
-        others = [other for other in self.machines.values() if other is not machine and other.is_born]
+        others = [other for other in self.machines.values() if other is not machine and other.is_known_by_disk]
         return len(others) > len(self.machines) // 2
 
     def _wipe(self, machine: Machine) -> None:

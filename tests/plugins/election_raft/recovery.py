@@ -172,7 +172,7 @@ class Recovery(World):
         if isinstance(message, VoteResponse) and message.is_granted:
             disk_ids = self._voted[machine.name, self._epoch_of(machine)]
             disk_ids.add(machine.disk_id)
-            if len(disk_ids) > 1 and not machine.is_born:
+            if len(disk_ids) > 1 and not machine.is_known_by_disk:
                 self.fail(f"{machine.name} votes, although it lost its disk and is not replaced")
 
     def _open(self, machine: Machine) -> None:

@@ -58,7 +58,7 @@ def test_slow_node_keeps_its_groups_and_causes_no_storm() -> None:
     assert world.holders().total() == 1000
     world.stall(0.12, until=3.0)
     node, before = world.node("n1"), world.holders()
-    assert node.overload.is_there
+    assert node.overload.is_active
     terms, decisions = node.raft.term, max(world.invariants.committed)
     world.stall(0.2, until=6.0)
     assert before["n1"] > 0

@@ -25,7 +25,7 @@ from kubevip import Interface, Machine, Outlook, Port, Socket
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import RaftConfig
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Greeter
+from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process, Saved
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.timing import DEFAULT
@@ -314,7 +314,7 @@ def test_voter_is_removed_whose_machine_lost_its_disk(
         MemberRecord(name="n3", disk_id=0),
     ]
     process, introduction = Process(name="n2", incarnation=1, disk_id=disk_id), Introduction(has_state=has_state)
-    met = Greeter(process=process, introduction=introduction, source=source, at=10.0)
+    met = ReceivedIntroduction(process=process, introduction=introduction, source=source, at=10.0)
     assert find_lost_disks(voters, [met], lambda name: 10.0 - silent_seconds) == (["n2"] if is_lost else [])
 
 

@@ -13,9 +13,9 @@ from kubevip_election_raft._consensus.state.introductions import (
     ASKING_SECONDS,
     MOST_STRANGERS,
     STAYING_SECONDS,
-    Greeter,
     Introductions,
     Membership,
+    ReceivedIntroduction,
 )
 from kubevip_election_raft._consensus.values.entries import (
     Entry,
@@ -39,7 +39,7 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._consensus.values.timing import DEFAULT
-from kubevip_election_raft._report.notices import Notices, of_others, waits
+from kubevip_election_raft._report.notices import Notices, describe_others, describe_wait
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 from .group import NoChance
@@ -189,7 +189,7 @@ def test_warning_names_both_files_when_they_differ() -> None:
     node.meet(process("n3"), Introduction(has_state=False, members=moved), 0.0)
     differ = "cannot form a group, because their files list different members"
     where = "n1 at 192.0.2.1:10000, n2 at 192.0.2.2:10000, n3 at 192.0.2"
-    assert list(of_others(node, 0.0)) == [
+    assert list(describe_others(node, 0.0)) == [
         f"n2 and n1 {differ}: n2 has n2, n3, n4; n1 has n1, n2, n3",
         f"n3 and n1 {differ}: n3 has {where}.9:10000; n1 has {where}.3:10000",
     ]
@@ -279,7 +279,7 @@ def test_member_that_lost_its_disk_says_how_to_replace_it() -> None:
     node.meet(process("n1"), Introduction(members=born("n1", "n2", "n3", n3=7), members_index=4), 0.01)
     assert node.roster.membership is Membership.REPLACED
     assert not ask_for_vote(node, "n1", 2, P).is_granted
-    assert waits(node, endpoint("n3")) == (
+    assert describe_wait(node, endpoint("n3")) == (
         "waiting to be replaced: the group knows n3 with another disk. If that was lost, or this is new "
         "hardware, run on a member: kubevip raft replace n3"
     )
@@ -291,7 +291,7 @@ def test_stranger_says_how_to_add_it() -> None:
     assert (node.roster.membership, node.members) == (Membership.STRANGER, ("n1", "n2"))
     node.meet(process("n2"), Introduction(members=born("n2", "n3"), members_index=7), 0.01)
     assert node.members == ("n2", "n3")
-    assert waits(node, endpoint("n4")) == (
+    assert describe_wait(node, endpoint("n4")) == (
         "waiting to be added. Run on a member: kubevip raft add n4 --address 192.0.2.4"
     )
 
@@ -339,7 +339,7 @@ def test_removed_member_stops_standing_when_it_is_told() -> None:
     assert node.raft.timer.due < float("inf")
     node.meet(process("n1"), Introduction(members=born("n1", "n2"), members_index=5), 1.0)
     assert node.raft.timer.due == float("inf")
-    assert waits(node, endpoint("n3")) == (
+    assert describe_wait(node, endpoint("n3")) == (
         "waiting to be added again: n3 was removed from the group, as n1 reports. Stop this daemon, or run on a "
         "member: kubevip raft add n3 --address 192.0.2.3"
     )
@@ -392,12 +392,12 @@ def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
     node.meet(process("n4"), Introduction(has_state=False, members=four), 1.0)
     node.meet(process("n3", disk_id=99), FRESH, 1.0)
     node.meet(Process(name="n9", incarnation=1, disk_id=19), Introduction(members=THREE), 1.0, "192.0.2.9")
-    assert list(of_others(node, 2.0)) == [
+    assert list(describe_others(node, 2.0)) == [
         "n4 wants to join: kubevip raft add n4 --address 192.0.2.4",
         "n9 was removed, but still runs: stop it, or add it again: kubevip raft add n9 --address 192.0.2.9",
         "n3 lost its disk, or is new hardware. To let it join again: kubevip raft replace n3",
     ]
-    assert list(of_others(node, 2.0 + ASKING_SECONDS)) == [
+    assert list(describe_others(node, 2.0 + ASKING_SECONDS)) == [
         "n3 lost its disk, or is new hardware. To let it join again: kubevip raft replace n3"
     ]
 
@@ -407,7 +407,7 @@ def test_member_names_who_wants_to_join_and_who_lost_its_disk() -> None:
 )
 def test_added_member_is_known_by_its_disk_when_it_asked_lately(source: str, seconds_ago: float, disk_id: int) -> None:
     met = Introductions(process("n1"), THREE)
-    met.record_introduction(Greeter(process=process("n4"), introduction=FRESH, source=source, at=0.0))
+    met.record_introduction(ReceivedIntroduction(process=process("n4"), introduction=FRESH, source=source, at=0.0))
     assert met.disk_id_of(listed("n4")[0], seconds_ago) == disk_id
 
 
@@ -425,7 +425,7 @@ def test_member_names_its_own_address(address: str, incarnation: int, seconds_ag
     met = Introductions(process("n1"), (evolve(THREE[0], address="192.0.2.11"), *THREE[1:]))
     others = (evolve(THREE[0], address="192.0.2.99"), evolve(THREE[1], address=address), THREE[2])
     met.record_introduction(
-        Greeter(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0)
+        ReceivedIntroduction(process=process("n2"), introduction=Introduction(members=others), source="", at=0.0)
     )
     heard = evolve(process("n2"), incarnation=incarnation)
     assert met.located(THREE[1], heard, seconds_ago).address == expected
@@ -435,10 +435,10 @@ def test_member_names_its_own_address(address: str, incarnation: int, seconds_ag
 
 def test_member_remembers_only_the_newest_strangers() -> None:
     met = Introductions(process("n1"), THREE)
-    met.record_introduction(Greeter(process=process("n2"), introduction=FRESH, source="", at=0.0))
+    met.record_introduction(ReceivedIntroduction(process=process("n2"), introduction=FRESH, source="", at=0.0))
     for number in range(5, 100):
         stranger = Process(name=f"n{number}", incarnation=1)
-        met.record_introduction(Greeter(process=stranger, introduction=FRESH, source="", at=0.0))
+        met.record_introduction(ReceivedIntroduction(process=stranger, introduction=FRESH, source="", at=0.0))
     names = [found.process.name for found in met.newest(0.0)]
     assert names == ["n2", *(f"n{number}" for number in range(100 - MOST_STRANGERS, 100))]
 

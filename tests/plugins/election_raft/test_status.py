@@ -17,9 +17,9 @@ PROMISE = 0.18
 @pytest.fixture
 def described(monkeypatch: pytest.MonkeyPatch) -> Any:
     """Return the status of node n1 at 100 s, in a group whose members were heard at `heard`."""
-    monkeypatch.setattr(status, "of_others", lambda node, now: ())
+    monkeypatch.setattr(status, "describe_others", lambda node, now: ())
     monkeypatch.setattr(status, "waits", lambda node, endpoint: None)
-    monkeypatch.setattr(status, "of_configuration", lambda node: "")
+    monkeypatch.setattr(status, "describe_configuration", lambda node: "")
     monkeypatch.setattr(status, "count_of", lambda epoch: 0)
 
     def describe(
@@ -42,7 +42,7 @@ def described(monkeypatch: pytest.MonkeyPatch) -> Any:
             timing=timing,
             leases=SimpleNamespace(holding_timing=timing, holder=timing),
             guests=dict.fromkeys(guests),
-            overload=SimpleNamespace(is_there=is_slow, longest_seconds=0.1),
+            overload=SimpleNamespace(is_active=is_slow, longest_seconds=0.1),
             outbox=SimpleNamespace(is_hung=lambda now: is_slow, is_on_probation=is_slow or has_hung),
         )
         link = SimpleNamespace(round_trip_seconds=lambda: None, software="", config="", problem="")

@@ -122,7 +122,7 @@ class Machine:
         return self.disk.hard_state.disk_id
 
     @property
-    def is_born(self) -> bool:
+    def is_known_by_disk(self) -> bool:
         """Whether its saved state names it as a member with this very disk."""
         return any(record.name == self.name and record.disk_id == self.disk_id != 0 for record in members_of(self.disk))
 

@@ -159,7 +159,7 @@ async def test_page_asks_the_status_rarely_however_many_look(monkeypatch: pytest
 
 async def test_pages_of_a_group_ask_each_other(monkeypatch: pytest.MonkeyPatch) -> None:
     """n2 holds the address. n3 has another token, so its page refuses; n4 has none."""
-    monkeypatch.setattr("kubevip_web._peers.PATIENCE_SECONDS", 60.0)
+    monkeypatch.setattr("kubevip_web._peers.TIMEOUT_SECONDS", 60.0)
     members = [member(f"n{number}", address=f"127.0.0.{number}:10000") for number in range(1, 5)]
     elections = [{"name": "raft", "members": members}]
     there = {"vips": [vip(why="n1 stopped")], "listeners": [listener(0, connections=7)]}

@@ -96,13 +96,13 @@ class Candidate:
             self.term = max(self.term + 1, holding.grant.index)
             self._cause = _cause_of(holding.takeover, offset)
         follows_lease = lease is not None and holding.lease.is_shared
-        told = math.inf if follows_lease else holding.until
+        reported_until = math.inf if follows_lease else holding.until
         leading = partial(Leading, term=self.term, cause=self._cause, rank=holding.grant.index)
         if lease is not None and is_new:
             self._until = math.inf
             self.candidacy.report(leading(valid_until=valid_until, lease=lease))
-        if told != self._until or (is_new and lease is None):
-            self._until = told  # without an end of its own it lasts as long as the lease
+        if reported_until != self._until or (is_new and lease is None):
+            self._until = reported_until  # without an end of its own it lasts as long as the lease
             end = math.inf if follows_lease else valid_until
             self.candidacy.report(leading(valid_until=end))
 

@@ -180,7 +180,7 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
             met=meet,
             secret_hash=will.secret_hash,
             listed=endpoints_of(listed),
-            takes_in=finds_itself,
+            admits_members=finds_itself,
             complete_ping=lambda ping: gossip.complete(ping, clock.now()),
             hear_ping=gossip.hear,
         )

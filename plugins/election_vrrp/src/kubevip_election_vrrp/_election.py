@@ -141,12 +141,12 @@ class Vrrp:
             )
         self._pause(current_time() + seconds + _HANDOVER_MARGIN_SECONDS)
 
-        def tell() -> Handover:
+        def describe() -> Handover:
             offset = time.monotonic() - current_time()
             return Handover(state={"held_until": {group: until + offset for group, until in self._held().items()}})
 
         try:
-            yield tell
+            yield describe
         finally:
             self._pause(-math.inf)
 

@@ -171,16 +171,16 @@ class GroupChanges:
                 self._has_waiting.set()
 
     async def _keep_looking(self) -> None:
-        patience: float | None = FIRST_LOOK_SECONDS
+        timeout: float | None = FIRST_LOOK_SECONDS
         while True:
-            with move_on_after(patience):
+            with move_on_after(timeout):
                 await self._is_prompted.wait()
             await sleep(SETTLE_SECONDS)
             self._is_prompted = Event()
             began = current_time()
             await self._look(is_last=False)
             await sleep(min(REST_FACTOR * (current_time() - began), LONGEST_REST_SECONDS))
-            patience = FIRST_LOOK_SECONDS if self._resuming else None
+            timeout = FIRST_LOOK_SECONDS if self._resuming else None
 
     async def _look(self, *, is_last: bool) -> None:
         status = await self._host.status()

@@ -48,7 +48,7 @@ async def open_observer(config: WebConfig, host: Host) -> AsyncGenerator[Observe
         create_task_group() as tasks,
     ):
         tasks.start_soon(_keep_sampling, site, history)
-        yield _Notes(history)
+        yield _HistoryObserver(history)
         tasks.cancel_scope.cancel()
 
 
@@ -71,7 +71,7 @@ def read_token(path: Path | None) -> str | None:
     return token
 
 
-class _Notes:
+class _HistoryObserver:
     """The observer."""
 
     def __init__(self, history: History) -> None:

@@ -23,7 +23,7 @@ from kubevip_web._facts.report import MOST_BYTES, Report, unpacked
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-PATIENCE_SECONDS = 1.0  # a page waits so long for the others
+TIMEOUT_SECONDS = 1.0  # a page waits so long for the others
 REST_SECONDS = 10.0  # before a peer that did not answer is asked again
 MOST_PEERS = 64
 
@@ -49,7 +49,7 @@ class Peers:
 
         async def ask_one(name: str, host: str) -> None:
             try:
-                with fail_after(PATIENCE_SECONDS):
+                with fail_after(TIMEOUT_SECONDS):
                     answer = await _get(host, self._port, "/report", cookie)
                 report = await to_thread.run_sync(unpacked, answer, limiter=self._thread)
             except (OSError, TimeoutError, EndOfStream, BrokenResourceError, h11.RemoteProtocolError, ValueError):

@@ -36,10 +36,10 @@ class Credentials:
         if self.ca_file is None:
             context.load_default_certs()
         else:
-            with _naming("caFile", self.ca_file):
+            with _naming_file("caFile", self.ca_file):
                 context.load_verify_locations(self.ca_file)
         if self.cert_file is not None:
-            with _naming("certFile and keyFile", self.cert_file):
+            with _naming_file("certFile and keyFile", self.cert_file):
                 context.load_cert_chain(self.cert_file, self.key_file, password="")  # never prompt for one
         return context
 
@@ -50,12 +50,12 @@ class Credentials:
         """
         if self.password_file is None:
             return ""
-        with _naming("passwordFile", self.password_file):
+        with _naming_file("passwordFile", self.password_file):
             return self.password_file.read_text().partition("\n")[0]
 
 
 @contextmanager
-def _naming(key: str, path: Path) -> Generator[None]:
+def _naming_file(key: str, path: Path) -> Generator[None]:
     """Turn an error of a file into an `EtcdError` that names the file and its key in the configuration."""
     try:
         yield

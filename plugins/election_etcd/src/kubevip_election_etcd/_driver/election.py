@@ -80,7 +80,7 @@ class EtcdElection:
         self._table, self._writer = GroupTable(node, config.keys), Writer()
         self._keeper = LeaseKeeper(timing, self._lease_changed, self._lease_renewed)
         self._groups = Groups(node, self._table, self._writer, self._keeper)
-        self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._works)
+        self._follower = Follower(self._table, self._groups, self._writer, timing.ttl_seconds, self._mark_if_working)
         self._connection: Connection | None = None
         self._is_wanted, self._drained = Event(), host.drained_backends
 
@@ -246,13 +246,13 @@ class EtcdElection:
         self.will.set(self._keeper.id, self._connection)
 
     def _lease_renewed(self) -> None:
-        self._works()
+        self._mark_if_working()
         self._groups.renew()
 
-    def _works(self) -> None:
+    def _mark_if_working(self) -> None:
         """Mark the connection as working, once there is a lease and the keys were read."""
         if not self._link.is_up and self._keeper.id and self._follower.is_current:
-            self._link.works()
+            self._link.mark_working()
             self.will.set(self._keeper.id, self._connection)
 
 

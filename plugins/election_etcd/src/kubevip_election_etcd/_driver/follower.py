@@ -64,7 +64,7 @@ class Follower:
         is_other = self._cluster not in (0, listing.cluster) or listing.revision < self._revision
         if is_other:  # restored from a backup, or made anew: the holder may not know yet
             self._groups.store_quiet_until = clock.now() + self._ttl_seconds
-            self._groups.look_at(self._groups.store_quiet_until)
+            self._groups.review_at(self._groups.store_quiet_until)
         self._cluster, self._revision = listing.cluster, listing.revision
         self._writer.forget()
         self._table.list(listing.keys)

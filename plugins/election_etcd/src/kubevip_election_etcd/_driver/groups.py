@@ -29,17 +29,17 @@ class Groups:
         self._node, self._table, self._writer, self._keeper = node, table, writer, keeper
         self._reported_lease = keeper.lease
         self._leaving: dict[str, Event] = {}
-        self._look_at = math.inf
+        self._review_at = math.inf
         self._is_earlier = Event()
 
     async def run(self) -> None:
-        """Review all groups at the times that `look_at` names, until cancelled."""
+        """Review all groups at the times that `review_at` names, until cancelled."""
         while True:
-            with move_on_after(self._look_at - clock.now()):
+            with move_on_after(self._review_at - clock.now()):
                 await self._is_earlier.wait()
             self._is_earlier = Event()
-            if clock.now() >= self._look_at:
-                self._look_at = math.inf
+            if clock.now() >= self._review_at:
+                self._review_at = math.inf
                 self.review_groups(self._table)
 
     def review_groups(self, groups: Iterable[str]) -> None:
@@ -76,7 +76,7 @@ class Groups:
         participant, lease = self._table[group], self._keeper.id
         match participant.decide(clock.now()):
             case Stay(until=until):
-                self.look_at(until)
+                self.review_at(until)
             case Join():
                 self._writer.ask(
                     Put(key=participant.key, value=write_value(self._node, participant.fitness), lease=lease)
@@ -95,8 +95,8 @@ class Groups:
         elif to is None and key is not None and key.lease == lease:
             self._writer.ask(Delete(key=key.key, created=key.created))
 
-    def look_at(self, moment: float) -> None:
+    def review_at(self, moment: float) -> None:
         """Review all groups at `moment`, on `clock`, if not before."""
-        if moment < self._look_at:
-            self._look_at = moment
+        if moment < self._review_at:
+            self._review_at = moment
             self._is_earlier.set()

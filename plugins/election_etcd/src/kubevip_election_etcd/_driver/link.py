@@ -71,7 +71,7 @@ class Link:
                 logger.debug("%s", error)
         return False
 
-    def works(self) -> None:
+    def mark_working(self) -> None:
         """Note that the current endpoint works."""
         if not self.is_up:
             logger.info("endpoint=%s answers", self.endpoint.url)

@@ -151,12 +151,12 @@ class Participant:
         """Keep the group, or decide to give it to the next in line; that decision stays until `let_go`."""
         if self._handing_over is not None:
             return self._handing_over
-        decision = self._look_back(mine, now)
+        decision = self._find_reason_to_move(mine, now)
         if isinstance(decision, HandOver):
             self._handing_over = decision
         return decision
 
-    def _look_back(self, mine: Candidate, now: float) -> Decision:
+    def _find_reason_to_move(self, mine: Candidate, now: float) -> Decision:
         following = next(iter(self.line.behind(mine)), None)
         state = (following.key, following.grade) if following is not None else None
         if state != self._next:

@@ -31,7 +31,7 @@ from kubevip_election_raft._consensus.leases import Leases
 from kubevip_election_raft._consensus.member_changes import MemberChanges, refuse
 from kubevip_election_raft._consensus.placing import Placing
 from kubevip_election_raft._consensus.raft import Raft
-from kubevip_election_raft._consensus.state.introductions import Greeter
+from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.state.leader import Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -236,7 +236,9 @@ class Node:
         :param source: the address that it came from, unless its name was proven.
         """
         self._begin_step(now)
-        self._on_introduction(Greeter(process=process, introduction=introduction, source=source, at=now), now)
+        self._on_introduction(
+            ReceivedIntroduction(process=process, introduction=introduction, source=source, at=now), now
+        )
         return self._finish_step(now)
 
     def saved(self, ready: Ready, now: float) -> Ready:
@@ -442,7 +444,9 @@ class Node:
             case wire.Release():
                 leases.on_release(sender, message, now)
             case wire.Introduction():
-                self._on_introduction(Greeter(process=sender, introduction=message, source="", at=now), now)
+                self._on_introduction(
+                    ReceivedIntroduction(process=sender, introduction=message, source="", at=now), now
+                )
             case wire.PreVoteRequest():
                 self._found_group(now)
                 raft.on_pre_vote(sender, message, now)
@@ -480,7 +484,7 @@ class Node:
             kept = self.placing.placer.count_kept(name)
             self.outbox.send((name,), wire.OffersResponse(request=offers.request, kept=kept))
 
-    def _on_introduction(self, met: Greeter, now: float) -> None:
+    def _on_introduction(self, met: ReceivedIntroduction, now: float) -> None:
         if self.raft.on_introduction(met, now):
             self.leases.count_on_agreed_voters(now)
 
@@ -518,7 +522,7 @@ class Node:
     def _report_overload(self, now: float) -> None:
         """Say in the offers whether this member or its disk is too slow: then the leader prefers other members."""
         self.outbox.watch_disk(now)
-        is_overloaded = self.overload.is_there or self.outbox.is_on_probation
+        is_overloaded = self.overload.is_active or self.outbox.is_on_probation
         if is_overloaded != self.roster.offers.is_overloaded:
             self._set_offers(evolve(self.roster.offers, is_overloaded=is_overloaded))  # a leader asks for the newest
             if self.placing is not None:

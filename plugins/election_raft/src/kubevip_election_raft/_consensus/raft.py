@@ -15,7 +15,7 @@ from typing import Protocol
 from attrs import evolve
 
 from kubevip_election_raft._consensus.state.election_timer import Ballot, ElectionTimer
-from kubevip_election_raft._consensus.state.introductions import Greeter
+from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS, Leader
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.outbox import Outbox
@@ -179,7 +179,7 @@ class Raft:
             return math.inf
         return self._voter.silent_until
 
-    def on_introduction(self, met: Greeter, now: float) -> bool:
+    def on_introduction(self, met: ReceivedIntroduction, now: float) -> bool:
         """Learn from an introduction whether there is a group, and whether this member is in it.
 
         Returns whether this new member has got another first list of voters.

@@ -15,7 +15,7 @@ from anyio import CapacityLimiter, sleep, to_thread
 
 from kubevip.errors import ElectionError
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Greeter
+from kubevip_election_raft._consensus.state.introductions import ReceivedIntroduction
 from kubevip_election_raft._consensus.state.leader import GUEST_SILENCE_SECONDS
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._consensus.values.ready import Role
@@ -54,7 +54,7 @@ class Absences:
 
 
 def find_lost_disks(
-    voters: Sequence[MemberRecord], met: Iterable[Greeter], heard_at: Callable[[str], float]
+    voters: Sequence[MemberRecord], met: Iterable[ReceivedIntroduction], heard_at: Callable[[str], float]
 ) -> list[str]:
     """Return the voters whose machines are there without the disk that the group knows.
 

@@ -90,7 +90,7 @@ async def begin(
     disk_id = saved.hard_state.disk_id or rng.getrandbits(DISK_ID_BITS) or 1
     if not saved.hard_state.disk_id:  # on the disk before any peer learns it
         saved = await _save(storage, saved, evolve(saved.hard_state, disk_id=disk_id))
-    own = own_member(config, host.node_name) if discovery is None else _find_oneself(config, host, discovery, saved)
+    own = own_member(config, host.node_name) if discovery is None else _find_own_record(config, host, discovery, saved)
     assert own is not None  # `open_instance` has checked that
     identity = Identity(
         process=Process(name=own.name, incarnation=_next_incarnation(host, before), disk_id=disk_id),
@@ -126,7 +126,7 @@ def endpoint_of(record: MemberRecord) -> Endpoint:
     return Endpoint(address=ip_address(record.address), port=Port(record.port))
 
 
-def _find_oneself(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:
+def _find_own_record(config: RaftConfig, host: Host, discovery: Discovery, saved: Saved) -> MemberRecord:
     """Return this machine, which no configuration lists.
 
     :raises NoAddressError: when it has no address on the network of the virtual IP yet.

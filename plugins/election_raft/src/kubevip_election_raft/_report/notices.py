@@ -6,7 +6,7 @@ import logging
 from collections.abc import Iterator, Sequence
 
 from kubevip_election_raft._consensus.node import Node
-from kubevip_election_raft._consensus.state.introductions import Greeter, Membership
+from kubevip_election_raft._consensus.state.introductions import Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.values.entries import MemberRecord
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
@@ -41,13 +41,13 @@ class Notices:
         if self._finds_itself:  # a node waits only for a moment, and there is no list to compare with
             notices = frozenset[str]()
         else:
-            own_notices = (waits(node, own), of_configuration(node))
-            notices = frozenset(filter(None, (*own_notices, *of_others(node, now))))
+            own_notices = (describe_wait(node, own), describe_configuration(node))
+            notices = frozenset(filter(None, (*own_notices, *describe_others(node, now))))
         # Once, although its figures change. Overload is expected during a stop.
-        if node.overload.is_there and not (self._is_overloaded or node.roster.offers.is_leaving):
+        if node.overload.is_active and not (self._is_overloaded or node.roster.offers.is_leaving):
             self._is_overloaded = True
-            logger.warning("%s", of_overload(node))
-        if self._is_overloaded and not node.overload.is_there:
+            logger.warning("%s", describe_overload(node))
+        if self._is_overloaded and not node.overload.is_active:
             self._is_overloaded = False
             logger.info("%s keeps up again: its promises are as short as before", node.process.name)
         for notice in sorted(notices - self._logged):
@@ -55,7 +55,7 @@ class Notices:
         self._logged = notices
 
 
-def waits(node: Node, own: Endpoint) -> str:
+def describe_wait(node: Node, own: Endpoint) -> str:
     """Name the operator's action that this member, which listens at `own`, waits for; "" if there is none."""
     name = node.process.name
     add = f"kubevip raft add {name} --address {own.address}"
@@ -76,16 +76,16 @@ def waits(node: Node, own: Endpoint) -> str:
             return ""
 
 
-def of_configuration(node: Node) -> str:
+def describe_configuration(node: Node) -> str:
     """Say how the members of the group differ from the list in this member's configuration; "" if they do not."""
     if node.roster.membership is not Membership.MEMBER:
         return ""
     return difference(node.roster.introductions.listed, node.records, node.process.name)
 
 
-def of_overload(node: Node) -> str:
+def describe_overload(node: Node) -> str:
     """Say that this member cannot keep up, with the consequences; "" if it can."""
-    if not node.overload.is_there:
+    if not node.overload.is_active:
         return ""
     late, promise = (round(seconds * 1000) for seconds in (node.overload.longest_seconds, node.timing.promise_seconds))
     return (
@@ -117,7 +117,7 @@ def _place_of(record: MemberRecord) -> str:
     return f"{record.address}:{record.port}" if ":" not in record.address else f"[{record.address}]:{record.port}"
 
 
-def of_others(node: Node, now: float) -> Iterator[str]:
+def describe_others(node: Node, now: float) -> Iterator[str]:
     """Yield the notices about other machines: differing lists, requests to join, lost disks."""
     if node.roster.membership is Membership.ASKS:
         own = node.roster.introductions.listed
@@ -131,12 +131,12 @@ def of_others(node: Node, now: float) -> Iterator[str]:
         disk_ids = {record.name: record.disk_id for record in node.records}
         for met in node.roster.introductions.newest(now):
             if met.process.name not in disk_ids:
-                yield _application(met)
+                yield _describe_applicant(met)
         for name in node.roster.introductions.with_another_disk(disk_ids):
             yield f"{name} lost its disk, or is new hardware. To let it join again: kubevip raft replace {name}"
 
 
-def _application(met: Greeter) -> str:
+def _describe_applicant(met: ReceivedIntroduction) -> str:
     """Describe the request of a machine that is no member."""
     name, introduction = met.process.name, met.introduction
     address = next((record.address for record in introduction.members if record.name == name), met.source)

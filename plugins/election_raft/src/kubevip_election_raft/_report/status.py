@@ -14,7 +14,12 @@ from kubevip_election_raft._machine.driver import describe_hung_disk, describe_p
 from kubevip_election_raft._machine.pace import Pace
 from kubevip_election_raft._membership.gossip import Gossip
 from kubevip_election_raft._report.missing_members import count_heard
-from kubevip_election_raft._report.notices import of_configuration, of_others, of_overload, waits
+from kubevip_election_raft._report.notices import (
+    describe_configuration,
+    describe_others,
+    describe_overload,
+    describe_wait,
+)
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 from kubevip_election_raft._wire.transport import Transport
 
@@ -64,8 +69,8 @@ def describe_members(
             f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "
             f"{asked * 1000:.0f} ms, not {usual * 1000:.0f}"
         )
-    own_warnings += filter(None, (of_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
-    if not finds_itself and (differs := of_configuration(node)):
+    own_warnings += filter(None, (describe_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
+    if not finds_itself and (differs := describe_configuration(node)):
         own_warnings.append(differs)
     if finds_itself and state.leader is None and (moved := _describe_move(node, endpoints[own])):
         own_warnings.append(moved)
@@ -77,12 +82,12 @@ def describe_members(
         "members": rows,
         "is_real_time": pace and pace.is_real_time,
         "refused": transport.refused_count,
-        "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else of_others(node, now))],
+        "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else describe_others(node, now))],
     }
     absent = [row["name"] for row in rows if row["state"] == "unreachable"]
     if gossip is not None and (groups := gossip.find_groups_without_spare([*map(str, absent)])) is not None:
         described["groups_without_spare"] = groups
-    if advice := waits(node, endpoints[own]):
+    if advice := describe_wait(node, endpoints[own]):
         described["waiting"] = advice
         return described
     missing = len(node.members) // 2 + 1 - (len(node.members) - len(silent))

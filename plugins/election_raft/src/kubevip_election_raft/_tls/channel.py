@@ -76,7 +76,7 @@ class TlsChannel:
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
         self._taken_bytes = 0
-        self._last_word = b""
+        self._alert = b""
         self.peer_names: tuple[str, ...] | None = None  # the DNS names of its certificate, after the handshake
 
     @property
@@ -102,7 +102,7 @@ class TlsChannel:
             return False
         except ssl.SSLError as error:
             if _is_other_protocol(error):
-                self._last_word = _NO_TLS
+                self._alert = _NO_TLS
             raise _translate(error) from None
         certificate = self._tls.getpeercert()
         assert certificate is not None  # the context demands one
@@ -112,7 +112,7 @@ class TlsChannel:
 
     def outgoing(self) -> bytes:
         """Return the channel's own bytes to send: its part of the handshake, alerts."""
-        return self._outgoing.read() or self._last_word
+        return self._outgoing.read() or self._alert
 
     def seal(self, data: bytes) -> bytes:
         """Return the records that carry `data`. Send each result whole, and in the order of the calls."""

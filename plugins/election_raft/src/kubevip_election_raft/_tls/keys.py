@@ -209,12 +209,12 @@ def _introduce(folder: Path, server: ssl.SSLContext, client: ssl.SSLContext) -> 
             data = serving.outgoing()
     except ChannelError as error:
         raise KeysError(
-            f"{folder / CERTIFICATE_FILE}: no peer would accept it: {_SAID_OF_ONESELF.get(type(error), error)}"
+            f"{folder / CERTIFICATE_FILE}: no peer would accept it: {_OWN_PROBLEMS.get(type(error), error)}"
         ) from None
     return asking
 
 
-_SAID_OF_ONESELF: dict[type[ChannelError], str] = {
+_OWN_PROBLEMS: dict[type[ChannelError], str] = {
     WrongCaError: f"no CA in {CA_FILE} has signed it for both sides of a connection; copy the whole folder again that "
     "was made for this member",
     ExpiredError: "it has expired; renew it, `kubevip raft keys renew` does for keys that it made",

@@ -53,7 +53,7 @@ def say(payload: bytes) -> Iterator[None]:
         for call in calls:
             call.begin()
         yield
-        _go_on(calls)
+        _drive_calls(calls)
     finally:
         for call in calls:
             call.close()
@@ -61,16 +61,16 @@ def say(payload: bytes) -> Iterator[None]:
         raise OSError("no peer heard it: " + ", ".join(f"{call.name} ({call.problem})" for call in calls[:8]))
 
 
-def _go_on(calls: Sequence[_Call]) -> None:
+def _drive_calls(calls: Sequence[_Call]) -> None:
     """Drive all calls, until each has been answered or has failed, or the time is over."""
     deadline = time.monotonic() + SECONDS
-    waiting = [call for call in calls if not call.go_on()]
+    waiting = [call for call in calls if not call.advance()]
     while waiting and (left := deadline - time.monotonic()) > 0:
         poll = select.poll()
         for call in waiting:
             poll.register(call.fileno(), call.wanted)
         poll.poll(left * 1000)
-        waiting = [call for call in waiting if not call.go_on()]
+        waiting = [call for call in waiting if not call.advance()]
     for call in waiting:
         call.problem = "no answer"
 
@@ -108,7 +108,7 @@ class _Call:
         except OSError as error:
             self.problem = str(error.strerror)
 
-    def go_on(self) -> bool:
+    def advance(self) -> bool:
         """Take the next steps that need no waiting; return whether there is nothing more to do, or it failed."""
         while not self.problem:
             try:

@@ -51,7 +51,7 @@ class Link:
     _written: dict[type, Payload] = field(factory=dict[type, Payload])  # into this connection, the last of each kind
     _problems: dict[Endpoint, str] = field(factory=dict[Endpoint, str])
     _wake: Event = field(factory=Event)
-    _knocked: Event = field(factory=Event)
+    _woken: Event = field(factory=Event)
 
     @property
     def addresses(self) -> frozenset[str]:
@@ -122,13 +122,13 @@ class Link:
 
     async def rest(self, seconds: float) -> None:
         """Wait before the next attempt; less if the peer connects from its side."""
-        self._knocked = Event()
+        self._woken = Event()
         with move_on_after(seconds):
-            await self._knocked.wait()
+            await self._woken.wait()
 
-    def knock(self) -> None:
+    def wake_up(self) -> None:
         """Note that the peer is there: it connected from its side."""
-        self._knocked.set()
+        self._woken.set()
 
     def end(self, problem: str) -> None:
         """Forget the connection; its unsent messages are lost."""

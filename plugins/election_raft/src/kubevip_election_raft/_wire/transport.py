@@ -63,7 +63,7 @@ HANDSHAKE_SECONDS = 0.5
 
 #: Members get so many times as long, when they need it: one that starts has a handshake with each guest at once, and if
 #: all of them gave up and came again it would never be done.
-PATIENT_TIMES = 6
+SLOW_HANDSHAKE_TIMES = 6
 
 #: Pause before the next attempt; drawn from this range. None after a connection that had worked for some time.
 SHORTEST_RETRY_SECONDS, LONGEST_RETRY_SECONDS = 0.03, 0.12
@@ -102,7 +102,7 @@ class Transport:
         met: Callable[[Process, Introduction, str], None] = lambda sender, introduction, source: None,
         secret_hash: str = "",
         listed: Mapping[str, Endpoint] | None = None,
-        takes_in: bool = False,
+        admits_members: bool = False,
         complete_ping: Callable[[Ping], Ping] = lambda ping: ping,
         hear_ping: Callable[[str, Ping], None] = lambda peer, ping: None,
     ) -> None:
@@ -118,7 +118,7 @@ class Transport:
             name.
         :param secret_hash: by which peers are to believe that this process is dead.
         :param listed: where peers may be found that are not where `peers` has them.
-        :param takes_in: the leader admits any machine that proves its name, so a refusal of such a machine is not
+        :param admits_members: the leader admits any machine that proves its name, so a refusal of such a machine is not
             logged.
         :param complete_ping: adds to a ping that is about to be sent.
         :param hear_ping: called with the name of a peer and each of its pings.
@@ -126,7 +126,7 @@ class Transport:
         self._identity, self._keyring, self._digest = identity, keyring, digest
         self._receive, self._lost, self._clock, self._rng = receive, lost, clock, rng
         self._greeting = Greeting(identity, introduce=introduce, met=met, superseded=superseded, object_to=object_to)
-        self._listed, self._takes_in = dict(listed or {}), takes_in
+        self._listed, self._admits_members = dict(listed or {}), admits_members
         self._complete_ping, self._hear_ping = complete_ping, hear_ping
         self.links = {name: self._new_link(name, endpoint) for name, endpoint in peers.items()}
         self._heard_at: dict[str, float] = {}
@@ -160,9 +160,9 @@ class Transport:
         by_peer: dict[str, list[Payload]] = {}
         for to, message in messages:
             by_peer.setdefault(to, []).append(message)
-        for to, those in by_peer.items():
+        for to, batch in by_peer.items():
             if (link := self.links.get(to)) is not None:
-                link.send(*those)
+                link.send(*batch)
 
     def set_peers(self, peers: Mapping[str, Endpoint]) -> None:
         """Speak with these peers from now on, and with no others; links to those that stay are not touched."""
@@ -238,7 +238,7 @@ class Transport:
         problem = "no answer"
         with move_on_after(HANDSHAKE_SECONDS) as limit:
             problem = await self._greet(link, connection, limit)
-        link.lateness = min(link.lateness + 1, PATIENT_TIMES - 1) if limit.cancelled_caught else 0
+        link.lateness = min(link.lateness + 1, SLOW_HANDSHAKE_TIMES - 1) if limit.cancelled_caught else 0
         if problem:
             tried = link.tried
             if link.fail(problem):
@@ -313,7 +313,7 @@ class Transport:
             connection = Connection(accepted, self._keyring.channel(is_server=True))
             try:
                 tune(accepted)
-                with move_on_after(HANDSHAKE_SECONDS * (PATIENT_TIMES if place else 1)) as limit:
+                with move_on_after(HANDSHAKE_SECONDS * (SLOW_HANDSHAKE_TIMES if place else 1)) as limit:
                     if (goodbye := await read_goodbye(accepted)) is not None:
                         self._handle_goodbye(goodbye, accepted, source)
                         return
@@ -344,7 +344,7 @@ class Transport:
         welcome = self._greeting.answer_hello(frames[0], self.links, source, connection.peer_names)
         connection.write(self._identity.encode(welcome))
         if welcome.refusal:
-            if self._takes_in and welcome.introduction is not None:  # it only waits to be admitted
+            if self._admits_members and welcome.introduction is not None:  # it only waits to be admitted
                 logger.debug("%s asks to be a member", frames[0].sender.name)
             else:
                 self._admission.refuse(source, f"{welcome.refusal} (it says it is {frames[0].sender.name})")
@@ -356,7 +356,7 @@ class Transport:
             older.hang_up()  # its reader ends; the newer one speaks for the peer
         self._incoming[sender.name] = connection
         if (link := self.links.get(sender.name)) is not None:
-            link.knock()  # it is there
+            link.wake_up()  # it is there
         self._heard_at[sender.name] = self._clock()
 
         def receive() -> bool:

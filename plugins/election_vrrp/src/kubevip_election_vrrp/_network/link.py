@@ -88,9 +88,9 @@ class Link:
 
     def _read6(self) -> Packet:
         payload, ancillary, _, sender = self._socket.recvmsg(_LONGEST_BYTES, 128)
-        told = {kind: data for _, kind, data in ancillary}
-        (hops,) = struct.unpack("=i", told.get(socket.IPV6_HOPLIMIT, bytes(4)))
-        destination = IPv6Address(told.get(socket.IPV6_PKTINFO, bytes(16))[:16])
+        options = {kind: data for _, kind, data in ancillary}
+        (hops,) = struct.unpack("=i", options.get(socket.IPV6_HOPLIMIT, bytes(4)))
+        destination = IPv6Address(options.get(socket.IPV6_PKTINFO, bytes(16))[:16])
         return Packet(
             source=IPv6Address(sender[0].partition("%")[0]), destination=destination, hops=hops, payload=payload
         )

@@ -94,8 +94,8 @@ def overview(
     """
     reports, node = (own, *others), text(status, "node")
     config, now = part(status, "config"), number(status, "time") or 0.0
-    told = {(report.node, text(it, "name")): it for report in reports for it in report.vips}
-    vips = [told.get((text(it, "holder"), text(it, "name")), it) for it in rows(status, "vips")]  # by its holder
+    reported = {(report.node, text(it, "name")): it for report in reports for it in report.vips}
+    vips = [reported.get((text(it, "holder"), text(it, "name")), it) for it in rows(status, "vips")]  # by its holder
     members = [it for election in rows(status, "elections") for it in rows(election, "members")]
     listening = [
         (report.node, it, report.samples[place] if place < len(report.samples) else ())
@@ -161,15 +161,15 @@ def _together(reports: Sequence[Report], vacant: Sequence[Problem]) -> tuple[Pro
         for it in report.problems:
             nodes.setdefault(it, []).append(report.node)
     nodes |= {it: [] for it in vacant}
-    told = (evolve(it, nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
-    return tuple(sorted(told, key=lambda it: not it.is_urgent))
+    reported = (evolve(it, nodes=tuple(dict.fromkeys(names))) for it, names in nodes.items())
+    return tuple(sorted(reported, key=lambda it: not it.is_urgent))
 
 
 def _merged(reports: Sequence[Report], seen: Sequence[Takeover]) -> tuple[Takeover, ...]:
     """Return the takeovers of all nodes, the newest last: by the new holder's report, else as seen here."""
     began = {it.node: it.began_at for it in reports}
-    untold = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
-    return tuple(sorted((*untold, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))
+    unreported = [it for it in seen if it.holder not in began or it.at < began[it.holder]]
+    return tuple(sorted((*unreported, *(it for report in reports for it in report.takeovers)), key=lambda it: it.at))
 
 
 def _table(

@@ -145,7 +145,7 @@ class Placer:
         :param gone: returns why a process is not there.
         """
         self.look_at = math.inf
-        self._note_who_is_there(live, now)
+        self._note_live_members(live, now)
         self._note_offers(live)
         dark, served = self._find_groups_to_move(live, gone)
         self._postponed = []
@@ -329,7 +329,7 @@ class Placer:
                 self._unplaced |= dict.fromkeys([group for group in offered if group not in self.wanted])
         self._live = live
 
-    def _note_who_is_there(self, live: Mapping[str, LiveMember], now: float) -> None:
+    def _note_live_members(self, live: Mapping[str, LiveMember], now: float) -> None:
         there = {
             (name, offer.group)
             for name, member in live.items()

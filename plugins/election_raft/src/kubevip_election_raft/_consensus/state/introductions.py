@@ -46,7 +46,7 @@ class Membership(enum.Enum):
 
 
 @frozen(kw_only=True)
-class Greeter:
+class ReceivedIntroduction:
     """The newest introduction of a member, or of a machine that wants to be one.
 
     `source`: the address that it came from; empty when the name was proven, or the address is that of a member.
@@ -68,9 +68,9 @@ class Introductions:
         self.own_record = record or next((it for it in self.listed if it.name == own.name), None)
         self.known: Collection[str] = ()  # the members, whose introductions are not forgotten for those of strangers
         self.count, self._noted_at = 0, -math.inf  # how many were noted, and when the last one was
-        self._met: dict[str, Greeter] = {}
+        self._met: dict[str, ReceivedIntroduction] = {}
 
-    def record_introduction(self, met: Greeter) -> None:
+    def record_introduction(self, met: ReceivedIntroduction) -> None:
         """Record the newest introduction of a machine."""
         name = met.process.name
         self.count, self._noted_at = self.count + 1, met.at
@@ -119,7 +119,7 @@ class Introductions:
         """Return whether all introduced machines have stayed for long enough that `located` believes them."""
         return now >= self._noted_at + STAYING_SECONDS
 
-    def newest(self, now: float) -> Iterator[Greeter]:
+    def newest(self, now: float) -> Iterator[ReceivedIntroduction]:
         """Return the introductions of the last seconds."""
         return (met for met in self._met.values() if now <= met.at + ASKING_SECONDS)
 
@@ -137,15 +137,15 @@ class Introductions:
     @property
     def group(self) -> Introduction | None:
         """The newest introduction by a member of an existing group; None if no group is known."""
-        told = [met for met in self._listed_met.values() if met.introduction.has_state]
-        names = {record.name for met in told for record in met.introduction.members}
-        told += [met for name, met in self._met.items() if name in names and met.introduction.has_state]
+        of_group = [met for met in self._listed_met.values() if met.introduction.has_state]
+        names = {record.name for met in of_group for record in met.introduction.members}
+        of_group += [met for name, met in self._met.items() if name in names and met.introduction.has_state]
 
-        def value(met: Greeter) -> tuple[int, bool, float]:
+        def value(met: ReceivedIntroduction) -> tuple[int, bool, float]:
             # The newest introduction counts: an earlier one may list members that were appended and never agreed on.
             return met.introduction.members_index, met.introduction.names(self._own), met.at
 
-        return max(told, key=value).introduction if told else None
+        return max(of_group, key=value).introduction if of_group else None
 
     @property
     def founders(self) -> tuple[MemberRecord, ...] | None:
@@ -175,7 +175,7 @@ class Introductions:
         }
 
     @property
-    def _listed_met(self) -> Mapping[str, Greeter]:
+    def _listed_met(self) -> Mapping[str, ReceivedIntroduction]:
         names = {record.name for record in self.listed} - {self._own.name}
         return {name: met for name, met in self._met.items() if name in names}
 

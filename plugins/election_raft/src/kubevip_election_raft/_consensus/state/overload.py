@@ -29,7 +29,7 @@ class Overload:
         self._late_at = -math.inf
 
     @property
-    def is_there(self) -> bool:
+    def is_active(self) -> bool:
         """Whether the member goes on with longer time spans than usual."""
         return self.timing is not self._usual
 

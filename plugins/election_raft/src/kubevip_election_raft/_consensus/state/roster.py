@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from attrs import evolve
 
-from kubevip_election_raft._consensus.state.introductions import Greeter, Introductions, Membership
+from kubevip_election_raft._consensus.state.introductions import Introductions, Membership, ReceivedIntroduction
 from kubevip_election_raft._consensus.state.log import Log
 from kubevip_election_raft._consensus.state.peers import Peers, fitness_of
 from kubevip_election_raft._consensus.values.entries import MemberRecord, Process
@@ -219,7 +219,7 @@ class Roster:
             return False
         return True
 
-    def learn_removal(self, met: Greeter) -> bool:
+    def learn_removal(self, met: ReceivedIntroduction) -> bool:
         """Note if a known peer has a newer list without this member; return whether that is new."""
         is_removed = self._is_later(met) and not self._is_listed_by(met) and self.is_member
         if self.removed_by is not None or not is_removed or not self.is_known(met.process):
@@ -227,7 +227,7 @@ class Roster:
         self.removed_by = met.process.name
         return True
 
-    def adopt_newer_members(self, met: Greeter) -> bool:
+    def adopt_newer_members(self, met: ReceivedIntroduction) -> bool:
         """Hear the members that `met` names, until a leader has updated the log; return whether they are new.
 
         Thesis 4.1: a member follows a leader that its own list does not have. Here a member hears only listed peers, so
@@ -244,8 +244,8 @@ class Roster:
         self._newer, self._newer_index = newer, newer.members_index
         return True
 
-    def _is_later(self, met: Greeter) -> bool:
+    def _is_later(self, met: ReceivedIntroduction) -> bool:
         return met.introduction.has_state and met.introduction.members_index > self._log.members()[0]
 
-    def _is_listed_by(self, met: Greeter) -> bool:
+    def _is_listed_by(self, met: ReceivedIntroduction) -> bool:
         return any(record.name == self.process.name for record in met.introduction.records)
