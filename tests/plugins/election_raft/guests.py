@@ -1,8 +1,8 @@
 """Schedules with guests: machines that hold and do not vote, in groups that grow, shrink and change who votes.
 
-The faults and the invariants are those of `simulator`. Some machines are members from the beginning, often only
-one; all others ask to be let in. Either the group organizes itself, or people say who is a guest and who votes.
-Everybody is impatient here: who votes changes as often as it can, in the middle of everything else.
+The faults and the invariants are those of `simulator`. Some machines are members from the beginning, often only one;
+all others ask to be let in. Either the group organizes itself, or people say who is a guest and who votes. Everybody is
+impatient here: who votes changes as often as it can, in the middle of everything else.
 
     python -m tests.plugins.election_raft.guests --seeds 1000      # or --replay 4711
 """

@@ -2,10 +2,10 @@
 
 First the same faults as ever, in `simulator`. Then most machines are off; a human makes sure of it, begins the next
 epoch on one that is left, alone or with all that are left, and adds the machines that wait. The old members run again
-later, with their old disks, and reach the others: from then on they hear of the later epoch. When all are
-members again, one loses its disk. The invariants are the same, within each epoch; at any instant there is at most one
-holder of a group, of whatever epoch; and nobody votes with a new disk that no log names, in an epoch in which it voted
-with another one.
+later, with their old disks, and reach the others: from then on they hear of the later epoch. When all are members
+again, one loses its disk. The invariants are the same, within each epoch; at any instant there is at most one holder of
+a group, of whatever epoch; and nobody votes with a new disk that no log names, in an epoch in which it voted with
+another one.
 
     python -m tests.plugins.election_raft.recovery --seeds 1000      # or --replay 4711
 """

@@ -1,10 +1,10 @@
 """Deterministic simulation of a raft group: virtual time, one seed a schedule, invariants after every step.
 
-The faults: messages dropped, delayed, reordered and duplicated; links cut in one or both directions;
-crashes that lose what was not synced; pauses; clocks at rates up to 8.3 % off; disks that stall; mixed timings;
-false and true hints that a connection ended; keepers that say goodbye; graceful stops, moves, resignations, changes of
-fitness; members that vote and hold nothing; one that never comes back; members that start late, and one whose disk is
-lost while the group lives, and which an operator replaces.
+The faults: messages dropped, delayed, reordered and duplicated; links cut in one or both directions; crashes that lose
+what was not synced; pauses; clocks at rates up to 8.3 % off; disks that stall; mixed timings; false and true hints that
+a connection ended; keepers that say goodbye; graceful stops, moves, resignations, changes of fitness; members that vote
+and hold nothing; one that never comes back; members that start late, and one whose disk is lost while the group lives,
+and which an operator replaces.
 
 The invariants, checked after every step:
 - election safety: at most one leader a term (Raft thesis 3.2);

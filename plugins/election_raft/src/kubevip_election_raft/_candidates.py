@@ -235,7 +235,7 @@ class Candidates:
         return [candidate for group in groups if (candidate := self.by_group.get(group)) is not None]
 
     def _report(self, candidates: Collection[Candidate], state: SoftState) -> None:
-        """Report to candidacies; to many of them over several turns, first to those whose groups are held here.
+        """Report to candidacies; to many of them over several turns, the groups that are held here first.
 
         A late report of a new tenure or of another holder is safe. A candidacy that leads gets every report at once.
         """

@@ -22,7 +22,7 @@ async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Obse
     """Count events, and answer requests, until left."""
     from anyio import to_thread
 
-    # Its libraries take a tenth of a second, in which the event loop would renew no lease.
+    # The observer's libraries take a tenth of a second, in which the event loop would renew no lease.
     await to_thread.run_sync(import_module, "kubevip_metrics._observer")
     from kubevip_metrics._observer import Metrics, Pages
     from kubevip_observing.server import serving

@@ -29,7 +29,7 @@ from kubevip_election_etcd._client.values import Change, Delete, Deleted, Grant,
 #: Keys that are asked for at once. An answer stays far below the sizes at which etcd complains.
 _PAGE = 1000
 
-#: etcd takes 128 operations in a transaction; one that depends on something counts twice.
+#: etcd takes 128 operations in a transaction; a conditional one counts twice.
 MOST_WRITES = 64
 
 #: "DELETE" of mvccpb.Event.EventType; "EQUAL" and "CREATE" of Compare are 0 and 1.

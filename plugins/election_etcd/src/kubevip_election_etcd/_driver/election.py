@@ -92,8 +92,7 @@ class EtcdElection:
     def marks(self, group: str) -> Sequence[str]:
         """Return the leases of all candidates of a group, this node's first; no other etcd has given any of them.
 
-        The cluster ID would not do: it is made of the members' URLs, and another etcd may have the
-        same.
+        The cluster ID would not do: it is made of the members' URLs, and another etcd may have the same.
         """
         if not self._keeper.id:
             return ()

@@ -2,8 +2,8 @@
 
 Standard library only: the calling process may have nothing else. A notice, not a cleanup: it is sent only when the
 addresses were taken down. Each request is a JSON Patch (RFC 6902) that first tests holder and transitions, so it cannot
-release another holder's Lease, whenever it arrives. Without the right to patch, the will reads the Lease, carries
-out the patch itself, and updates that version.
+release another holder's Lease, whenever it arrives. Without the right to patch, the will reads the Lease, carries out
+the patch itself, and updates that version.
 """
 
 from __future__ import annotations

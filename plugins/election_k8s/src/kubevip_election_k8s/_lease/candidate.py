@@ -1,10 +1,10 @@
 """Decides the next step of one candidate for a Lease. No input or output, no clock, no chance.
 
 Rules
-1. Everything is a compare-and-swap: each write carries the version that the decision was made on.
-2. A holder counts its deadline from before it SENT the renewal; all others count the Lease's duration
-   from when they SAW it. So a successor takes over only after the holder has stopped, however long messages take. They
-   see only the record, so every write that a holder counts from bears a new time.
+1. Each write is a compare-and-swap: it carries the version that the decision was made on.
+2. A holder counts its deadline from before it SENT the renewal; all others count the Lease's duration from when they
+   SAW it. So a successor takes over only after the holder has stopped, however long messages take. They see only the
+   record, so every write that a holder counts from bears a new time.
 3. A holder that finds its Lease deleted or emptied writes it again at once, and holds on. Others leave it a retry
    period for that, then write their own name, and hold only with a renewal that they sent a whole duration later: a
    Lease that is not there does not say who held it, or until when, not even to a process that has just started. The
@@ -223,7 +223,7 @@ class Candidate:
         return Write(record=acquired, lease=seen.lease, acquires=True, holds=is_held, timeout_seconds=timeout)
 
     def decide_annotating(self, now: float, stamp: str, changes: Mapping[str, str | None]) -> Decision | None:
-        """Return the step that changes annotations of the Lease, whoever holds it; None: nothing just now.
+        """Return the step that changes annotations of the Lease, under any holder; None: not now.
 
         A Lease that is ours is renewed with it: others count from a record that is new to them, from nothing else.
         """

@@ -1,7 +1,7 @@
 """Reads and writes the record of a Lease, in the format of client-go, which all its electors share.
 
-An observation has the time of this machine's own clock, which decides when others may take the Lease. The
-holder may be another program's elector, or one that is long gone.
+An observation has the time of this machine's own clock, which decides when others may take the Lease. The holder may be
+another program's elector, or one that is long gone.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ def read_record(lease: Mapping[str, object]) -> Record:
 
 
 def write_record(lease: Mapping[str, object], record: Record) -> dict[str, object]:
-    """Return `lease` with `record` in it; everything else that is in it stays, its version included."""
+    """Return `lease` with `record` in it; all other fields stay, its version included."""
     ours: dict[str, object] = {
         "holderIdentity": record.holder,
         "leaseDurationSeconds": record.duration_seconds,
@@ -161,7 +161,7 @@ def is_older(version: str, than: str) -> bool:
 #: As `LeaseElection` makes identities: node, underscore, incarnation, and ten random digits.
 _OURS = re.compile(r"[^_]+_[0-9]+-[0-9a-f]{10}")
 
-#: Four times what kube-vip's electors and Kubernetes' own ask for: too long for a failover.
+#: Four times the duration of kube-vip's electors and of Kubernetes' own: too long for a failover.
 LONG_SECONDS = 60
 _LONGEST_SHOWN = 80
 

@@ -4,9 +4,9 @@ It reads no clock, opens no socket, draws chance from the `rng` that it is given
 
 1. calls `receive_messages` on input, `tick` at `deadline`, and the other methods at the events that they name, always
    with the `now` of one clock that goes on while the machine sleeps (CLOCK_BOOTTIME), read right before the call;
-2. may send `Ready.early` at once; writes the data of a Ready to stable storage, then sends `Ready.messages`,
-   then calls `saved` if there was anything to persist. It goes on with 1 meanwhile: no other Ready needs the disk
-   before `saved`. Messages go in any order, each at most once; any of them may be lost;
+2. may send `Ready.early` at once; writes the data of a Ready to stable storage, then sends `Ready.messages`, then calls
+   `saved` if there was anything to persist. It goes on with 1 meanwhile: no other Ready needs the disk before `saved`.
+   Messages go in any order, each at most once; any of them may be lost;
 3. looks at `state` after each Ready: it holds each of `holdings` while its `until` lies ahead;
 4. withdraws the groups in `leaving`, and calls `release` only when their addresses are gone.
 

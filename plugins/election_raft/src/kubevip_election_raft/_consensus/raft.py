@@ -162,7 +162,7 @@ class Raft:
     def found_group(self, now: float) -> bool:
         """Found the group, if this member is new and nobody of a majority has state; return whether it did.
 
-        It waits for all listed members as long as it is silent anyway, so that everybody knows the disks of all.
+        It waits for all listed members as long as it is silent anyway, so that each member knows the disks of all.
         """
         if self._found_at == math.inf or (now < self._found_at and not self._roster.introductions.is_complete):
             return False
@@ -412,7 +412,7 @@ class Raft:
     def hand_over_if_unfit(self, leader: Leader, now: float) -> None:
         """Pass leadership to an up-to-date candidate, if this leader offers nothing or its disk hangs.
 
-        Among guests it leads whatever it offers: it is elected to place groups on others.
+        Among guests it leads also without offers: it is elected to place groups on others.
         """
         roster = self._roster
         stands = (roster.offers.offers or roster.leads_for_others) and self._name not in roster.witnesses

@@ -1,14 +1,14 @@
 """Saves votes and log of a member in one file of blocks, each synced before it counts.
 
-Every save is one write and one sync, for term and vote, entries, or both. It goes into space that
-was written with zeros before, so neither the file's length nor the file system's journal takes part. A save that the
-machine did not survive was never reported: it is the last block, part of it is still zeros, and it is cut off at the
-next start. Any other block that fails its checksum is damage, and is refused rather than read past; so is the
-state of another cluster or member. Nothing is written while nothing changes.
+Every save is one write and one sync, for term and vote, entries, or both. It goes into space that was written with
+zeros before, so neither the file's length nor the file system's journal takes part. A save that the machine did not
+survive was never reported: it is the last block, part of it is still zeros, and it is cut off at the next start. Any
+other block that fails its checksum is damage, and is refused rather than read past; so is the state of another cluster
+or member. Nothing is written while nothing changes.
 
 A block begins at a multiple of 512 bytes, which disks write as a whole: eight hex digits of length, eight of its
-complement, 64 of SHA-256, and a line of JSON. The first block of a file holds everything; when the file is full, or the
-log was compacted, a new file is written, synced, and renamed over the old one.
+complement, 64 of SHA-256, and a line of JSON. The first block of a file holds the whole state; when the file is full,
+or the log was compacted, a new file is written, synced, and renamed over the old one.
 """
 
 from __future__ import annotations

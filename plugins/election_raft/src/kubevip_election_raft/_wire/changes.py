@@ -1,7 +1,7 @@
 """Encodes a message as the changes since the last one of its kind, since version 2 of the protocol.
 
-A connection delivers its frames in order, so both sides know the last message of each kind. A member repeats
-itself with each heartbeat: its holdings and requests may be thousands of groups, of which one changes now and then.
+A connection delivers its frames in order, so both sides know the last message of each kind. A member repeats itself
+with each heartbeat: its holdings and requests may be thousands of groups, of which one changes now and then.
 
 Changes are an object of the fields that are different, each with its new value. Of a long list it is an object instead:
 `items` take the place of those from `start` up to `end`.

@@ -165,7 +165,7 @@ class Transport:
                 link.send(*batch)
 
     def set_peers(self, peers: Mapping[str, Endpoint]) -> None:
-        """Speak with these peers from now on, and with no others; links to those that stay are not touched."""
+        """Speak with these peers from now on, and with no others; the links to remaining peers are not touched."""
         for name, link in tuple(self.links.items()):
             endpoint = peers.get(name)
             if endpoint is not None and endpoint in (link.endpoint, link.tried):

@@ -1,7 +1,7 @@
 """The facts that only a node itself knows, for its own page and the pages of the other nodes.
 
-Every node knows who holds which address. Since when and why, how the load balancers there do, and its problems,
-only the holder knows; so the pages ask each other, and each shows the whole group.
+Every node knows who holds which address. Since when and why, how the load balancers there do, and its problems, only
+the holder knows; so the pages ask each other, and each shows the whole group.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""The promise rule, the voter's side: it makes at most one process hold a group at any instant, whoever leads and
-whatever clocks do.
+"""The voter's side of the promise rule: at most one process holds a group at any instant, under any leader.
 
 A voter promises a group to one process at a time. While a promise runs, every other process, every other incarnation,
 and every older grant is refused, the voter itself included. It ends when it has run out on the voter's own clock, or
@@ -14,7 +13,7 @@ before, and only its other claims are judged: that costs the same for one group 
 
 A partly refused request is deferred, the newest of each process. When the promise in its way ends, the voter answers it
 again unasked: its promise counts from then, and the process counts from when it asked.
-"""  # noqa: D205 -- the first sentence needs two lines
+"""
 
 from __future__ import annotations
 

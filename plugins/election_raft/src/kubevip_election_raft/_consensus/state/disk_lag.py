@@ -27,7 +27,7 @@ class DiskLag:
         return self.hung_since < math.inf
 
     def note(self, saved: int, committed: int, now: float) -> None:
-        """Note up to which index this disk is known to have the log (0: no news), and up to which a majority has."""
+        """Note up to which index this disk is known to have the log (0: unknown), and up to which a majority has."""
         # A member that was away says nothing about its disk. Only the usual pause between two answers counts.
         self._behind_since += max(now - self._noted_at - USUAL_PAUSE_SECONDS, 0.0)
         self._noted_at = now

@@ -72,7 +72,7 @@ class Leader:
         self.update_followers()
 
     def update_followers(self) -> None:
-        """Lead the members of the roster from now on; a new one gets everything from the start, or a snapshot.
+        """Lead the members of the roster from now on; a new one gets the log from the start, or a snapshot.
 
         It counts as heard when the newest round began: a leader of one that adds a second one leads on meanwhile. The
         log on a guest's disk does not count when it becomes a voter: that may have been another disk.

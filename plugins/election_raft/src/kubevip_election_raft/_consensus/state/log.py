@@ -103,7 +103,7 @@ class Log:
         """
         if entries and any(entry.index != index for index, entry in enumerate(entries, previous_index + 1)):
             return False
-        if previous_index < self.snapshot.index:  # the snapshot has what comes before, and all of it is committed
+        if previous_index < self.snapshot.index:  # the snapshot has the earlier entries, all committed
             known = self.snapshot.index - previous_index
             if len(entries) < known:
                 return True

@@ -1,7 +1,7 @@
 """Hands out a member's data to save and messages to send, so that it can go on while its disk works.
 
 One save is under way at a time; all changes that come meanwhile go into the next one. A message that vouches for the
-disk, such as a vote, waits until everything that was decided before it is saved. All others leave at once.
+disk, such as a vote, waits until all earlier decisions are saved. All others leave at once.
 """
 
 from __future__ import annotations

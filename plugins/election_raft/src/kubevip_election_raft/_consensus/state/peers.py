@@ -15,14 +15,14 @@ from kubevip_election_raft._consensus.values.messages import NO_CANDIDATE, Offer
 class Peer:
     """One other member; times in seconds, minus infinity for never.
 
-    `alive_at`: when it last answered the leader, which shows that it hears as well as speaks. `here_since`: when
-    it began to answer without a break.
+    `alive_at`: when it last answered the leader, which shows that it hears as well as speaks. `here_since`: when it
+    began to answer without a break.
 
-    `process` is the newest run of it that was heard. `offers` are the last ones that this run sent;
-    `offers_version` is the version that it has by now. `fitness` is its lowest fitness among them, or NO_CANDIDATE;
-    `fitness_among_guests` how fit it is to lead where there are guests.
-    `promise_seconds`: how long the promises are that it asks for; 0 if it never did. `placed_at`: when a leader decided
-    last that it is to hold something; since then it is to be heard asking for promises.
+    `process` is the newest run of it that was heard. `offers` are the last ones that this run sent; `offers_version` is
+    the version that it has by now. `fitness` is its lowest fitness among them, or NO_CANDIDATE; `fitness_among_guests`
+    how fit it is to lead where there are guests. `promise_seconds`: how long the promises are that it asks for; 0 if it
+    never did. `placed_at`: when a leader decided last that it is to hold something; since then it is to be heard asking
+    for promises.
     """
 
     heard_at: float = -math.inf

@@ -1,7 +1,7 @@
 """The member's unsaved state that others count on: with it the next version of kubevip goes on as that member.
 
-It is made in the last moment of the previous version, and both run in the same process, one after the
-other. So to all others nothing happened but a pause. Times are readings of the clock that the node is given.
+It is made in the last moment of the previous version, and both run in the same process, one after the other. So to all
+others nothing happened but a pause. Times are readings of the clock that the node is given.
 """
 
 from __future__ import annotations

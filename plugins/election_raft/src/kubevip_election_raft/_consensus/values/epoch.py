@@ -40,8 +40,8 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
 
     Of guests each may be kept as one that votes, `own` included; the others stay guests.
 
-    Everything in its log counts as agreed from now on: nobody is left who could say otherwise. The other members of
-    `keep` join it without their old state.
+    Its whole log counts as agreed from now on: nobody is left who could say otherwise. The other members of `keep` join
+    it without their old state.
 
     :raises ValueError: when `keep` lacks `own`, or names a non-member; the text says which.
     """
@@ -54,7 +54,7 @@ def recovered(saved: Saved, *, own: str, keep: Collection[str], rng: Random) -> 
         raise ValueError(f"this is {own}, which has to be among those that are kept")
     if unknown := sorted(set(keep) - set(names)):
         raise ValueError(f"{', '.join(unknown)}: no member (members: {', '.join(names)})")
-    # The state on a guest's disk counts from now on, whatever the log knows of that disk.
+    # The state on a guest's disk counts from now on, even if the log names another disk.
     disk_id = next((record.disk_id for record in before.members if record.name == own), saved.hard_state.disk_id)
     kept = tuple(evolve(it, disk_id=disk_id if it.name == own else 0) for it in records if it.name in keep)
     guests = tuple(record for record in before.guests if record.name not in keep)

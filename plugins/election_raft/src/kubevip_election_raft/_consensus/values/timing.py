@@ -1,6 +1,6 @@
 """The time spans of the protocol, and the rules between them.
 
-Everything follows from two: how often the leader speaks, and for how long a voter promises.
+All follow from two: how often the leader speaks, and for how long a voter promises.
 """
 
 from __future__ import annotations

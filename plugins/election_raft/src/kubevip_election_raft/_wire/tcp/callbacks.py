@@ -1,8 +1,8 @@
 """Calls that the event loop makes itself: when a socket is readable, and at a set time.
 
 A heartbeat is little work, done often, on a machine that otherwise sleeps. A task that waits for it is woken in a
-further turn of the loop, and anyio registers the socket anew for each wait; both together cost more than the
-work. So on asyncio, which a daemon runs on, the loop makes the call directly; on other loops a task does.
+further turn of the loop, and anyio registers the socket anew for each wait; both together cost more than the work. So
+on asyncio, which a daemon runs on, the loop makes the call directly; on other loops a task does.
 """
 
 from __future__ import annotations
