@@ -63,7 +63,7 @@ def is_complete(election: RaftElection) -> bool:
     """Return whether the group is what the figures are about, as this member knows it."""
     state: Any = election.status()
     now = election._state.value
-    holders = {it.process.name for it in now.agreed.placements.values()} if now is not None else set[str]()
+    holders = {it.process.name for it in now.agreed.placements.values()}
     return len(state["members"]) == MEMBERS and state["quorum"] == "3/3" and len(holders) > MEMBERS * 0.9
 
 
