@@ -9,7 +9,7 @@ from attrs import evolve
 
 from kubevip_election_raft._consensus import raft
 from kubevip_election_raft._consensus.choices.quorum import DELAYS
-from kubevip_election_raft._consensus.state import disk_lag, outbox
+from kubevip_election_raft._consensus.state import disk_lag, older_members, outbox
 from kubevip_election_raft._consensus.state.outbox import HUNG_SECONDS, PROBATION_SECONDS
 from kubevip_election_raft._consensus.state.overload import CALM_SECONDS, LATE_TICKS
 from kubevip_election_raft._consensus.values.entries import NoOp
@@ -334,7 +334,7 @@ def test_guest_with_a_hung_disk_is_passed_over_for_a_vote():
 def test_invariants_hold_when_every_stall_counts_as_a_hung_disk(kind, monkeypatch):
     """The schedules are too short for a disk to hang by the usual measure. `run` raises at a violation."""
     monkeypatch.setattr(disk_lag, "HUNG_SECONDS", 0.2)
-    monkeypatch.setattr(disk_lag, "PROBATION_SECONDS", 0.5)
+    monkeypatch.setattr(older_members, "PROBATION_SECONDS", 0.5)
     monkeypatch.setattr(outbox, "HUNG_SECONDS", 0.2)
     monkeypatch.setattr(outbox, "PROBATION_SECONDS", 0.5)
     for seed in range(30):
