@@ -55,7 +55,7 @@ async def change(cluster, name, patch):
 
 
 def addresses(cluster, *names):
-    """Return what each Service was given."""
+    """Return the addresses that each Service was given."""
     found = [",".join(map(str, read_claim(service(cluster, name), Rules()).given)) for name in names]
     return found if len(names) != 1 else found[0]
 
@@ -68,7 +68,7 @@ def reason(cluster, name):
 
 @asynccontextmanager
 async def providing(cluster, *, seed=1, api=None, settle=10, **config):
-    """Run a cloud provider; it has had time for what there was when the body begins."""
+    """Run a cloud provider; it has handled the existing Services when the block begins."""
     agent = CloudProvider(api or cluster.api(), CloudProviderConfig(**config), node="n1", rng=Random(seed))
     reports = []
     async with create_task_group() as tg:
@@ -80,7 +80,7 @@ async def providing(cluster, *, seed=1, api=None, settle=10, **config):
 
 
 class Late:
-    """An API whose watches tell everything late, each by another time: no two who follow it know the same."""
+    """An API whose watches deliver each event after another delay, so that no two clients have the same view."""
 
     def __init__(self, api, rng, seconds=2.0):
         self._api, self._rng, self._seconds = api, rng, seconds

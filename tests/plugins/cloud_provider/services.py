@@ -1,4 +1,4 @@
-"""A cluster without an API server, for the allocator: Services, pools, and what becomes of them."""
+"""A cluster without an API server, for the allocator: Services, pools, and the decisions on them."""
 
 from ipaddress import ip_address
 from itertools import count
@@ -23,7 +23,7 @@ def pools(**keys):
 
 
 class Cluster:
-    """Services as the API server has them. `step` decides, and writes what was decided."""
+    """Services as the API server has them. `step` decides, and writes the decisions."""
 
     def __init__(self, **keys):
         self.services = {}
@@ -32,7 +32,7 @@ class Cluster:
         self.restart(**keys)
 
     def restart(self, **keys):
-        """Begin with a new allocator, which knows what the cluster says."""
+        """Begin with a new allocator, which gets the cluster's objects."""
         self.allocator = Allocator()
         self.pools = pools(**keys) if keys else self.pools
         self.allocator.set_pools(self.pools)
@@ -66,7 +66,7 @@ class Cluster:
         self.tell(name)
 
     def write(self, outcome):
-        """Write what was decided into the status of its Service."""
+        """Write a decision into the status of its Service."""
         name = outcome.claim.name
         self.problems[name] = outcome.problem
         if outcome.addresses != outcome.claim.given:
@@ -81,7 +81,7 @@ class Cluster:
                 self.write(outcome)
 
     def addresses(self, *names):
-        """Return what each Service has, as its status says."""
+        """Return the addresses in each Service's status."""
         self.step()
         found = {"/".join(key): ",".join(map(str, claim.given)) for key, claim in self.allocator.claims.items()}
         return [found[name] for name in names] if len(names) != 1 else found[names[0]]

@@ -64,7 +64,7 @@ async def test_service_gets_its_address_where_consumers_look():
         assert agent.status()["services"] == 1
         version = found["metadata"]["resourceVersion"]
         await sleep(120)
-        assert service(cluster, "shop/web")["metadata"]["resourceVersion"] == version  # it rests
+        assert service(cluster, "shop/web")["metadata"]["resourceVersion"] == version  # no further write
 
 
 async def test_service_is_told_why_it_waits_until_pools_are_there():
@@ -157,7 +157,7 @@ async def test_requested_address_is_refused_and_left_as_written():
 
 
 async def test_address_stays_as_somebody_spelt_it():
-    """Else whoever applies the manifest again and again would undo what is written, and be undone."""
+    """Else a tool that keeps applying the manifest and the provider would undo each other's writes."""
     cluster = cluster_with(cidr_shop="192.168.0.200/29,fd00::/64")
     spelt = {"annotations": {"kube-vip.io/loadbalancerIPs": "FD00::0001, 192.168.0.201"}, "loadBalancerIP": "fd00:0::1"}
     put_service(cluster, "shop/a", ipFamilies=["IPv4", "IPv6"], ipFamilyPolicy="PreferDualStack", **spelt)
@@ -169,7 +169,7 @@ async def test_address_stays_as_somebody_spelt_it():
 
 
 async def test_addresses_of_the_first_cloud_provider_are_kept():
-    """It wrote them into the ConfigMap of the namespace only, or into the specification."""
+    """That provider wrote the addresses only into the ConfigMap of the namespace, or into the specification."""
     cluster = cluster_with(cidr_shop="192.168.0.200/29")
     put_service(cluster, "shop/a")
     put_service(cluster, "shop/b")
@@ -186,7 +186,7 @@ async def test_addresses_of_the_first_cloud_provider_are_kept():
     cluster.put(CONFIG_MAPS, {"metadata": {"namespace": "shop", "name": "plndr"}, "data": {"plndr-services": text}})
     async with providing(cluster):
         assert addresses(cluster, "shop/a", "shop/b", "shop/c") == ["192.168.0.202", "192.168.0.205", "192.168.0.200"]
-        assert addresses(cluster, "shop/d") == "192.168.0.201"  # what it had is in no pool
+        assert addresses(cluster, "shop/d") == "192.168.0.201"  # its old address is in no pool
         assert [entry["serviceName"] for entry in entries(cluster, "shop")] == ["by-hand", "a", "b", "c", "d"]
 
 
@@ -208,7 +208,7 @@ async def test_change_counts_while_the_cluster_is_taken_over(monkeypatch):
 
 
 async def test_list_that_cannot_be_written_holds_up_nobody(caplog):
-    """Neither one that may not be changed, nor one that is full; each is told once."""
+    """Neither a list that may not be changed nor a full one delays a Service; each is logged once."""
     cluster = cluster_with(cidr_global="192.168.0.0/24")
     refused = Fail(status=422, reason="Invalid", message="the field is immutable")
     cluster.fail(

@@ -73,7 +73,7 @@ def test_restarted_allocator_gives_the_same_before_anything_new():
 
 
 def test_address_that_is_given_again_is_reserved_again():
-    """Another cloud provider may have given it to somebody else in between."""
+    """Another cloud provider may have given the address to another Service in between."""
     cluster = Cluster(cidr_shop="10.0.0.8/32")
     for _ in range(2):
         cluster.put("shop/a")
@@ -82,7 +82,7 @@ def test_address_that_is_given_again_is_reserved_again():
         cluster.allocator.has_new_reservations = False
         cluster.allocator.reconsider(("shop", "a"))
         assert cluster.allocator.settle(1)[0].addresses == outcome.addresses
-        assert not cluster.allocator.has_new_reservations  # what was reserved already is not again
+        assert not cluster.allocator.has_new_reservations  # a reserved address is not reserved again
         cluster.write(outcome)
         cluster.put("shop/a", type="ClusterIP")
         assert cluster.addresses("shop/a") == ""
@@ -144,7 +144,7 @@ def test_requested_address_is_given_or_refused_with_the_reason(asked, why, where
     assert cluster.addresses("shop/web") == ("" if why else asked)
     assert why in cluster.problems["shop/web"]
     cluster.put("shop/web")
-    assert cluster.addresses("shop/web") == "10.0.0.9"  # and without a wish whatever is free
+    assert cluster.addresses("shop/web") == "10.0.0.9"  # without a request: any free address
 
 
 def test_refused_request_waits_and_keeps_its_old_address():
@@ -258,7 +258,7 @@ def test_service_of_another_class_gets_nothing_and_keeps_its_own():
 
 
 class Model:
-    """Random operations on a cluster whose writes come late, or never; it checks what must always be so."""
+    """Random operations on a cluster whose writes come late, or never; checks the invariants."""
 
     def __init__(self, seed):
         self.rng = Random(seed)
@@ -311,7 +311,7 @@ class Model:
         return wish
 
     def check(self):
-        """Compare what the allocator counts with the Services, and see that no two have the same."""
+        """Compare the allocator's records with the Services, and check that no two have the same address."""
         allocator, users = self.cluster.allocator, defaultdict(list)
         for key, claim in allocator.claims.items():
             for address in {*claim.given, *allocator.addresses_of(key)}:

@@ -1,4 +1,4 @@
-"""Services keep their addresses, users keep what they wrote, and no Service takes anything from another."""
+"""Services keep their addresses, users' fields stay as written, and no Service takes another's address."""
 
 import pytest
 from anyio import sleep

@@ -1,4 +1,4 @@
-"""MetalLB's objects: how they are read, and what a cloud provider does with them."""
+"""MetalLB's objects: how they are read, and how a cloud provider uses them."""
 
 import base64
 

@@ -1,4 +1,4 @@
-"""`kubevip pools`: what it prints, and what it says when it cannot."""
+"""`kubevip pools`: its output and its errors."""
 
 import json
 from random import Random
@@ -88,7 +88,7 @@ async def test_pools_show_their_use_and_their_services():
 
 
 async def test_pools_show_what_nodes_and_others_use():
-    """They count as used, so somebody will look for them."""
+    """These addresses count as used, so a user will look for them."""
     cluster = cluster_with(cidr_shop="10.0.0.0/29")
     addresses = [{"type": "InternalIP", "address": "10.0.0.3"}, {"type": "ExternalIP", "address": "172.16.0.1"}]
     cluster.put(NODES, {"metadata": {"name": "n1"}, "status": {"addresses": addresses}})

@@ -73,7 +73,7 @@ def test_two_processes_give_each_service_its_own_address(api_server, tmp_path):
         pools = {pool["key"]: pool for pool in json.loads(shown.stdout)["pools"]}
         assert len(pools["cidr-left"]["services"]) == SERVICES_EACH
         assert pools["cidr-right"]["used"] == len(names)
-        for namespace, name in names:  # whoever sees it first lets it go
+        for namespace, name in names:  # the first provider to see it releases it
             server.ask("DELETE", SERVICES.path(namespace, name))
         while services(server):
             assert time.monotonic() < deadline + DEADLINE_SECONDS, log.read_text()

@@ -35,7 +35,7 @@ def anyio_backend(virtual_time):
 
 
 class Recording:
-    """An API that notes the verbs that it is asked for, with their paths, and those that are forbidden."""
+    """An API that records the verbs and paths of all requests, and the forbidden ones."""
 
     def __init__(self, api):
         self._api, self.calls, self.forbidden = api, [], []
@@ -102,7 +102,7 @@ async def run_pod(objects, folder, *, entries, selects=True, **pools):
 
 
 async def is_enough(objects, calls):
-    """Say whether the rights among `objects` permit all these requests."""
+    """Return whether the rights among `objects` permit all these requests."""
     _, api = install(objects)
     for method, path, more in calls:
         try:
@@ -141,6 +141,6 @@ async def test_pod_needs_exactly_the_rights_of_the_option_metallb(tmp_path):
 
 
 async def test_pod_works_with_the_rights_of_a_released_manifest(tmp_path):
-    """They lack the Secret, the reservations, and any right to the ConfigMap of today's `--pool`."""
+    """These rights lack the Secret, the reservations, and the ConfigMap of today's `--pool`."""
     api = await run_pod([*yaml.safe_load_all(RELEASED.read_text())], tmp_path, entries=True, selects=False)
     assert {selector for _, _, selector in api.forbidden} == {"metadata.name=kubevip-pools"}

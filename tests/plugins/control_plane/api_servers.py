@@ -1,4 +1,4 @@
-"""What asks the check's questions are put to: TLS servers on the loopback that answer as a test tells them."""
+"""TLS servers on loopback for the check of the API server; a test sets their answers."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ class Authority:
 
 
 class ApiServer:
-    """An API server that answers `answer`; None: it accepts and says nothing."""
+    """An API server that answers `answer`; None: it accepts and stays silent."""
 
     def __init__(self, authority: Authority, *names: str) -> None:
         self.answer: bytes | None = WELL
@@ -98,7 +98,7 @@ class ApiServer:
             try:
                 await self._answer(plain)
             except (ssl.SSLError, BrokenResourceError, EndOfStream):
-                return  # the check did not like the server, or was cut short
+                return  # the check refused the server, or was cut short
 
     async def _answer(self, plain: SocketStream) -> None:
         stream = await TLSStream.wrap(plain, ssl_context=self._context, server_side=True, standard_compatible=False)

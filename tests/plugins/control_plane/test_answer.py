@@ -1,4 +1,4 @@
-"""Reading what an API server answers: its status, which of its checks fail, and never more than is needed."""
+"""Reading an API server's answer: its status and its failed checks, and no more bytes than needed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Asking an API server on the loopback: who is believed, what is said of an ill one, and what it costs it."""
+"""Checking an API server on loopback: its certificate, the reason for a failure, and the cost to the server."""
 
 from __future__ import annotations
 

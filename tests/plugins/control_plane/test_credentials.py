@@ -1,4 +1,4 @@
-"""Files that prove who is who: those of the installers, awaited when they are late, read again when renewed."""
+"""The installers' certificates and keys are awaited when they are late, and read again when renewed."""
 
 from __future__ import annotations
 

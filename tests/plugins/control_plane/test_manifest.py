@@ -1,4 +1,4 @@
-"""What `kubevip manifest` prints: objects that fit one another, and no more rights than are used."""
+"""The objects of `kubevip manifest` fit one another, and have no more rights than are used."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def test_objects_are_in_the_namespace_with_their_account(arguments: tuple[str, .
         assert pod_of(objects).get("serviceAccountName") == account["metadata"]["name"]
 
 
-#: What a cluster may run side by side; of each, every way to order it that makes other objects.
+#: The installations that a cluster may run side by side, each with all options that make other objects.
 SIDE_BY_SIDE: dict[str, list[tuple[str, ...]]] = {
     "pod": [("pod",)],
     "daemonset": [K8S, RAFT, (*RAFT, "--services")],
@@ -159,7 +159,7 @@ def test_manifests_select_their_own_pods_only() -> None:
 
 
 def instance(arguments: tuple[str, ...], namespace: str) -> str:
-    """Return what the Pod is called on its node, in a namespace."""
+    """Return the instance name of the Pod in a namespace."""
     (container,) = pod_of(manifest(*arguments, "--namespace", namespace))["containers"]
     environment = {it["name"]: it["value"] for it in container["env"] if "value" in it}
     return namespace if "vip_configmap" in environment else instance_name(None, environment)
@@ -222,7 +222,7 @@ def test_pod_keeps_its_state_on_the_node(arguments: tuple[str, ...]) -> None:
     assert mounts["state"] == environment["KUBEVIP_STATE_DIR"]
     assert volumes["state"]["hostPath"]["type"] == "DirectoryOrCreate"
     assert spec["enableServiceLinks"] is False
-    assert spec["terminationGracePeriodSeconds"] >= 20  # what the keeper gives a stop, and a little
+    assert spec["terminationGracePeriodSeconds"] >= 20  # the keeper's time for a stop, and a margin
 
 
 def test_static_pod_refers_to_no_object_of_the_api() -> None:
@@ -279,7 +279,7 @@ def test_two_pods_of_a_node_serve_metrics_on_two_ports() -> None:
 
 
 def sees(spec: dict[str, Any], path: str) -> bool:
-    """Say whether the container that speaks to the network sees a file of the node."""
+    """Return whether the container that speaks to the network sees a file of the node."""
     mounts = [it for it in spec["containers"][0]["volumeMounts"] if Path(path).is_relative_to(it["mountPath"])]
     innermost = max(mounts, key=lambda it: len(it["mountPath"]), default={"name": ""})
     return any(it["name"] == innermost["name"] and "hostPath" in it for it in spec["volumes"])
@@ -290,7 +290,7 @@ def test_pod_mounts_each_file_of_the_health_check(installer: str) -> None:
     spec = pod_of(manifest("pod", "--installer", installer))
     (files,) = (it for it in _credentials.candidates(ApiServerConfig()) if all(sees(spec, str(p)) for p in it.paths))
     paths = {it["hostPath"]["path"]: it["hostPath"]["type"] for it in spec["volumes"]}
-    assert paths[str(files.ca)] == "File"  # a folder made for want of it would break kubeadm
+    assert paths[str(files.ca)] == "File"  # a folder made in its place would break kubeadm
 
 
 @pytest.mark.parametrize("installer", list(INSTALLERS))

@@ -1,4 +1,4 @@
-"""What `kubevip manifest` prints is what a real API server takes, asked as a user asks: with kubectl."""
+"""A real API server accepts the output of `kubevip manifest`, applied with kubectl."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.apiserver, pytest.mark.kubectl]
 
 
 def prepare(server: ApiServer, namespace: str) -> None:
-    """Make what a cluster's controllers make of themselves: a namespace, and the account of Pods that name none."""
+    """Make the objects that a cluster's controllers would: a namespace, and its default service account."""
     for path, body in (
         ("/api/v1/namespaces", {"metadata": {"name": namespace}}),
         (f"/api/v1/namespaces/{namespace}/serviceaccounts", {"metadata": {"name": "default"}}),
@@ -62,7 +62,7 @@ def test_server_accepts_every_manifest(
 def test_manifests_can_be_applied_in_any_order(
     api_server: ApiServer, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """All of it forwards and backwards: each manifest comes once before and once after every other."""
+    """All manifests forwards and backwards: each comes once before and once after every other."""
     printed: list[str] = []
     for arguments in (K8S, ("daemonset", *SERVICES), ("rbac",), ("deployment",)):
         for namespace in ("kube-system", "shop"):

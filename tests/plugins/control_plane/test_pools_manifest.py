@@ -1,4 +1,4 @@
-"""What `kubevip manifest daemonset --services --pool ...` adds: pools, the agents that use them, and their rights."""
+"""`kubevip manifest daemonset --services --pool ...` adds pools, the agents that use them, and their rights."""
 
 import argparse
 
@@ -34,7 +34,7 @@ def pools_of(*arguments):
 
 
 def resolved(*arguments):
-    """Return what a node makes of the configuration."""
+    """Return the configuration as a node resolves it."""
     (text,) = (
         it["data"]["config.yaml"]
         for (kind, name), it in manifest(*arguments).items()
@@ -83,7 +83,7 @@ def test_agents_run_beside_what_serves_the_services(more):
 
 
 def test_starboard_stays_out_where_kube_proxy_balances():
-    """Its rules would lead clients past kube-proxy to where nobody listens."""
+    """Starboard's rules would lead clients past kube-proxy to a port without a listener."""
     found = resolved(*POOLS)
     assert [agent.name for agent in found.agents] == ["k8s-group", "cloud-provider"]
     assert not found.of_kind(Kind.SOURCE)[0].config.balances

@@ -1,4 +1,4 @@
-"""Objects that earlier states of `kubevip manifest` printed go on meaning what they did.
+"""The objects that earlier releases of `kubevip manifest` printed keep their meaning.
 
 `released/` has them by the day in December 2026, and by their options: `--services`, alone and with `--election raft`,
 with `--local-policy --pool default=192.168.0.200/29`, and with `--vip 192.168.0.75 --members n1=192.168.0.70`.

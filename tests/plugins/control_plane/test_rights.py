@@ -51,7 +51,7 @@ class Deed:
     selects: bool = field(default=False)
 
     async def by(self, api: Api) -> None:
-        """Ask for it. Whatever is wrong with it but the right to it is no matter here."""
+        """Send the request; any refusal except for a missing right is ignored."""
         query = {"fieldSelector": f"metadata.name={self.name}"} if self.selects else {}
         path = self.resource.path(self.namespace, None if self.selects else self.name or None, self.subresource)
         try:
@@ -76,7 +76,7 @@ def following(resource: Resource, namespace: str | None, name: str = "") -> list
 
 
 def standing(namespace: str, lease: str) -> list[Deed]:
-    """What the Lease election does: `_elector`, `_watching`, and the last will."""
+    """Return the requests of the Lease election: `_elector`, `_watching`, and the last will."""
     named = [Deed(verb=verb, resource=LEASES, namespace=namespace, name=lease) for verb in ("get", "update", "patch")]
     made = Deed(verb="create", resource=LEASES, namespace=namespace)
     return [*named, made, *following(LEASES, namespace, lease)]
@@ -98,7 +98,7 @@ SERVING = [
     Deed(verb="create", resource=EVENTS, namespace="elsewhere"),
     Deed(verb="get", resource=NODES, name="n1"),
 ]
-#: The nodes elect among themselves: they take the Lease over from Pods of before, which have the same account.
+#: The nodes elect among themselves: they take the Lease over from old Pods, which have the same account.
 FINDING = [
     Deed(verb="create", resource=LEASES, namespace="shop", name="plndr-svcs-lock"),
     *(deed for deed in SERVING if (deed.verb, deed.resource) != ("create", LEASES)),

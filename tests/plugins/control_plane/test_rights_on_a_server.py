@@ -1,4 +1,4 @@
-"""The rights of the manifests on a real API server: enough for all that is done, and each of them is needed."""
+"""The rights of the manifests on a real API server: they suffice for all requests, and each is needed."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ NOT_GRANTED = (
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # the client's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 def path_of(it: dict[str, Any], *, named: bool) -> str:
@@ -62,7 +62,7 @@ def put(server: ApiServer, it: dict[str, Any]) -> None:
 
 @contextmanager
 def granted(server: ApiServer, objects: Sequence[dict[str, Any]]) -> Generator[None]:
-    """Grant what the objects grant, while the block runs."""
+    """Grant the rights among the objects, inside the block."""
     for path, name in ((NAMESPACES.path(), NAMESPACE), (SERVICE_ACCOUNTS.path(NAMESPACE), account_of(objects))):
         with suppress(HTTPError):  # it is there
             server.ask("POST", path, {"metadata": {"name": name}})
@@ -78,7 +78,7 @@ def granted(server: ApiServer, objects: Sequence[dict[str, Any]]) -> Generator[N
 
 
 async def refused(api: Api, deeds: Sequence[Deed]) -> list[Deed]:
-    """Ask the server's authorizer which of them it would refuse."""
+    """Return the requests that the server's authorizer would refuse."""
     return [deed for deed in deeds if not await is_permitted(api, deed)]
 
 
@@ -108,7 +108,7 @@ async def test_real_server_needs_each_right_of_a_manifest(kind: str, api_server:
         async with open_api(api_server.access_of(token, tmp_path)) as api:
             await until_all_are_permitted(api, deeds)
             for deed in deeds:
-                if deed.verb != "watch":  # of which a quiet server tells nothing before something happens
+                if deed.verb != "watch":  # a quiet server answers a watch only with an event
                     await deed.by(api)  # raises when it is forbidden
             forbidden = [deed for deed in NOT_GRANTED if deed not in deeds]
             assert await refused(api, forbidden) == forbidden

@@ -1,4 +1,4 @@
-"""What the options `--bgp-...` of `kubevip manifest` print."""
+"""The manifests for the options `--bgp-...` of `kubevip manifest`."""
 
 import argparse
 
@@ -25,7 +25,7 @@ def manifest(line):
 
 
 def resolved(line):
-    """Return what a node makes of the configuration, with what its source brings along."""
+    """Return the configuration as a node resolves it, with the instances that its source brings along."""
     places = [{**it.get("data", {}), **it["metadata"].get("annotations", {})} for it in manifest(line)]
     (text,) = (it[key] for it in places for key in ("config.yaml", CONFIGURATION) if key in it)
     desired, warnings = read_configuration(text.encode(), "config.yaml", {})

@@ -1,4 +1,4 @@
-"""A relay on the workbench: the worker's loop and a listener in this process, real sockets, time set by hand."""
+"""A test bench for a relay: the worker's loop and a listener in this process, real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 from kubevip_dataplane.worker import BalancedListener, Loop, Message, Target, Workshop
 
-#: What a test waits for real things, at most; it is never what decides.
+#: The longest wait for real sockets; it never decides a test.
 PATIENCE_SECONDS = 10.0
 
 _addresses = count(1)
@@ -40,12 +40,12 @@ class Server:
             sock.close()
 
     def stop(self) -> None:
-        """Listen no more; what was taken stays."""
+        """Stop listening; accepted connections stay."""
         self.listening.close()
 
 
 class SilentServer(Server):
-    """A backend that never answers: its queue is full, so the kernel drops what asks for a connection."""
+    """A backend that never answers: its queue is full, so the kernel drops each SYN."""
 
     def __init__(self) -> None:
         super().__init__(backlog=0)
@@ -82,16 +82,16 @@ class Bench:
         self.listener = self.open_listener(theirs, [one.target() for one in servers], self.wire(options))
         self.changes = 0
 
-    # What a proxy has of its own
+    # Methods that each proxy overrides
 
     def wire(self, options: dict[str, Any]) -> Message:
-        """Return what the worker is told of `options`."""
+        """Return `options` as the worker gets them."""
         raise NotImplementedError
 
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], wire: Message
     ) -> BalancedListener[Any]:
-        """Return the listener that is tried."""
+        """Return the listener under test."""
         raise NotImplementedError
 
     # Notices
@@ -102,7 +102,7 @@ class Bench:
     def closed(self) -> None:
         self.is_closed = True
 
-    # What tests do
+    # Calls from tests
 
     def server(self, **arguments: Any) -> Server:
         server = Server(**arguments)

@@ -1,4 +1,4 @@
-"""Passive health: who is chosen after which answers."""
+"""Passive health: which backend is chosen after which answers."""
 
 from __future__ import annotations
 
@@ -134,7 +134,7 @@ def test_backends_ignore_news_of_removed_ones() -> None:
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["answered", "refused", "silent", "spared", "wait"]))))
 def test_backends_count_those_that_are_down(events: list[tuple[int, str]]) -> None:
-    """And as long as one is up, somebody is chosen, and nobody who is down is unless the pause is over."""
+    """While a backend is up, one is chosen; a backend that is down is chosen only after its pause."""
     targets = _targets("abcd")
     backends = Backends(targets)
     now = 0.0

@@ -1,4 +1,4 @@
-"""What backends are asked, and what their answers come to; real sockets, time set by hand."""
+"""The health checks of backends and their results; real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .bench import Server, SilentServer, is_readable
 
 
 class CheckBench:
-    """Backends, and one who asks them."""
+    """Backends, and a checker for them."""
 
     def __init__(self, *servers: Server, **wire: Any) -> None:
         self.time = 1000.0
@@ -61,7 +61,7 @@ class CheckBench:
         return bytes(received)
 
     def answer(self, server: Server, *answers: bytes) -> None:
-        """Have the next questions answered so."""
+        """Answer the next checks with `answers`."""
         for answer in answers:
             taken = self.next_question(server)
             self.request(taken)
@@ -147,7 +147,7 @@ def test_file_that_is_missing_takes_no_backend_down(make_bench: Callable[..., Ch
 
 
 def test_backends_are_asked_in_turn_when_there_are_many() -> None:
-    """However many there are, so many are asked in a second, and everybody has a turn."""
+    """The checks per second are bounded for any number of backends, and each backend has its turn."""
     now, asked = 1000.0, list[int]()
     loop = Loop(lambda: now)
     pace = Pace(loop)
@@ -175,7 +175,7 @@ def test_check_begins_with_the_proxy_header(make_bench: Callable[..., CheckBench
 
 
 def test_all_backends_are_checked_at_once_after_a_start(make_bench: Callable[..., CheckBench]) -> None:
-    """Until then each counts as up, also a replica that must get no client."""
+    """Until its first check each backend counts as up, also a replica that must get no client."""
     bench = make_bench(Server(), Server(), Server(), intervalSeconds=60.0)
     bench.until(lambda: all(is_readable(server.listening) for server in bench.servers))
 

@@ -1,4 +1,4 @@
-"""What `kubevip doctor` finds out about the ports of load balancers."""
+"""The findings of `kubevip doctor` about the ports of load balancers."""
 
 from __future__ import annotations
 

@@ -25,14 +25,14 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # what is looked at here happens in the workers
+    return "asyncio"  # the code under test runs in the workers
 
 
 CHECK = BackendCheck(type="http", path="/healthz", interval=Duration(0.3), timeout=Duration(0.3), rise=1, fall=2)
 
 
 class WebServer:
-    """Answers its name, and says what it is told to when it is asked how it is."""
+    """Answers with its name, and answers health checks as the test sets."""
 
     def __init__(self, name: str) -> None:
         self.name, self.status = name, 200
@@ -40,7 +40,7 @@ class WebServer:
 
     async def serve(self, stream: SocketStream) -> None:
         async with stream:
-            with suppress(BrokenResourceError, EndOfStream):  # on a busy machine a question may have timed out
+            with suppress(BrokenResourceError, EndOfStream):  # on a busy machine a check may have timed out
                 request = await stream.receive()
                 status = self.status if request.startswith(b"GET /healthz ") else 200
                 head = f"HTTP/1.1 {status} x\r\nContent-Length: 1\r\nConnection: close\r\n\r\n"
@@ -58,7 +58,7 @@ async def web_server(name: str) -> AsyncGenerator[WebServer]:
 
 
 async def ask(port: int) -> str:
-    """Return who answers a request on a connection of its own; "" nobody."""
+    """Return the name of the backend that answers on a new connection; "" if none does."""
     answer = b""
     try:
         async with await connect_tcp("127.0.0.1", port) as stream:
@@ -70,7 +70,7 @@ async def ask(port: int) -> str:
 
 
 async def answered_by(port: int, *names: str) -> None:
-    """Wait until `names` answer, and nobody else."""
+    """Wait until `names` answer, and no other backend."""
     answers: set[str] = set()
     with move_on_after(20):
         while answers != {*names}:
@@ -80,7 +80,7 @@ async def answered_by(port: int, *names: str) -> None:
 
 @pytest.mark.parametrize(("provider", "config"), [(TCP, TcpConfig(workers=2)), (HTTP, HttpConfig(workers=2))])
 async def test_ill_backend_gets_no_clients(provider: Any, config: object, tmp_path: Path) -> None:
-    """Scenario 86: when all are ill, clients are told at once."""
+    """Scenario 86: when all are ill, clients are refused at once."""
     port, reports = free_port(), list[ListenerHealth]()
     async with AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(provider.open(config, make_host(tmp_path)))

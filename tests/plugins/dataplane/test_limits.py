@@ -1,4 +1,4 @@
-"""A limit for each backend, those that wait for room, and backends that begin slowly; both proxies."""
+"""A limit for each backend, clients that wait for room, and slow starts; both proxies."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def ask(bench: Bench) -> socket.socket:
 
 
 def answer(bench: Bench, client: socket.socket, taken: socket.socket) -> None:
-    """Have a client served and gone."""
+    """Serve a client and let it leave."""
     bench.read(taken, len(GET))
     taken.send(OK)
     bench.read(client, len(OK))
@@ -60,7 +60,7 @@ def answer(bench: Bench, client: socket.socket, taken: socket.socket) -> None:
 
 
 def next_taken(bench: Bench, server: Server, taken: socket.socket) -> socket.socket:
-    """Return what brings the next client: of HTTP the same connection."""
+    """Return the connection that brings the next client: in HTTP the same one."""
     return taken if isinstance(bench, HttpBench) else bench.taken(server)
 
 

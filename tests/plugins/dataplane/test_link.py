@@ -73,7 +73,7 @@ async def test_link_gives_up_a_peer_that_never_reads(monkeypatch: pytest.MonkeyP
 
 
 async def test_link_closes_sockets_that_were_never_sent() -> None:
-    gc.collect()  # sockets that other tests left to it
+    gc.collect()  # sockets that other tests left to the collector
     before = len(os.listdir("/proc/self/fd"))
     link, theirs = _pair()
     with socket.create_server(("127.0.0.1", 0)) as listening:
@@ -98,4 +98,4 @@ async def test_link_raises_on_nonsense_not_at_the_end() -> None:
                 await link.receive(heard.append)
                 assert heard == [{"do": "hello"}]
         link.close()
-        link.send({"do": "late"})  # nobody is there: nothing happens
+        link.send({"do": "late"})  # the peer is gone: nothing happens

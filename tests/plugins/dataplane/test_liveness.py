@@ -10,7 +10,7 @@ from kubevip_dataplane._control.workers.spawn import (
 
 
 def asked(liveness: Liveness, waits: float | None = 0.0) -> int:
-    """Ask until it is no use any more; return how often that was. It `waits` as long for a processor each time."""
+    """Ping until the worker counts as dead; return the number of pings. It `waits` for a processor each time."""
     count = 0
     while liveness.ask(None if waits is None else (count + 1) * waits):
         count += 1

@@ -1,4 +1,4 @@
-"""Framing: any cut of the stream gives the same messages, and what is not a message is refused."""
+"""Framing: any cut of the stream gives the same messages, and other bytes are refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The addresses of names, with a resolver that does what the test says."""
+"""The addresses of names, with a resolver that the test controls."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ SHOP = Backend(address="shop.example", port=80, weight=2)
 
 
 class Resolver:
-    """Answers when it may."""
+    """A resolver that answers when the test allows it."""
 
     def __init__(self) -> None:
         self.asked = 0
@@ -68,7 +68,7 @@ def resolver(monkeypatch: pytest.MonkeyPatch) -> Generator[Resolver]:
 
 @asynccontextmanager
 async def following(*backends):
-    """Yield a list that gets what `backends` resolve to, at each change."""
+    """Yield a list that gets the resolved `backends` at each change."""
     names, seen = Names(), []
     names.follow("test", backends, lambda: seen.append(names.resolve(backends)))
     async with create_task_group() as tg:

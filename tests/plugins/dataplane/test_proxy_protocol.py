@@ -1,4 +1,4 @@
-"""How proxies tell one another of a client."""
+"""The PROXY protocol: how one proxy passes a client's address to the next."""
 
 from __future__ import annotations
 

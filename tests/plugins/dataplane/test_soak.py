@@ -1,6 +1,6 @@
 """Backends that flap, clients that give up at any moment and workers that are killed, for a while: nothing has grown.
 
-A few seconds by default; KUBEVIP_SOAK_SECONDS=600 is for whoever changes the relay.
+A few seconds by default; KUBEVIP_SOAK_SECONDS=600 suits a change of the relay.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ GONE = (OSError, anyio.EndOfStream, anyio.BrokenResourceError, anyio.ClosedResou
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # what is looked at here happens in the worker
+    return "asyncio"  # the code under test runs in the worker
 
 
 def reset(stream: SocketStream) -> None:
-    """Have the connection end with a RST when it is closed."""
+    """Let the connection end with a RST when it is closed."""
     raw = stream.extra(SocketAttribute.raw_socket)
     raw.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, b"\x01\0\0\0\0\0\0\0")
 
@@ -56,7 +56,7 @@ async def serve(stream: SocketStream) -> None:
 
 
 async def flap(port: int, rng: Random) -> None:
-    """Be a backend for a moment, then not, again and again; whoever is connected is cut off."""
+    """Start and stop a backend again and again; connected clients are cut off."""
     while True:
         with anyio.move_on_after(rng.uniform(0.05, 0.5)), suppress(OSError):
             listener = await anyio.create_tcp_listener(local_host="127.0.0.1", local_port=port)
@@ -106,7 +106,7 @@ async def test_proxy_leaks_nothing_under_chaos(provider: Any, config: object, tm
         (pid,) = proxy.status()["workers"]
 
         async def chaos(part: float, *, has_kills: bool = False) -> None:
-            """Have chaos for a part of the time, then wait until nobody is left."""
+            """Run the chaos for a part of the time, then wait until no client is left."""
             serving.set_backends(backends)
             with anyio.move_on_after(SECONDS * part):
                 async with anyio.create_task_group() as tg:

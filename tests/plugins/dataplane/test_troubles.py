@@ -1,4 +1,4 @@
-"""What the log says of listeners whose clients wait."""
+"""The log lines about listeners whose clients wait."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_troubles_tell_begin_and_end() -> None:
 
 
 def test_listener_at_its_limit_is_told_of_once() -> None:
-    """It takes a client whenever another one leaves."""
+    """The listener takes a client whenever another one leaves."""
     troubles, told = Troubles(), []
     for second in range(600):
         troubles.follow("web on *:80", FULL if second % 2 == 0 else "", float(second))

@@ -1,4 +1,4 @@
-"""What the plugins rely on, asked of a real API server and of the fake one: the fake is held to the real."""
+"""The behaviour that the plugins rely on, tested on a real API server and on the fake one, which must agree."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # the client's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 # -- objects
@@ -277,7 +277,7 @@ async def test_server_refuses_a_patch_of_an_unknown_type(client: Client) -> None
     assert (await refusal(Refused, client.patch(CONFIG_MAPS, "a", "application/json", {"data": {}})))[0] == 415
 
 
-# -- what is not accepted
+# -- invalid objects
 
 
 @pytest.mark.parametrize("digits", ["", ".5", ".123", ".1234567"])

@@ -37,7 +37,7 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # the client's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 # -- lists and watches
@@ -115,7 +115,7 @@ async def test_watch_tells_changes_since_a_version(client: Client) -> None:
 
 
 async def watched(client: Client, resource: Resource, query: dict[str, str]) -> list[dict[str, Any]]:
-    """Return all that is told within a second: what is past is told at once."""
+    """Return the events of the first second; past events come at once."""
     query = {"timeoutSeconds": "1"} | query
     async with client.api.watch(client.path(resource), query=query, idle_seconds=SECONDS) as stream:
         return [dict(event) async for event in stream]
@@ -148,7 +148,7 @@ async def test_watch_ends_at_its_timeout(client: Client) -> None:
     assert kinds <= {"BOOKMARK"}
 
 
-# -- who may
+# -- rights
 
 
 async def account(client: Client, server: ApiServer, directory: Path) -> Any:
@@ -222,7 +222,7 @@ async def test_server_answers_401_to_a_wrong_token(server: ApiServer, tmp_path: 
         assert await refusal(Unauthorized, Client(api, "default").get(LEASES, "a")) == (401, "Unauthorized")
 
 
-# -- as a user uses it
+# -- kubectl
 
 
 @pytest.mark.kubectl

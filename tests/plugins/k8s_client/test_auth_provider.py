@@ -32,7 +32,7 @@ HOUR = timedelta(hours=1)
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # aiohttp's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 def jwt(lasts: timedelta, name: str = "file") -> str:
@@ -226,7 +226,7 @@ async def test_token_that_cannot_be_renewed_names_the_remedy(
     assert await refusal(with_provider(tmp_path, name, config)) == f"FILE: user test: auth-provider {name}: {message}"
 
 
-@pytest.mark.usefixtures("children")  # there the package's log, which shows secrets, goes nowhere
+@pytest.mark.usefixtures("children")  # a child discards the package's log, which shows secrets
 async def test_issuer_that_gives_no_token_is_named(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.DEBUG)
     async with running(Issuer(), tmp_path) as issuer:

@@ -1,4 +1,4 @@
-"""A past that the server has forgotten: a reflector lists again and tells the difference."""
+"""After a compaction a reflector lists again and reports the difference."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ SECONDS = 60.0
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # the client's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 class Interrupted:
@@ -53,7 +53,7 @@ class Interrupted:
 
 
 class _Cut:
-    """Events, until they are cut off: with the next one."""
+    """The events of a watch; once it is cut, the next event breaks it."""
 
     def __init__(self, events: AsyncIterator[JsonObject], is_cut: Latest[bool]) -> None:
         self._events, self._is_cut = events, is_cut
@@ -73,7 +73,7 @@ def text_of(found: JsonObject) -> str:
 
 
 async def follow_through_a_compaction(api: Api, compact: Callable[[], object]) -> list[str]:
-    """Change things while the watch is cut off and forgotten; return what the reflector tells then."""
+    """Change objects while the watch is cut and its version compacted; return the changes that are reported then."""
     path, told = CONFIG_MAPS.path("default"), Latest(0)
     spoilt, log = Interrupted(api), list[str]()
 
@@ -98,7 +98,7 @@ async def follow_through_a_compaction(api: Api, compact: Callable[[], object]) -
             assert spoilt.watches == 1
             log.clear()
             spoilt.is_cut.set(True)
-            await put("unheard", "1")  # with it the watch is cut off
+            await put("unheard", "1")  # this event breaks the watch
             await api.request("DELETE", CONFIG_MAPS.path("default", "gone"), timeout_seconds=SECONDS)
             await put("new", "1")
             compact()
@@ -106,7 +106,7 @@ async def follow_through_a_compaction(api: Api, compact: Callable[[], object]) -
             spoilt.is_cut.set(False)
             while len(log) < 3:
                 await told.wait_for_change(told.value)
-        assert spoilt.lists > lists  # it was told that the version is gone, and listed
+        assert spoilt.lists > lists  # it got 410, and listed
         tg.cancel_scope.cancel()
     return sorted(line.partition(" {")[0] for line in log)
 
@@ -121,7 +121,7 @@ async def test_fake_server_tells_the_difference_after_it_forgot() -> None:
 
 @pytest.mark.apiserver
 async def test_real_server_tells_the_difference_after_it_forgot(tmp_path: Path) -> None:
-    """Without its watch cache: what the server's memory has, it still knows when etcd has forgotten it."""
+    """The watch cache is off: it would keep the versions that etcd has compacted."""
     if why := missing():
         pytest.skip(why)
     with run_real_server(tmp_path, has_watch_cache=False) as server:

@@ -1,4 +1,4 @@
-"""A node of the control plane and its own API server: where it is asked, as whom, and what is awaited."""
+"""A node of the control plane and its own API server: its address, the logins, and the files that are awaited."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 
 
 class Node:
-    """What becomes of requests, by whom they are sent as: "absent", "forbidden", "missing" or "well"."""
+    """The outcome of requests for each login: "absent", "forbidden", "missing" or "well"."""
 
     def __init__(self, **states: str) -> None:
         self.states = {name: "absent" for name in ("pod", "admin", "super-admin", "k3s", "rke2")}

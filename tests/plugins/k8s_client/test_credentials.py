@@ -1,4 +1,4 @@
-"""What is wrong with a kubeconfig is said in one line that names it once and no part of a library."""
+"""A broken kubeconfig gets one line of error, which names the file once and no part of a library."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # aiohttp's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 async def refusal(file: Path) -> str:
@@ -201,7 +201,7 @@ async def test_command_that_hangs_is_given_up(tmp_path: Path, monkeypatch: pytes
     assert await refusal(file) == "FILE: its command (exec) or issuer gave no token within 0.1 s"
 
 
-#: As `sitecustomize` it ends each Python that opens a file to write it.
+#: As `sitecustomize` this ends each Python that opens a file for writing.
 READ_ONLY = """\
 import os, sys
 

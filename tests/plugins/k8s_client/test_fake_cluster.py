@@ -1,4 +1,4 @@
-"""The fake cluster in memory: its Api, its watches on virtual time, its faults. Likeness: test_api_server.py."""
+"""The fake cluster in memory: its Api, watches and faults. test_api_server.py compares it with the real one."""
 
 from __future__ import annotations
 

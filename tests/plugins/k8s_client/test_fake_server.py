@@ -1,4 +1,4 @@
-"""The fake cluster over HTTP: what only sockets have. What it answers is asked in test_api_server.py."""
+"""The fake cluster's sockets and HTTP. Its answers are tested in test_api_server.py."""
 
 from __future__ import annotations
 

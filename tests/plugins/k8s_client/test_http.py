@@ -1,4 +1,4 @@
-"""The API over real sockets on loopback: what is sent, what is refused, what is bounded."""
+"""The API over real sockets on loopback: requests, refusals and limits."""
 
 from __future__ import annotations
 
@@ -40,11 +40,11 @@ pytestmark = pytest.mark.anyio
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # aiohttp's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 class Server:
-    """Answers each connection with the next of `answers` as they stand, the last one again; keeps what it was sent."""
+    """Answers each connection with the next of `answers`, the last one again and again; records the requests."""
 
     def __init__(self, answers: tuple[bytes, ...], stay_open: bool) -> None:
         self.answers, self.stay_open = list(answers), stay_open
@@ -100,13 +100,13 @@ def kubeconfig(place: Path, port: int, token: str = "secret-1") -> Path:
 
 
 def quicken(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have files looked at all the time."""
+    """Let the client check its files all the time."""
     monkeypatch.setattr(session, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(session, "LOOK_SECONDS", 0.01)
 
 
 async def until_sent(api: Api, server: Server, text: bytes) -> None:
-    """Ask until the server was sent `text`: files are looked at once in a while."""
+    """Send requests until the server has received `text`: the files are checked only now and then."""
     with anyio.fail_after(10):
         while not any(text in request for request in server.requests):
             with suppress(ApiError):

@@ -1,4 +1,4 @@
-"""A kubeconfig is read as kubectl reads it; what kubevip cannot do is refused by its name."""
+"""A kubeconfig is read as kubectl reads it; an unsupported key is refused by its name."""
 
 from __future__ import annotations
 

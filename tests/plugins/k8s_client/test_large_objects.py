@@ -18,7 +18,7 @@ OWNER = {"apiVersion": "v1", "kind": "Note", "uid": "1", "name": "<" * 1_500_000
 
 @pytest.fixture
 def anyio_backend():
-    return "asyncio"  # the client's only one
+    return "asyncio"  # aiohttp runs on nothing else
 
 
 @pytest.mark.anyio

@@ -1,4 +1,4 @@
-"""A list is decoded object by object, with pauses, and what is no list is refused."""
+"""A list is decoded object by object, with pauses; other text is refused."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which proxy leads to the API, read as Go's programs read the environment."""
+"""The proxy for the API is read from the environment as Go's programs read it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The copy of a collection: what lists and events make of it."""
+"""Lists and events update the copy of a collection."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def mirror() -> Reflection[JsonObject]:
 
 
 def take_page(reflection: Reflection[JsonObject], page: dict[str, Any]) -> str | None:
-    """What an Api does with a list, and a reflector with the rest of it."""
+    """Pass a page's items to the reflection as an Api does, and the rest as a reflector does."""
     rest = dict(page)
     if isinstance(rest.get("items"), list):
         for item in rest.pop("items"):

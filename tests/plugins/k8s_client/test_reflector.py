@@ -146,7 +146,7 @@ async def test_reflector_pauses_while_it_tells_a_long_list() -> None:
         tg.cancel_scope.cancel()
     assert len(told) == 1000
     assert max(in_a_turn) <= 2 * SLICE_CHANGES  # trio: of two tasks whose turn it is either goes first
-    assert at_once == [False] * (len(at_once) - 1) + [True]  # synced when the rest of it is told, and not before
+    assert at_once == [False] * (len(at_once) - 1) + [True]  # synced with the last slice, and not before
 
 
 async def test_reflector_keeps_only_what_keep_returns() -> None:
@@ -223,7 +223,7 @@ async def test_reflector_tells_when_a_dead_watch_cannot_reopen() -> None:
 
 
 class SharedScript(Script):
-    """An API that others ask as well: `again` is set when they are answered again."""
+    """An API that other clients share: `again` is set when they are answered again."""
 
     def __init__(self, *watches: Sequence[object]) -> None:
         super().__init__(*watches)
@@ -242,7 +242,7 @@ class SharedScript(Script):
 
 @asynccontextmanager
 async def following_after(script: SharedScript, seconds: float) -> AsyncGenerator[float]:
-    """Follow `script` for so long, and further while the body runs, which is given the time of now."""
+    """Follow `script` for `seconds`, and on inside the block; yield the current time."""
     reflector = Reflector(script, CONFIG_MAPS, keep=whole, rng=Random(1))
     async with create_task_group() as tg:
         tg.start_soon(reflector.run, lambda changes: None)
@@ -260,7 +260,7 @@ async def test_reflector_goes_on_when_the_server_answers_others() -> None:
 
 
 async def test_reflector_is_woken_at_most_twice_a_minute() -> None:
-    """Else the pauses of one that fails for a reason of its own were as short as those of who is answered."""
+    """Else a reflector that fails for its own reason would retry as often as other clients are answered."""
     script = SharedScript((Unreachable("cut off by a proxy"),))
     async with following_after(script, 200) as now:
         for _ in range(600):

@@ -15,7 +15,7 @@ from aioquic.quic.events import QuicEvent
 
 
 class Client(QuicConnectionProtocol):
-    """Asks one question."""
+    """Sends one request."""
 
     def __init__(self, *arguments: Any, **keywords: Any) -> None:
         super().__init__(*arguments, **keywords)

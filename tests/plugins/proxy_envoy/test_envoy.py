@@ -1,4 +1,4 @@
-"""What Envoy is there for: HTTP/2 and gRPC, with real servers and clients; and what becomes of it when it ends."""
+"""HTTP/2 and gRPC through Envoy, with real servers and clients; and the restart of an Envoy that ends."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 pytest.importorskip("envoy", reason="there is no Envoy for this machine")
 pytestmark = pytest.mark.anyio
 
-#: What grpclib raises when a connection ends, the last one if that is at once.
+#: The errors of grpclib when a connection ends; the last one if it ends at once.
 GONE = (GRPCError, StreamTerminatedError, OSError, AttributeError)
 
 CHECK = BackendCheck(type="tcp", interval=Duration(0.3), timeout=Duration(0.3), rise=1, fall=1)
@@ -90,7 +90,7 @@ async def grpc_server(name: bytes) -> AsyncGenerator[tuple[Backend, Server]]:
     finally:
         server.close()
         await server.wait_closed()
-        gc.collect()  # now, so that no other test hears of what `may_drop_a_connection` allows
+        gc.collect()  # now, so that no other test gets the warning that `may_drop_a_connection` allows
 
 
 #: asyncio drops a connection unclosed that it accepted in the turn before its server closed, such as a health check.
@@ -98,7 +98,7 @@ may_drop_a_connection = pytest.mark.filterwarnings("ignore:unclosed:ResourceWarn
 
 
 async def say(port: int) -> bytes:
-    """Return the name of the server that answers on a connection of its own; b"" nobody."""
+    """Return the name of the server that answers on a new connection; b"" if none does."""
     answers = [b""]
 
     async def ask() -> None:
@@ -114,7 +114,7 @@ async def say(port: int) -> bytes:
 
 
 async def answered_by(port: int, *names: bytes) -> None:
-    """Wait until `names` answer, and nobody else."""
+    """Wait until `names` answer, and no other backend."""
     answers: set[bytes] = set()
     with anyio.move_on_after(20):
         while answers != {*names}:
@@ -124,7 +124,7 @@ async def answered_by(port: int, *names: bytes) -> None:
 
 @may_drop_a_connection
 async def test_grpc_goes_through_envoy(tmp_path: Path) -> None:
-    """Scenario 86: and a backend that ends is left out, then told of."""
+    """Scenario 86: and a backend that ends is left out, and reported."""
     port, reports = free_port(), list[ListenerHealth]()
     async with AsyncExitStack() as stack:
         proxy = await stack.enter_async_context(ENVOY.open(EnvoyConfig(), make_host(tmp_path)))

@@ -59,11 +59,11 @@ class Authority:
         return file
 
     def client(self) -> ssl.SSLContext:
-        """Return how a client that trusts it connects."""
+        """Return the TLS context of a client that trusts this authority."""
         return ssl.create_default_context(cafile=str(self.file))
 
     def server(self, name: str) -> ssl.SSLContext:
-        """Return how a server called `name` is met."""
+        """Return the TLS context of a server called `name`."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         context.load_cert_chain(self.issue(name))
         return context

@@ -1,4 +1,4 @@
-"""The HTTP relay on the workbench: a listener in this process, real sockets, time set by hand."""
+"""The HTTP relay on the test bench: a listener in this process, real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class HttpBench(Bench):
         return HttpListener(self.shop, listening, targets, HttpSettings(wire), self)
 
     def receive(self, sock: socket.socket, end: bytes) -> bytes:
-        """Return what comes on `sock`, until it ends with `end`."""
+        """Return the bytes received on `sock`, once they end with `end`."""
         data = bytearray()
 
         def is_complete() -> bool:
@@ -40,7 +40,7 @@ class HttpBench(Bench):
         return bytes(data)
 
     def rest(self, sock: socket.socket) -> bytes:
-        """Return what comes on `sock` until it ends with a FIN."""
+        """Return the bytes received on `sock` until its FIN."""
         data = bytearray()
 
         def has_ended() -> bool:

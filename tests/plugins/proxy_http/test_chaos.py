@@ -1,4 +1,4 @@
-"""Clients that leave and backends that fail at any moment: nothing is left, and nobody gets another's response."""
+"""Clients leave and backends fail at any moment: nothing leaks, and no client gets another's response."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ STEPS = 1500
 
 
 class Peer:
-    """A client, or a backend's side of a connection, and what it has received."""
+    """A client, or a backend's side of a connection, and its received bytes."""
 
     def __init__(self, sock: socket.socket, name: int = 0) -> None:
         self.sock, self.name, self.received = sock, name, b""
 
     def read(self) -> bool:
-        """Read what is there; return whether the connection goes on."""
+        """Read the available bytes; return whether the connection goes on."""
         try:
             data = self.sock.recv(1 << 20)
         except BlockingIOError:
@@ -37,7 +37,7 @@ class Peer:
 
 
 class Chaos:
-    """Does one thing after the other, at random."""
+    """Takes one random action after the other."""
 
     def __init__(self, bench: HttpBench, servers: list[Server], rng: Random) -> None:
         self.bench, self.servers, self.rng = bench, servers, rng
@@ -84,7 +84,7 @@ class Chaos:
             client.sock.send(message if self.rng.random() < 0.9 else message[: self.rng.randrange(len(message))])
 
     def answer(self, backend: Peer) -> None:
-        """Answer what has come, or a part, or with nonsense."""
+        """Answer the received request: wholly, in part, or with nonsense."""
         if not backend.read():
             self.backends.remove(backend)
             backend.sock.close()

@@ -1,4 +1,4 @@
-"""Which backend a request goes to, and what is told and written down of it; real sockets, time set by hand."""
+"""The backend, fields and log line of a request; real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Make = Callable[..., HttpBench]
 
 
 def asked(bench: HttpBench, servers: list[Server], client: socket.socket, request: bytes) -> tuple[int, bytes, bytes]:
-    """Have `request` answered; return who got it, what it got, and what the client got."""
+    """Send and answer `request`; return the backend's index, the request that it got, and the client's response."""
     client.send(request)
     open_ = {index: [*server.taken] for index, server in enumerate(servers)}
     found: list[tuple[int, socket.socket]] = []
@@ -110,7 +110,7 @@ def test_backend_with_the_fewest_clients_is_next(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("is_trusted", [True, False])
 def test_trusted_proxy_is_believed(make_bench: Make, tmp_path: Path, is_trusted: bool) -> None:
-    """Scenario 101: who is not trusted is not believed, in the log neither."""
+    """Scenario 101: an untrusted proxy is not believed, not in the log either."""
     file = tmp_path / "access.log"
     networks = (IPv4Network("127.0.0.0/8"), IPv4Network("10.0.0.0/8")) if is_trusted else ()
     log = AccessLog(file=file, format="json")

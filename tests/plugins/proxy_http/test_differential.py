@@ -48,7 +48,7 @@ PIECES = [
 
 @frozen(kw_only=True)
 class Seen:
-    """What a parser makes of the first message: its first line, its body, and how much of the bytes it takes."""
+    """The first message as a parser reads it: its first line, its body, and its length."""
 
     line: tuple[bytes, ...]
     body: bytes
@@ -131,7 +131,7 @@ def seen_by_h11(data: bytes, *, is_request: bool, size: int) -> Seen:
 
 
 def changed(rng: Random, message: bytes) -> bytes:
-    """Return `message` with one to three things inserted, removed or doubled."""
+    """Return `message` with one to three pieces inserted, removed or doubled."""
     for _ in range(rng.randint(1, 3)):
         at = rng.randrange(len(message) + 1)
         match rng.randrange(4):

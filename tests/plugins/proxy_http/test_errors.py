@@ -1,4 +1,4 @@
-"""What a client hears when there is no response for it, and what no backend hears; real sockets, time set by hand."""
+"""The errors that a client gets, and the requests that no backend gets; real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ POST = b"POST / HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\nhi"
     ],
 )
 def test_request_that_is_not_right_is_refused(make_bench: Make, sent: bytes, status: int, reason: str) -> None:
-    """Scenarios 98 and 99: the client is told, and no backend sees anything that is complete."""
+    """Scenarios 98 and 99: the client gets an error, and no backend sees a complete request."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -103,7 +103,7 @@ def test_backends_that_refuse_get_a_502(make_bench: Make) -> None:
 
 
 def test_request_goes_to_the_next_backend(make_bench: Make) -> None:
-    """Scenario 84: whatever it is, as long as no backend has seen it."""
+    """Scenario 84: with any method, as long as no backend has seen it."""
     refusing, silent, server = Server(), SilentServer(), Server()
     refusing.stop()
     bench = make_bench([refusing, silent, server])
@@ -182,7 +182,7 @@ def test_post_is_never_repeated(make_bench: Make) -> None:
 
 
 def test_post_takes_no_connection_that_was_idle_for_long(make_bench: Make) -> None:
-    """A backend may end it in the moment in which the request is sent."""
+    """A backend may end the connection in the moment in which the request is sent."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()
@@ -229,7 +229,7 @@ def test_client_that_leaves_frees_its_backend(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("answer", [OK, b"HTTP/1.1 200 OK\r\nContent-Length: 0\r\n\r\n", b"HTTP/1.1 204 x\r\n\r\n"])
 def test_nobody_gets_what_is_behind_a_response(make_bench: Make, answer: bytes) -> None:
-    """Scenario 98: it would pass for the response to the next request."""
+    """Scenario 98: the bytes would pass for the response to the next request."""
     server = Server()
     bench = make_bench([server])
     client = bench.client()

@@ -30,7 +30,7 @@ NAME = "api.example.org"
 
 @pytest.fixture
 def anyio_backend() -> str:
-    return "asyncio"  # what is looked at here happens in the worker
+    return "asyncio"  # the code under test runs in the worker
 
 
 async def test_kubectl_works_through_the_proxy(api_server: ApiServer, tmp_path: Path) -> None:
@@ -66,7 +66,7 @@ async def test_kubectl_works_through_the_proxy(api_server: ApiServer, tmp_path: 
         assert "b" * 100_000 in await kubectl("get", "configmap", "through-http", "-o", "yaml")
         watched = await kubectl("get", "configmaps", "--watch", "--request-timeout=2s")
         assert "through-http" in watched
-        await kubectl("create", "serviceaccount", "default")  # a Pod needs it, and nobody else makes it here
+        await kubectl("create", "serviceaccount", "default")  # a Pod needs it, and no controller runs here
         assert "created" in await kubectl("run", "nowhere", "--image=none")
         assert "does not have a host assigned" in await kubectl("exec", "nowhere", "--", "true")
         assert "deleted" in await kubectl("delete", "pod", "nowhere", "--force", "--grace-period=0")
@@ -86,7 +86,7 @@ async def _run_commands(kubectl: Callable[..., Awaitable[str]], kubelet: int) ->
     spec = json.dumps({"spec": {"nodeName": "n"}})
     assert "created" in await kubectl("run", "somewhere", "--image=none", "--overrides", spec)
     said = "first\n" + "x" * 300_000
-    for is_websocket in ("true", "false"):  # what kubectl does today, and what it did until 1.30: SPDY
+    for is_websocket in ("true", "false"):  # kubectl's protocol today, and SPDY until 1.30
         heard = await kubectl(
             "exec", "-i", "somewhere", "--", "cat", said=said, KUBECTL_REMOTE_COMMAND_WEBSOCKETS=is_websocket
         )

@@ -79,7 +79,7 @@ def test_legal_response_reaches_the_client(make_bench, sent, passed):
 
 @pytest.mark.parametrize("field", [b"Transfer-Encoding: chunked", b"Content-Length: 5"])
 def test_204_announces_no_body(make_bench, field):
-    """Clients would wait for it; and if it comes later, it must not pass for the next response."""
+    """Clients would wait for the body; and if it comes later, it must not pass for the next response."""
     server = Server()
     bench = make_bench([server])
     client, taken = begin(bench, server)

@@ -1,4 +1,4 @@
-"""What users meet before anything runs: settings, files, imports."""
+"""The parts that users meet before the proxy runs: settings, files, imports."""
 
 from __future__ import annotations
 

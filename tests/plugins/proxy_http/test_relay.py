@@ -1,4 +1,4 @@
-"""What of a request reaches the backend, and what of its response the client; real sockets, time set by hand."""
+"""The request as the backend gets it, and the response as the client does; real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n5\r\nhello\r\n0
 
 
 def forwarded(host: str = "127.0.0.1", name: str = "x") -> bytes:
-    """Return what the proxy adds to a request."""
+    """Return the fields that the proxy adds to a request."""
     return (
         f"\r\nX-Forwarded-For: {host}\r\nX-Forwarded-Host: {name}\r\nX-Forwarded-Proto: http"
         f'\r\nForwarded: for={host};host="{name}";proto=http'

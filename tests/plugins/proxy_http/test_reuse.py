@@ -86,7 +86,7 @@ def test_backend_comes_back_beside_an_idle_connection(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("said", [b"", b"SSH-2.0-x\r\n"])
 def test_backend_that_only_accepts_is_left_out(make_bench: Make, said: bytes) -> None:
-    """Scenario 89: it would pass a health check of the type tcp."""
+    """Scenario 89: such a backend would pass a health check of the type tcp."""
     bad = Server()
     bench = make_bench([bad], tries=1)
     good = bench.server()

@@ -35,7 +35,7 @@ class TlsPeer:
         self.tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server, server_hostname=name)
 
     def do(self, act: Callable[[], object]) -> object:
-        """Do something with the TLS object, and what that needs with the socket."""
+        """Call `act` on the TLS object, and move its bytes through the socket."""
         done: list[object] = []
 
         def is_done() -> bool:
@@ -79,7 +79,7 @@ def encrypted(server: Server, name: str = "") -> Target:
 
 
 def exchange(bench: HttpBench, client: TlsPeer, server: Server) -> bytes:
-    """Have a request answered; return the request as the backend gets it."""
+    """Send and answer a request; return the request as the backend gets it."""
     client.send(GET)
     taken = bench.taken(server)
     request = bench.receive(taken, b"\r\n\r\n")
@@ -162,7 +162,7 @@ def test_backend_with_a_certificate_is_verified(make_bench: Make, authority: Aut
 
 @pytest.mark.parametrize("name", ["other.example.org", "b.example.org"])
 def test_certificate_that_cannot_be_verified_gets_a_502(make_bench: Make, authority: Authority, name: str) -> None:
-    """By name or by authority; whoever looks for the reason finds what to do."""
+    """The name or the authority is wrong; the reported reason has the remedy."""
     trusted = authority.file if name.startswith("other") else None
     bench = make_bench([], backend_tls=BackendTls(ca_file=trusted))
     server = bench.server()

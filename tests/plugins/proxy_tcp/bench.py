@@ -1,4 +1,4 @@
-"""The TCP relay on the workbench."""
+"""The TCP relay on the test bench."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whom a listener accepts, which backend it finds, and how it ends; real sockets, time set by hand."""
+"""Which clients a listener accepts, which backend it finds, and how it ends; real sockets, time set by hand."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def test_client_is_reset_at_once_when_all_backends_are_down(make_bench: Make) ->
     bench.settle()
     bench.advance(1.1)
     assert bench.end_of(client) == "RST"
-    assert bench.end_of(bench.client()) == "RST"  # nobody waits for the silent one again
+    assert bench.end_of(bench.client()) == "RST"  # no client waits for the silent one again
     back = bench.server(host=server.host, port=server.port)
     again, taken = bench.pair(back)  # a refusal costs nothing, so it is asked without waiting
     taken.send(b"x")
@@ -238,7 +238,7 @@ def test_clients_wait_in_the_queue_when_the_limit_is_reached(make_bench: Make) -
     server = Server()
     bench = make_bench([server], mostConnections=3)
     pairs = [bench.pair(server) for _ in range(3)]
-    assert bench.listener.health()["problem"] == ""  # full is not a problem yet: nobody waits
+    assert bench.listener.health()["problem"] == ""  # full is no problem yet: no client waits
     waiting = bench.client()
     bench.settle()
     assert bench.connections() == 3
@@ -318,7 +318,7 @@ def test_backend_is_not_blamed_for_an_error_of_this_machine(make_bench: Make, mo
 
 
 def test_listener_resets_all_clients_before_it_reports_closed(make_bench: Make) -> None:
-    """Scenario 104: the address is still there when clients are told."""
+    """Scenario 104: the address is still there when clients are reset."""
     server = Server()
     bench = make_bench([server])
     pairs = [bench.pair(server) for _ in range(100)]
@@ -381,7 +381,7 @@ def test_drain_can_be_shortened_and_extended(make_bench: Make) -> None:
 
 
 def test_listener_lets_go_of_a_socket_that_was_shut_down(make_bench: Make, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The control process ends the listening itself, whatever the worker does."""
+    """The control process ends the listening itself, regardless of the worker."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)

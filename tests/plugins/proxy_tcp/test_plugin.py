@@ -1,4 +1,4 @@
-"""What users meet before anything runs: settings, `plan`, imports."""
+"""The parts that users meet before the proxy runs: settings, `plan`, imports."""
 
 from __future__ import annotations
 

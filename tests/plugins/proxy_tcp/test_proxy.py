@@ -111,7 +111,7 @@ async def test_proxy_refuses_a_bound_listener_after_its_tenure(proxy: Proxy) -> 
 
 
 async def test_proxy_resets_connections_when_a_bound_listener_is_left(proxy: Proxy, server: Server) -> None:
-    """Scenario 104: clients hear it while the address is still there; also when cancelled."""
+    """Scenario 104: clients are reset while the address is still there; also when cancelled."""
     listener = _listener(server, is_bound=True)
     pairs: list[tuple[socket.socket, socket.socket]] = []
     with CancelScope() as scope:
@@ -122,7 +122,7 @@ async def test_proxy_resets_connections_when_a_bound_listener_is_left(proxy: Pro
     for client, taken in pairs:
         client.setblocking(False)
         with client, pytest.raises(ConnectionResetError):
-            client.recv(1)  # it has heard already; its backend hears next
+            client.recv(1)  # it is reset already; its backend is next
         with pytest.raises(ConnectionResetError):
             taken.recv(1)
 
@@ -253,7 +253,7 @@ async def test_connections_stay_when_their_backend_rests(proxy: Proxy, server: S
         serving.set_backends([Backend(address=server.host, port=server.port, weight=0), _backend(other)])
         with fail_after(PATIENCE_SECONDS):
             while await _next_of(listener, server, other) is not other:
-                pass  # the worker has not heard of it yet
+                pass  # the worker does not have the new backends yet
         assert [await _next_of(listener, server, other) for _ in range(3)] == [other] * 3
         client.send(b"x")
         assert taken.recv(1) == b"x"

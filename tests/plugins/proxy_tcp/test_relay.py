@@ -1,4 +1,4 @@
-"""What passes between a client and its backend; real sockets, the worker's loop turned by hand."""
+"""The bytes between a client and its backend; real sockets, the worker's loop turned by hand."""
 
 from __future__ import annotations
 
@@ -182,7 +182,7 @@ def test_relay_passes_on_a_request_that_ended_early(make_bench: Make) -> None:
 
 
 def test_relay_passes_on_a_request_that_ended_during_tries(make_bench: Make) -> None:
-    """Scenario 92: its FIN was reported while nobody could take it; the report is not repeated by the kernel."""
+    """Scenario 92: the FIN was reported before there was a backend, and the kernel does not repeat that event."""
     from .bench import SilentServer
 
     silent, server = SilentServer(), Server()
@@ -235,7 +235,7 @@ def test_connections_stay_when_another_backend_dies(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("who_reads_slowly", ["server", "client"])
 def test_slow_reader_stops_its_sender_and_loses_nothing(make_bench: Make, who_reads_slowly: str) -> None:
-    """Scenario 93: what the relay holds is one buffer or one pipe, whatever the sender has."""
+    """Scenario 93: the relay holds one buffer or one pipe, however much the sender has."""
     server = Server()
     bench = make_bench([server])
     client, taken = bench.pair(server)
@@ -251,7 +251,7 @@ def test_slow_reader_stops_its_sender_and_loses_nothing(make_bench: Make, who_re
         except BlockingIOError:
             waits += 1
         bench.loop.turn(0.001)
-    limit = 64 << 20  # what kernels buffer per socket at the very most is far below, and depends on their settings
+    limit = 64 << 20  # far above the kernel's buffers for a socket, which depend on its settings
     assert len(sent) < limit
     writer.setblocking(False)
     writer.shutdown(socket.SHUT_WR)
@@ -297,7 +297,7 @@ def test_relay_goes_on_after_urgent_bytes(make_bench: Make) -> None:
 
 
 def test_relay_resets_idle_connections_only(make_bench: Make) -> None:
-    """Scenario 94: a reset, because an end would look as if all had been said."""
+    """Scenario 94: a reset, because an end would look as if the data were complete."""
     server = Server()
     bench = make_bench([server], idleSeconds=60.0)
     idle, at_idle = bench.pair(server)
@@ -345,7 +345,7 @@ def test_sockets_have_keepalive_and_no_delay(make_bench: Make) -> None:
 def test_relay_leaves_nothing_open_after_many_connections(make_bench: Make, request: pytest.FixtureRequest) -> None:
     server = Server()
     bench = make_bench([server])
-    gc.collect()  # sockets that other tests left to it
+    gc.collect()  # sockets that other tests left to the collector
     before = len(os.listdir("/proc/self/fd"))
     gc.disable()
     request.addfinalizer(gc.enable)
@@ -380,7 +380,7 @@ def test_loop_drops_events_of_a_closed_descriptor(make_bench: Make) -> None:
 
 @pytest.mark.parametrize("version", ["v1", "v2"])
 def test_backend_is_told_of_the_client(make_bench: Make, version: Literal["v1", "v2"]) -> None:
-    """Scenario 102: from one proxy to the next, and what they relay stays as it is."""
+    """Scenario 102: from one proxy to the next, and the relayed bytes stay as they are."""
     server = Server()
     bench = make_bench([server], proxyProtocol=version, proxyProtocolFrom=["127.0.0.0/8"])
     client = bench.client()

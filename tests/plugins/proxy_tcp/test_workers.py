@@ -53,7 +53,7 @@ async def test_clients_wait_while_a_killed_worker_is_replaced(proxy: Proxy, serv
         with client:
             _has_ended(client)
         await until(lambda: not _is_alive(before))
-        late = _connect(listener)  # nobody accepts now, or somebody does already: it is never refused
+        late = _connect(listener)  # with or without a worker, it is never refused
         await until(lambda: _pids(proxy)[0] not in (None, before))
         with late:
             server.listening.settimeout(PATIENCE_SECONDS)
@@ -80,7 +80,7 @@ async def test_pool_replaces_a_worker_that_hangs(server: Server) -> None:
             _is_served(listener, server)
             assert any("killed: it did not answer any more" in health.problem for health in reports.all)
             (replacement,) = _pids(proxy)
-            await sleep(0.8)  # three questions, which it answers
+            await sleep(0.8)  # three pings, which it answers
             assert _pids(proxy) == [replacement]
 
 
@@ -171,7 +171,7 @@ anyio.run(main)
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_workers_end_when_the_control_process_is_killed(server: Server) -> None:
-    """Also one that is stopped and would not read the end of its connection."""
+    """This includes a stopped worker, which would not read the end of its connection."""
     port = free_port("127.0.0.1")
     command = [sys.executable, "-c", _CONTROL, str(server.port), str(port)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as control:  # noqa: ASYNC220 -- it prints at once
@@ -242,7 +242,7 @@ async def test_listener_keeps_a_thousand_idle_connections(proxy: Proxy, server: 
 
 
 async def test_clients_wait_while_there_are_no_descriptors(proxy: Proxy, server: Server) -> None:
-    """Scenario 95: nobody is refused, nobody is reset, nothing spins."""
+    """Scenario 95: no client is refused or reset, and nothing spins."""
     listener, reports = _listener(server, drain_seconds=0.0), Reports()
     async with proxy.serve(listener, reports):
         _is_served(listener, server)

@@ -22,7 +22,7 @@ from kubevip_proxy_tcp.plugin import TCP
 
 
 class Reports:
-    """What a proxy reported of one listener."""
+    """The reports of a proxy on one listener."""
 
     def __init__(self) -> None:
         self.all: list[ListenerHealth] = []
@@ -108,7 +108,7 @@ def _pair(listener: Listener, server: Server) -> tuple[socket.socket, socket.soc
 
 
 async def _next_of(listener: Listener, *servers: Server) -> Server:
-    """Return the one that a new client is led to."""
+    """Return the server that a new client is led to."""
     with _connect(listener):
         await until(lambda: any(is_readable(server.listening) for server in servers))
         found = next(server for server in servers if is_readable(server.listening))

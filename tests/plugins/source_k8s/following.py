@@ -1,4 +1,4 @@
-"""A source that follows a cluster in memory, and what it told."""
+"""A source that follows a cluster in memory, and its publications."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Following:
-    """What the source told, and what it is told of the node."""
+    """The publications of a source, and the node's status that it is given."""
 
     def __init__(self, source: ServicesSource | ConfigMapSource) -> None:
         self.source = source
@@ -59,7 +59,7 @@ class Following:
         await self.until(lambda: self.addresses == list(addresses), seconds)
 
     def hold(self, *addresses: str, leads: bool | None = None, since: float | None = None) -> None:
-        """Let the node hold these addresses; `leads` the group of the source or not; None: nobody wants it to stand."""
+        """Let the node hold these addresses, and lead the source's group if `leads` (None: if it holds any)."""
         vips = tuple(
             VipStatus(name=it, address=ip_address(it), group="services", is_held=True, held_since=since)
             for it in addresses

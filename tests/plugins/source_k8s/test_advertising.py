@@ -46,7 +46,7 @@ def label(cluster, **labels):
 
 
 async def resolved(source):
-    """Return what the core makes of the source's snapshot, which has no problem."""
+    """Return the source's snapshot as the core resolves it, which must find no problem."""
     await sleep(3)
     found = resolve([source.now], PluginRegistry.load())
     assert found.problems == ()

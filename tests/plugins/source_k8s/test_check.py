@@ -1,4 +1,4 @@
-"""`kubevip check` finds what is wrong with `sources.k8s` before anything is read, and says where."""
+"""`kubevip check` finds the errors of `sources.k8s` before the cluster is read, and names their place."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_address_gets_the_only_election_beside_a_source(tmp_path: Path, capsys: 
 
 
 def test_check_refuses_two_elections_on_one_lease(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """They would be candidates against each other: where one holds the other never does."""
+    """The two elections would compete: a node that leads one could never lead the other."""
     lease = "kube-system/plndr-svcs-lock"
     status, said = check(
         tmp_path, capsys, f"elections:\n  k8s: {{lease: {lease}}}\n  b: {{type: k8s, lease: {lease}}}\n"

@@ -89,7 +89,7 @@ def test_listed_endpoint_rests_when_it_is_not_ready() -> None:
     terminating = endpoint("10.0.0.3", ready=False, serving=True)
     assert resting(ready) == []
     assert resting(ready, waiting, terminating) == [("10.0.0.2:8080", 0), ("10.0.0.3:8080", 0)]
-    assert resting(waiting, terminating) == [("10.0.0.2:8080", 0)]  # rather than nobody, the one that answers serves
+    assert resting(waiting, terminating) == [("10.0.0.2:8080", 0)]  # with none ready, the terminating one serves
     assert resting(waiting) == [("10.0.0.2:8080", 0)]
     six = endpoint("2001:db8::2", ready=False)
     assert resting(waiting, six) == [("10.0.0.2:8080", 0)]

@@ -1,4 +1,4 @@
-"""What `kubevip doctor` finds out about a cluster."""
+"""The findings of `kubevip doctor` about a cluster."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Nodes that elect among themselves take addresses over from Pods that elect by Leases, and never hold beside them.
 
-The Pods of before are electors of `kubevip_election_k8s`, on the same cluster in memory.
+The old Pods are electors of `kubevip_election_k8s`, on the same cluster in memory.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ class OldPod:
                 await election.campaign(Candidacy(group=self.group, report=report, **stands))
 
     def stop(self) -> None:
-        """Let go in good order: the address first, as the core does."""
+        """Stop in good order: withdraw the address first, as the core does."""
         self.until = 0.0
         self._scope.cancel()
 
@@ -128,7 +128,7 @@ async def test_rolling_update_never_has_two_holders(cluster: FakeCluster, tmp_pa
 
 
 async def test_node_leaves_the_lease_to_others_until_it_takes_part(cluster: FakeCluster) -> None:
-    """Pods of before that could hold the addresses may still be there."""
+    """Old Pods that could hold the addresses may still be there."""
     async with following(cluster, **CHANGED) as node:
         await sleep(60)
         assert held(node) == []
@@ -138,7 +138,7 @@ async def test_node_leaves_the_lease_to_others_until_it_takes_part(cluster: Fake
 
 
 async def test_old_pod_never_holds_again(cluster: FakeCluster, tmp_path: Path) -> None:
-    """One that lost its node comes back a day later."""
+    """An old Pod that lost its node comes back a day later."""
     async with new_pod(cluster) as node, create_task_group() as tg:
         await until(lambda: SHARED in held(node))
         await sleep(24 * 3600)
@@ -181,7 +181,7 @@ async def test_node_says_so_when_it_may_not_read_the_lease(cluster: FakeCluster)
 
 
 async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeCluster, tmp_path: Path) -> None:
-    """It had a Lease of its own, which another node with an endpoint has still."""
+    """The address had a Lease of its own, which another node with an endpoint still holds."""
     old = OldPod(cluster, tmp_path, "n2", group=LOCAL)
     async with create_task_group() as tg:
         tg.start_soon(old.run)
@@ -196,7 +196,7 @@ async def test_address_of_the_policy_local_is_taken_over_alone(cluster: FakeClus
 
 
 async def test_deleted_lease_is_taken_again_at_once(cluster: FakeCluster) -> None:
-    """Somebody clears up while the nodes hold its addresses."""
+    """An administrator deletes the Lease while the nodes hold its addresses."""
     async with new_pod(cluster) as node:
         await until(lambda: SHARED in held(node))
         cluster.delete(LEASES, "kube-system", "plndr-svcs-lock")

@@ -56,7 +56,7 @@ class Node:
 
 
 async def until(test: Callable[[], Any]) -> None:
-    """Wait for what a thread does, meanwhile virtual time passes."""
+    """Wait for the work of a thread, while virtual time passes."""
     while not test():
         await sleep(0.1)
         time.sleep(0.001)  # noqa: TID251, ASYNC251 -- a file is written
@@ -73,7 +73,7 @@ async def running(*nodes: Node) -> AsyncGenerator[None]:
 
 
 async def test_one_node_fills_the_empty_secret_of_the_manifest(tmp_path: Path) -> None:
-    """Nobody may create Secrets, and the answers are slow enough for all nodes to find it empty."""
+    """No node may create Secrets, and the answers are slow enough for all nodes to find the Secret empty."""
     cluster = cluster_of(*ADDRESSES)
     cluster.put(SECRETS, {"metadata": {"namespace": "kube-system", "name": "kubevip-services"}})
     cluster.fail(Fail(status=403, reason="Forbidden"), when=lambda it: it.method == "POST")
@@ -87,7 +87,7 @@ async def test_one_node_fills_the_empty_secret_of_the_manifest(tmp_path: Path) -
 
 
 async def test_one_of_several_nodes_founds_the_group(tmp_path: Path) -> None:
-    """All look at the same moment, and find no Secret."""
+    """All nodes look at the same moment, and find no Secret."""
     cluster = cluster_of("n1", "n2", "n3")
     cluster.fail(Delay(seconds=0.1), when=lambda request: request.method == "POST", times=3)
     nodes = [Node(cluster, tmp_path, name) for name in ADDRESSES]

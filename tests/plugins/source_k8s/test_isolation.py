@@ -67,7 +67,7 @@ async def test_older_service_takes_no_address_that_is_in_use():
 
 
 async def test_service_has_no_claim_to_an_address_that_it_left():
-    """It asks for one that no node comes to hold, so nobody writes a new status."""
+    """The Service asks for an address that no node holds, so no node writes a new status."""
     cluster = cluster_of(service())
     async with following(cluster) as running:
         running.hold(A)

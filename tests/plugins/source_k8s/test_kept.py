@@ -1,4 +1,4 @@
-"""What is kept of objects is enough for whoever reads them, and no more."""
+"""The kept fields of objects are enough for their readers, and no more."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a node knew of the cluster outlives its process: Services are served while the API is away."""
+"""A node's copy of the cluster outlives its process: Services are served while the API is away."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def following(cluster: FakeCluster, folder: Path, **config: Any) -> AsyncG
 
 
 async def until(test: Callable[[], Any]) -> None:
-    """Wait for what depends on a thread, meanwhile virtual time passes."""
+    """Wait for the work of a thread, while virtual time passes."""
     end = time.monotonic() + 20
     while not test():
         assert time.monotonic() < end

@@ -33,7 +33,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 
 
 class Noting:
-    """An Api that notes what was forbidden."""
+    """An Api that records the forbidden requests."""
 
     def __init__(self, api: Api) -> None:
         self._api = api
@@ -57,7 +57,7 @@ class Noting:
 
 
 async def what_is_forbidden(rights: Sequence[Right], **config: Any) -> set[str]:
-    """Let a source with these rights do all that it ever does."""
+    """Let a source with these rights make every kind of request that it ever makes."""
     cluster = FakeCluster()
     cluster.put(NAMESPACES, {"metadata": {"name": "shop"}})
     cluster.put(CLUSTER_ROLES, {"metadata": {"name": "r"}, "rules": list(rules(rights))})

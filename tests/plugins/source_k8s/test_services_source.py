@@ -86,7 +86,7 @@ async def test_source_follows_endpoints_when_kubevip_balances(cluster: FakeClust
 
 @pytest.mark.parametrize(("proxy", "tcp"), [("", TcpOptions), ("nft", NftOptions)])
 async def test_proxies_are_told_of_the_clients_of_a_service(cluster: FakeCluster, proxy: str, tcp: type) -> None:
-    """Its session affinity and its source ranges, for TCP and for UDP."""
+    """The proxies get the Service's session affinity and source ranges, for TCP and for UDP."""
     value = service()
     value["spec"]["ports"].append({"name": "dns", "port": 53, "protocol": "UDP"})
     value["spec"] |= {"sessionAffinity": "ClientIP", "loadBalancerSourceRanges": ["10.0.0.0/8"]}
@@ -221,7 +221,7 @@ async def test_unreadable_namespace_does_not_delay_the_others(cluster: FakeClust
 
 
 async def test_source_publishes_nothing_when_it_may_read_nothing(cluster: FakeCluster) -> None:
-    """An empty snapshot would withdraw what a source wanted before it was restarted."""
+    """An empty snapshot would withdraw the addresses that the source had before its restart."""
     cluster.fail(Fail(status=403, reason="Forbidden"))
     async with following(cluster) as running:
         await sleep(60)
@@ -244,7 +244,7 @@ async def test_source_keeps_everything_while_the_api_is_away(cluster: FakeCluste
 
 
 async def test_source_follows_a_cluster_restored_from_a_backup(cluster: FakeCluster) -> None:
-    """Scenario 132: its versions go back, and it tells a watch from a later one nothing."""
+    """Scenario 132: the server's versions go back, and a watch from a later version gets no events."""
     cluster.put(SERVICES, service())
     async with following(cluster) as running:
         await running.until_addresses("192.168.0.80")
@@ -369,7 +369,7 @@ async def test_leader_clears_the_status_of_a_service_it_lost(cluster: FakeCluste
 
 
 async def test_leader_clears_a_status_from_before_its_start(cluster: FakeCluster) -> None:
-    """Nobody holds the address, and nobody here has ever held it."""
+    """No node holds the address, and this node has never held it."""
     cluster.put(SERVICES, marked(**NOT_OURS))
     cluster.put(SERVICES, service("other", ip="192.168.0.81"))
     async with following(cluster, node="n1") as one, following(cluster, node="n2") as two:
@@ -414,7 +414,7 @@ async def test_leader_keeps_the_status_of_another_load_balancer(cluster: FakeClu
 
 
 async def test_each_node_clears_a_status_once_when_nobody_leads(cluster: FakeCluster) -> None:
-    """Twice could be for ever, against a node that is configured otherwise."""
+    """Clearing it again could go on for ever, against a node that is configured otherwise."""
     cluster.put(SERVICES, marked(**NOT_OURS))
     async with following(cluster) as running:
         await running.until_addresses()

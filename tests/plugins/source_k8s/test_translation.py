@@ -231,7 +231,7 @@ def test_addresses_are_one_part_while_a_service_has_both() -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_translation_does_not_depend_on_the_order_of_changes(seed: int) -> None:
-    """All that changes is told piece by piece; who is told the end of it alone says the same."""
+    """A translator that gets each change ends with the same result as one that gets only the final state."""
     rng, cluster, services = Random(seed), Cluster(), dict[str, dict[str, Any]]()
     for _ in range(60):
         name, ips = rng.choice("abcdef"), rng.sample([f"192.168.0.{last}" for last in range(1, 6)], rng.randint(1, 3))

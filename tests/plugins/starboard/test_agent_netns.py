@@ -65,7 +65,7 @@ def put(cluster: FakeCluster, name: str, **data: str) -> None:
 def with_agent(
     scene: Callable[[Starboard, FakeCluster, list[Health]], Awaitable[None]], backend: str = "asyncio"
 ) -> None:
-    """Play a scene beside an agent that looks often."""
+    """Run a scenario beside an agent that checks often."""
 
     async def play() -> None:
         cluster, said = FakeCluster(), list[Health]()
@@ -85,7 +85,7 @@ def with_agent(
 
 @pytest.mark.parametrize("backend", ["asyncio", "trio"])
 def test_agent_follows_the_pools(backend: str) -> None:
-    """Keys come, change and go, in both ConfigMaps; what is not an address is told, and the rest counts."""
+    """Keys come, change and go, in both ConfigMaps; an invalid value is reported, and the rest counts."""
 
     async def scene(agent: Starboard, cluster: FakeCluster, said: list[Health]) -> None:
         hold("10.1.0.9", "10.1.0.17", "10.2.0.2", "10.9.0.1", "fd01::1")
@@ -134,7 +134,7 @@ def test_fixed_ranges_leave_out_the_address_of_the_node() -> None:
 
 
 def test_agent_says_once_that_it_has_no_right() -> None:
-    """It goes on trying, and says when it works."""
+    """The agent goes on trying, and reports when it works."""
 
     async def scene(agent: Starboard, cluster: FakeCluster, said: list[Health]) -> None:
         hold("10.1.0.9")
@@ -153,7 +153,7 @@ def test_agent_says_once_that_it_has_no_right() -> None:
 
 @pytest.mark.parametrize("keep_rules", [False, True])
 def test_rules_go_with_the_agent_unless_they_are_to_stay(keep_rules: bool, tmp_path: Path) -> None:
-    """`kubevip cleanup` removes what stayed."""
+    """`kubevip cleanup` removes the rules that stayed."""
     config = StarboardConfig(ranges=(ip_network("10.1.0.8/29"),), keep_rules=keep_rules)
     host = evolve(make_host(tmp_path), instance="test")
 

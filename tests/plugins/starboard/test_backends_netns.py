@@ -46,7 +46,7 @@ table ip kube-proxy {{
 
 @pytest.fixture(autouse=True)
 def lock(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    """Have iptables lock a file of the test, and not the machine's."""
+    """Let iptables lock a file of the test, and not the machine's."""
     monkeypatch.setenv("XTABLES_LOCKFILE", str(tmp_path / "xtables.lock"))
 
 
@@ -57,7 +57,7 @@ def run(*command: str, given: str = "") -> str:
 
 
 def lead_elsewhere(tool: str) -> None:
-    """Have the node lead the virtual IP to another port, as kube-proxy leads it to a Pod."""
+    """Let the node lead the virtual IP to another port, as kube-proxy leads it to a Pod."""
     for hook in ("prerouting", "output"):
         if tool == "nft":
             run("nft", "-f", "-", given=NFT.format(hook=hook, vip=VIP, node=NODE).replace("dstnat", "-100"))
@@ -69,7 +69,7 @@ def lead_elsewhere(tool: str) -> None:
 
 @contextmanager
 def answering(address: str, port: int, word: str) -> Generator[None]:
-    """Say a word to everybody who connects."""
+    """Send a word to every client that connects."""
     family = socket.AF_INET6 if ":" in address else socket.AF_INET
     with socket.create_server((address, port), family=family) as server:
 
@@ -114,7 +114,7 @@ def rules_of_others(tool: str) -> list[str]:
 
 
 def disturb(backend: Backend, kind: BackendKind) -> list[str]:
-    """Do to the rules what can happen to them; return what was not mended."""
+    """Damage the rules in each possible way; return the kinds of damage that were not mended."""
     damage = {
         "nftables": {
             "deleted": ["nft", "delete", "table", "inet", "kubevip_pools_test"],
@@ -211,7 +211,7 @@ def test_backend_keeps_traffic_of_ipv6(kind: BackendKind) -> None:
 
 
 def test_right_backend_leaves_ipvs_alone() -> None:
-    """It takes its rules back when kube-proxy's device appears, and puts them there when that is gone."""
+    """The backend removes its rules when kube-proxy's device appears, and restores them when that is gone."""
 
     def body() -> list[object]:
         with open_network() as network, network.add_host("n1", SUBNET[11]).entered():

@@ -41,7 +41,7 @@ def test_interval_up_to_the_last_address_has_no_end() -> None:
 
 
 def saved(*rules: str, chain: bool = True) -> str:
-    """Return what iptables-save prints."""
+    """Return the output of iptables-save."""
     chains = [":PREROUTING ACCEPT [0:0]", ":OUTPUT ACCEPT [0:0]", *([f":{CHAIN} - [0:0]"] if chain else [])]
     return "\n".join(["# Generated", "*nat", *chains, *rules, "COMMIT", "# Completed", ""])
 

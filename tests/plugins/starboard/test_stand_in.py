@@ -21,7 +21,7 @@ def test_starboard_runs_unless_kube_proxy_balances(environment, runs):
 
 
 def test_starboard_reads_the_pools_of_the_cloud_provider():
-    """Both heed the same variables; else the ranges that are kept would be those of other pools."""
+    """Both read the same variables; else starboard would keep the ranges of other pools."""
     pools = {"KUBEVIP_NAMESPACE": "lb", "KUBEVIP_CONFIG_MAP": "mine"}
     section = from_environment({"KUBECONFIG": "/x", "KUBEVIP_PLUGINS": "starboard", **pools})
     (instance,) = desired(structure(section, StarboardConfig)).instances

@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from kubevip.abc import Agent, ConfigSource
     from kubevip.control import Client
 
-#: The name of the agent, its group and its election, and of the provider of each but the election.
+#: The name of the agent, its group and its election; also of the providers of the agent and the source.
 NAME = "cloud-provider"
-#: That of the source `k8s`, in the namespace of the pools: so the first Service need not wait for a new one.
+#: The Lease of the source `k8s`, in the namespace of the pools: so the first Service need not wait for a new one.
 LEASE = "plndr-svcs-lock"
 
 PLACES = Places(root=Place(file="environment"))
@@ -46,7 +46,7 @@ def from_environment(environment: Mapping[str, str]) -> Section | None:
 
 
 def desired(config: CloudProviderConfig) -> Desired:
-    """Return the agent, its group and the election of that."""
+    """Return the agent, its group and the group's election."""
     lease = {"lease": f"{config.namespace}/{LEASE}", **config.access_keys}
     election = Section(provider="k8s", data=lease, places=PLACES)
     agent = Section(provider=NAME, data=config.pool_keys, places=PLACES)
@@ -62,7 +62,7 @@ def desired(config: CloudProviderConfig) -> Desired:
 
 @asynccontextmanager
 async def open_cloud_provider(config: CloudProviderConfig, host: Host) -> AsyncGenerator[Agent]:
-    """Open a connection to the API; nothing is asked of it before the agent runs."""
+    """Open a connection to the API; no request is sent before the agent runs."""
     from kubevip_cloud_provider._cluster.agent import CloudProvider
     from kubevip_k8s import open_api
 

@@ -21,7 +21,7 @@ class ApiServerConfig:
     path: str = "/readyz"
     """The path to ask. `/readyz` fails while etcd does not answer and from the moment of a graceful stop on."""
     server_name: str = "kubernetes"
-    """The name that the server's certificate has to bear; every installer's does bear this one."""
+    """The name that the server's certificate has to bear; every installer's certificate has this default."""
     ca_file: Path | None = None
     """The CA of the server's certificate.
 

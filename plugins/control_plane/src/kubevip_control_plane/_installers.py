@@ -78,5 +78,5 @@ INSTALLERS: Mapping[str, Installer] = {
     ),
 }
 
-#: Talos lets Pods read none of these files, and lets nobody write a file for kubevip. It runs a DaemonSet.
+#: Talos lets Pods read none of these files, and has no way to write a file for kubevip. It runs a DaemonSet.
 TALOS = "talos"

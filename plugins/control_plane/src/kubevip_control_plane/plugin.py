@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_apiserver(config: ApiServerConfig, host: Host) -> AsyncGenerator[Check]:
-    """Make the check; it holds nothing between two questions."""
+    """Make the check; it keeps no connection between two requests."""
     from kubevip_control_plane._check.apiserver import ApiServerCheck
 
     yield ApiServerCheck(config)

@@ -1,6 +1,6 @@
 """The messages between control process and worker: JSON objects, each after its length as four bytes, network order.
 
-The order on a connection is kept; nothing is acknowledged but what says so. Times are durations in seconds.
+The order on a connection is kept; only the messages that say so are acknowledged. Times are durations in seconds.
 
 ====================  ==================================================================================
 control -> worker
@@ -19,8 +19,8 @@ worker -> control
 ====================  ==================================================================================
 
 A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness}`; `key` is opaque, `host` a literal
-address, `name` the host as it was configured. One of weight 0, or with an illness, gets no new connections and keeps
-those that it has.
+address, `name` the host as it was configured. A backend of weight 0, or with an illness, gets no new connections and
+keeps its open ones.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses_paths: bool = False) -> Description:
     """Return a line per load balancer: "6443/tcp on api4, api6 -> 192.168.0.70:6443 .71:6443 (worker)".
 
-    :param workers: how many there are; "kernel": the kernel does it.
+    :param workers: the number of workers; "kernel": the kernel relays.
     :param uses_paths: whether the proxy puts the path of a backend's URL before the path of each request.
     """
     problems = [problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)]
@@ -70,7 +70,7 @@ def _vips(balancer: LoadBalancer, outlook: Outlook) -> list[VirtualIP]:
 
 
 def show_backends(backends: Sequence[Backend]) -> str:
-    """Write backends one after the other; of an IPv4 address in the same /24 as the one before only the last part."""
+    """Format backends as one line; an IPv4 address in the same /24 as the previous one has only its last part."""
     if not backends:
         return "no backends"
     shown: list[str] = []

@@ -19,7 +19,7 @@ MOST_LISTED = 8
 
 
 async def examine(outlook: Outlook) -> Sequence[Finding]:
-    """Say who has a port that a load balancer needs. Where the daemon runs it has them itself, or says why not."""
+    """Report the programs that occupy ports of load balancers. A running daemon has the ports, or reports why not."""
     if outlook.status is not None:
         return ()
     return await to_thread.run_sync(lambda: list(_ports(outlook)))

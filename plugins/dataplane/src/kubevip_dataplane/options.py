@@ -52,9 +52,10 @@ class BackendLimit:
     connections: int
     """Connections, or requests of HTTP, that one backend has at a time. The workers share it; each has at least one."""
     waiting: int = 1000
-    """Further clients that wait, first come, first served, until any backend has room. More are turned away at once."""
+    """Further clients that wait, first come, first served, until any backend has room. Any more are turned away at
+    once."""
     timeout: Duration = field(default=Duration(5.0))
-    """How long one of them waits before it is turned away."""
+    """How long a client waits before it is turned away."""
 
     def __attrs_post_init__(self) -> None:
         problems = find_bad_numbers(connections=(self.connections, 1, 1_000_000), waiting=(self.waiting, 0, 1_000_000))
@@ -95,14 +96,14 @@ class RelayOptions:
     """How many connections (in HTTP: requests) one backend gets at a time, and how long others wait; left out: no
     limit."""
     slow_start: Duration = field(default=Duration(0.0))
-    """How long the share of a backend that came up again, or was added, grows from a tenth to the whole: for those that
-    have to warm up. Clients that have a backend of their own keep it."""
+    """How long the share of a backend that came up again, or was added, grows from a tenth to the whole: for backends
+    that have to warm up. Clients that have a backend of their own keep it."""
     client_affinity: bool = False
-    """Whether all connections of one client address go to one backend for as long as it is up. All workers and nodes
-    choose the same. Clients behind one translated address share a backend."""
+    """Whether all connections (in HTTP: requests) of one client address go to one backend for as long as it is up. All
+    workers and nodes choose the same. Clients behind one translated address share a backend."""
     proxy_protocol_from: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks of proxies whose connections begin with the address of their client (PROXY protocol, version 1 or 2).
-    One from there without it is ended."""
+    A connection from there without that header is ended."""
 
     def __attrs_post_init__(self) -> None:
         if problems := self.find_problems():
@@ -140,14 +141,14 @@ class Certificate:
     """A certificate and its key, as PEM files. New ones are used within seconds of their files' change."""
 
     cert_file: Path
-    """The certificate, followed by those between it and its authority."""
+    """The certificate, followed by its intermediate certificates."""
     key_file: Path | None = None
     """Its key, not encrypted; left out: it is in `certFile`, too."""
 
 
 @frozen(kw_only=True)
 class FrontTls:
-    """How clients are met."""
+    """The TLS settings for clients."""
 
     certificates: tuple[Certificate, ...]
     """The server certificates: a client gets the one that bears the name that it asks for (SNI), else the first."""
@@ -163,13 +164,14 @@ class FrontTls:
 
 @frozen(kw_only=True)
 class BackendTls:
-    """How backends of `https://` are met."""
+    """The TLS settings for backends of `https://`."""
 
     ca_file: Path | None = None
-    """Authorities (PEM) that may have signed a backend's certificate; left out: those that this machine trusts."""
+    """Authorities (PEM) that may have signed a backend's certificate; left out: the authorities that this machine
+    trusts."""
     verify: bool = True
-    """Whether a backend has to show a certificate that can be verified. With `false` anybody on the way can read and
-    change what passes."""
+    """Whether a backend has to show a certificate that can be verified. With `false` an attacker on the way can read
+    and change the traffic."""
     server_name: str | None = None
     """The name that the certificates of all backends bear; left out: each bears the host of its URL."""
     cert_file: Path | None = None

@@ -40,7 +40,7 @@ class TcpListener(BalancedListener[TcpSettings]):
 
 
 class TcpRelay:
-    """Opens TCP listeners that share a workshop. A `kubevip_dataplane.worker.Relay`."""
+    """Opens TCP listeners that share the worker's resources. A `kubevip_dataplane.worker.Relay`."""
 
     def __init__(self, loop: Loop) -> None:
         self._shop = Workshop(loop)

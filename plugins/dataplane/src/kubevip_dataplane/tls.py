@@ -1,4 +1,4 @@
-"""TLS on the sockets of the data path: the same calls as on a plain one, and handshakes that block nobody.
+"""TLS on the sockets of the data path: the same calls as on a plain socket, and handshakes that never block.
 
 For the worker process; imported only where something is encrypted, because `ssl` takes 6 MB.
 """
@@ -24,7 +24,7 @@ _WANTS = (ssl.SSLWantReadError, ssl.SSLWantWriteError)
 
 
 class _Socket(socket.SocketType):
-    """The C type, which is enough here, so that it can be referred to weakly: `ssl` does."""
+    """The C type of sockets, with the weak references that `ssl` needs."""
 
     __slots__ = ("__weakref__",)
 
@@ -32,8 +32,8 @@ class _Socket(socket.SocketType):
 class TlsSocket:
     """A connected socket that encrypts; takes over `sock`.
 
-    It raises BlockingIOError where a plain socket does, and other OSErrors for what goes wrong with TLS. An end that
-    TLS did not announce is such an error: somebody may have cut the connection.
+    It raises BlockingIOError where a plain socket does, and other OSErrors for errors of TLS. An end that TLS did not
+    announce is such an error: an attacker may have cut the connection.
 
     It does without `ssl.SSLSocket`, as that costs a sixth of each handshake and of each message.
 
@@ -45,7 +45,7 @@ class TlsSocket:
     def __init__(self, sock: Socket, context: ssl.SSLContext, name: str | None = None) -> None:
         self._sock = _Socket(sock.family, sock.type, sock.proto, sock.detach())
         self._sock.setblocking(False)
-        # Any: it is what SSLSocket itself is made of, and has no types.
+        # Any: the private object inside SSLSocket has no types.
         self._tls: Any = context._wrap_socket(self._sock, name is None, name, owner=self)  # type: ignore[attr-defined]  # pyright: ignore
         self.is_unverified = False
         """Whether the handshake failed because the peer's certificate cannot be verified."""
@@ -65,7 +65,7 @@ class TlsSocket:
     def shake(self) -> None:
         """Go on with the handshake.
 
-        :raises BlockingIOError: when the other side has its turn.
+        :raises BlockingIOError: when the handshake waits for the peer.
         """
         try:
             self._tls.do_handshake()
@@ -91,7 +91,7 @@ class TlsSocket:
             return size
 
     def has_waiting(self) -> bool:
-        """Whether received bytes are still to be read: to ask costs a tenth of a read in vain."""
+        """Return whether received bytes are still to be read; this costs a tenth of a read in vain."""
         return self._tls.pending() > 0 or ioctl(self.fileno(), FIONREAD, _NONE) != _NONE
 
     def send(self, data: bytes | memoryview) -> int:
@@ -107,24 +107,24 @@ class TlsSocket:
         return sent
 
     def shutdown(self, how: int) -> None:
-        """Say that nothing more is sent."""
+        """Signal the end of the data to send (close_notify)."""
         try:
             self._tls.shutdown()
         except _WANTS:
-            pass  # it was said; the other side has not answered yet
+            pass  # close_notify was sent; the peer has not answered yet
         else:
             self._sock.shutdown(how)
 
     def close(self) -> None:
-        """Say that nothing more is sent, if that goes at once, and close the socket.
+        """Send close_notify, if that goes at once, and close the socket.
 
-        A socket that is being reset (SO_LINGER) says nothing: its peer would take a part for the whole (RFC 9112 9.8).
+        A socket that is being reset (SO_LINGER) sends none: its peer would take a part for the whole (RFC 9112 9.8).
         """
         try:
             if not self._sock.getsockopt(socket.SOL_SOCKET, socket.SO_LINGER):
                 self._tls.shutdown()
         except OSError:
-            pass  # it is gone, or does not listen
+            pass  # the peer is gone, or does not read
         self._sock.close()
 
 
@@ -132,7 +132,7 @@ class Shaking(Protocol):
     """The owner of a connection whose TLS handshake is under way."""
 
     def on_encrypted(self) -> None:
-        """Begin: the handshake is done, and the events are its own."""
+        """Begin to use the connection: the handshake is done, and the owner gets the events from now on."""
 
     def on_no_encryption(self, reason: str) -> None:
         """Give the connection up; `reason` is for people."""
@@ -186,9 +186,9 @@ def start_handshake(
 
 
 def client_context(*, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None) -> ssl.SSLContext:
-    """Return how to connect to a backend; without `ca_file` the authorities of the system count.
+    """Return the TLS context for a backend; without `ca_file` the authorities of the system count.
 
-    :raises OSError: when a file cannot be read, or holds nothing that fits.
+    :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
     context = ssl.create_default_context(cafile=ca_file)
     if not verify:

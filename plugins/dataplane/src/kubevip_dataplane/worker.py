@@ -1,8 +1,8 @@
-"""The worker process of a proxy: its main function and what its relay is built of. Standard library only.
+"""The worker process of a proxy: its main function and the parts of its relay. Standard library only.
 
 A worker is started as `python -P -m <module> <descriptor> <parent>`, where the descriptor is its end of a socket pair
 and the module calls `run`. It lives exactly as long as the control process keeps the other end: the terminal and
-systemd send signals to the whole group, so it ignores those that ask for an end, and obeys its connection alone.
+systemd send signals to the whole group, so it ignores the signals that ask for an end, and obeys its connection alone.
 """
 
 from __future__ import annotations
@@ -93,13 +93,13 @@ _PR_SET_PDEATHSIG = 1
 
 
 def run(make_relay: Callable[[Loop], Relay]) -> None:
-    """Be a worker until the control process ends the connection.
+    """Run the worker until the control process ends the connection.
 
     Arguments of the command line: the descriptor of the connection, the process id of the control process.
     """
     for number in IGNORED_SIGNALS:
         signal.signal(number, signal.SIG_IGN)
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, IGNORED_SIGNALS)  # blocked until here, see `_spawn`
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, IGNORED_SIGNALS)  # blocked until here by `WorkerProcess`
     channel = socket.socket(fileno=int(sys.argv[1]))
     os.set_inheritable(channel.fileno(), False)
     settle(int(sys.argv[2]))
@@ -111,19 +111,19 @@ def run(make_relay: Callable[[Loop], Relay]) -> None:
 
 
 def settle(parent: int) -> None:
-    """Make this process one that relays: it ends with its parent, may open many files, and has no priority."""
+    """Prepare this process for relaying: it ends with its parent, may open many files, and has normal priority."""
     _die_with(parent)
     _raise_descriptor_limit()
     _step_back()
 
 
 def _die_with(parent: int) -> None:
-    """Ask the kernel to kill this process when its parent ends, should the connection not say so."""
+    """Ask the kernel to kill this process when its parent ends, in case the connection stays open."""
     with contextlib.suppress(ImportError, OSError, AttributeError):
         import ctypes
 
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    if os.getppid() != parent:  # it ended before the kernel was asked
+    if os.getppid() != parent:  # the parent ended before the request
         sys.exit(0)
 
 

@@ -1,4 +1,4 @@
-"""A way to the API, and the credentials that it gives."""
+"""A way to the API, and the credentials that result from it."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ class Access:
     `kubeconfig` is a file of kubectl's format and `context` one of its contexts (None: its current one); without a file
     KUBECONFIG names it, or the credentials are those that Kubernetes gives to a Pod. `server`
     ("https://127.0.0.1:6443") and `tls_server_name` take the place of what the file says: the address in it may be the
-    virtual IP itself. `is_optional`: it is one way of several, of which most are not there, and not worth a word while
-    that is so.
+    virtual IP itself. `is_optional`: this is one way of several, most of which are absent, so its absence is logged at
+    DEBUG only.
     """
 
     kubeconfig: Path | None = None
@@ -39,11 +39,10 @@ class Access:
 class Credentials:
     """The credentials that an `Access` gives at a moment. Its representation shows no secret.
 
-    `trust` says in words where the `authority` is from, for who has to mend it.
-    `authorization` is the header's value; where it was read from a `token_file`, that has the newest. `headers` go with
-    each request as well: in whose name it is made (`as` of a kubeconfig). `authority`, `certificate` and `key` are PEM,
-    "" where there is none. All of it is to be read again when one of the `files` changes, and at the
-    time `renew_at`, if there is one.
+    `trust` names the origin of `authority`, for error messages. `authorization` is the header's value; where it was
+    read from a `token_file`, that file has the newest. `headers` go with each request as well: in whose name it is made
+    (`as` of a kubeconfig). `authority`, `certificate` and `key` are PEM, "" where there is none. Everything is to be
+    read again when one of the `files` changes, and at the time `renew_at`, if there is one.
     """
 
     server: str
@@ -63,7 +62,7 @@ class Credentials:
 
 @runtime_checkable
 class SupportsCredentials(Protocol):
-    """An `Api` that knows who it is."""
+    """An `Api` that exposes its credentials."""
 
     @property
     def credentials(self) -> Credentials | None:

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable
     from contextlib import AbstractAsyncContextManager
 
-#: An object of the API as JSON decodes it. Nothing of it is trusted to have the type that it should.
+#: An object of the API as JSON decodes it. No field is trusted to have the expected type.
 JsonObject = Mapping[str, object]
 
 NO_QUERY: Mapping[str, str] = MappingProxyType({})
@@ -54,11 +54,12 @@ class Api(Protocol):
     ) -> JsonObject:
         """Send one request, whole within `timeout_seconds`, and return the decoded answer.
 
-        Never repeated by itself. Cancelling it closes its connection; it may have been carried out then.
+        The request is never repeated. Cancellation closes its connection; the server may have carried it out by then.
 
-        :param each: takes the objects of a list, one after the other and with pauses, in which others have their turn;
-            the answer has no `items` then. Its errors are raised here. It may have got some objects when this fails.
-        :raises ApiError: see there.
+        :param each: takes the objects of a list, one after the other and with pauses, in which other tasks run; the
+            answer has no `items` then. Its errors are raised here. It may have received some objects when the request
+            fails.
+        :raises ApiError: the subclass says why.
         """
         ...
 

@@ -1,7 +1,7 @@
 """Reaches the API from a node of the control plane: at its own API server, with the first login that works.
 
-Never the address in a kubeconfig, which is the virtual IP that this node may have yet to bring up, and never the
-cluster IP: kube-proxy brings it up, and waits for the virtual IP.
+It never uses the address in a kubeconfig, which is the virtual IP that this node may have yet to bring up, and never
+the cluster IP: kube-proxy brings it up, and waits for the virtual IP.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ KUBECONFIGS = (
     Path("/var/lib/k0s/pki/admin.conf"),
 )
 
-#: A login that was refused is not tried again for so long, while there is another one.
+#: A refused login is not tried again for this long, while there is another one.
 REFUSED_SECONDS = 10.0
 
 OpenApi = Callable[[Access], AbstractAsyncContextManager[Api]]
@@ -45,10 +45,10 @@ def own_server(
 ) -> tuple[Access, ...]:
     """Return the logins that this node may use at its own API server, best first.
 
-    A kubeconfig that somebody names is the only one.
+    A kubeconfig that the user names is the only login.
 
     kubeadm from 1.29 on gives `admin.conf` its rights at the end of its first run only, and `super-admin.conf` to the
-    first node to have some until then. `server` and `tls_server_name`: where it is not `SERVER`, or not so called.
+    first node to have some until then. `server` and `tls_server_name` replace `SERVER` and `SERVER_NAME`.
     """
     is_named = kubeconfig is not None or bool(os.environ.get(KUBECONFIG))
     files = (kubeconfig,) if is_named else (None, *KUBECONFIGS)
@@ -66,7 +66,7 @@ def own_server(
 
 @asynccontextmanager
 async def open_control_plane_api(candidates: Sequence[Access], open_one: OpenApi = open_api) -> AsyncGenerator[Api]:
-    """Open the API as the first of `candidates` that can be and is not refused, looked for anew with each request.
+    """Open the API with the first of `candidates` that exists and is not refused; each request chooses anew.
 
     Until one of the kubeconfigs exists, requests fail with `NoAccess`. A login that is refused (403) is passed over for
     10 s while there is another one. Opening sends no request. Needs what `open_one` needs.
@@ -136,7 +136,7 @@ class _ControlPlaneApi:
         raise _chosen_error(failures)
 
     async def recovered(self) -> None:
-        """Return when the server answers again; see `SupportsRecovery`. It is one, whoever this node is there."""
+        """Return when the server answers again; see `SupportsRecovery`. All logins share that server."""
         for api in self._apis:
             if isinstance(api, SupportsCredentials) and isinstance(api, SupportsRecovery) and api.credentials:
                 await api.recovered()

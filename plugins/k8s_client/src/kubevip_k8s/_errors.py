@@ -26,7 +26,7 @@ class Unreachable(ApiError):
 
 
 class TimedOut(Unreachable):
-    """No answer, or no end of it, within the time that the request was given. It may have been carried out."""
+    """The answer was not complete in time. The server may have carried out the request."""
 
 
 class BadAnswer(ApiError):
@@ -77,13 +77,13 @@ class Invalid(Refused):
 
 
 class TooManyRequests(Refused):
-    """429: come back later; `retry_after_seconds` is the server's Retry-After, None if it sent none."""
+    """429: try again later; `retry_after_seconds` is the server's Retry-After, None if it sent none."""
 
     retry_after_seconds: float | None = None
 
 
 class ServerError(Refused):
-    """5xx: the server or a proxy failed. It may have been carried out."""
+    """5xx: the server or a proxy failed. The request may have been carried out."""
 
 
 _BY_STATUS: Mapping[int, type[Refused]] = {

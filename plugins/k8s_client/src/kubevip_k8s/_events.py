@@ -1,7 +1,7 @@
 """Makes Kubernetes Events, which show users the history of an object (`kubectl describe`).
 
-Pure. All nodes see the same problem of an object. The name of an Event is made of what it says, so whoever comes second
-is told that it is there already, and there is one.
+All nodes see the same problem of an object. An Event's name is derived from its content, so the server refuses the
+copies of other nodes, and only one Event exists.
 """
 
 from __future__ import annotations
@@ -30,20 +30,21 @@ REQUEST_SECONDS = 5.0
 
 #: events.k8s.io/v1 takes 1024 bytes of note.
 LONGEST_NOTE = 1000
-#: At most so many at once in a namespace, and so many a second after that: 5,000 Services may change their holder in
-#: one moment.
+#: At most so many Events at once in a namespace, and so many a second after that: 5,000 Services may change their
+#: holder in one moment.
 EVENT_BURST, PER_SECOND = 25, 1.0
-#: All namespaces together may send as many as this number of them, so that one cannot use up the Events of the others.
+#: All namespaces together may send as many Events as this many namespaces, so that one cannot use up the Events of the
+#: others.
 SHARES = 4
-#: So many that were said are remembered, in order not to ask the server for each; for so long, as the server does.
+#: So many sent Events are remembered, to save a request for each repetition; and for as long as the server keeps them.
 MOST_REMEMBERED, REMEMBERED_SECONDS = 10_000, 3600.0
 
 
 class EventWriter:
-    """Creates Events, one after the other. Nobody waits for them; one that the server refuses is logged and forgotten.
+    """Creates Events in turn. No caller waits for an Event; a refused one is logged and dropped.
 
     :param controller: the reporting controller: "kubevip.io/source-k8s".
-    :param node: the node that it runs on.
+    :param node: the node that the controller runs on.
     """
 
     def __init__(self, api: Api, *, controller: str, node: str, is_on: bool = True) -> None:
@@ -55,7 +56,7 @@ class EventWriter:
 
     @property
     def dropped(self) -> int:
-        """How many were not sent because there were too many."""
+        """The number of Events that the rate limit dropped."""
         return self._limit.dropped
 
     def send(self, notice: Notice) -> None:
@@ -91,7 +92,7 @@ class EventWriter:
 class Notice:
     """The content of an Event about an object: `reason` is one CamelCase word, `note` a sentence.
 
-    `when` tells one time from the next where the same happens again, such as an address that comes back to a node.
+    `when` distinguishes repetitions of the same notice, such as for an address that comes back to a node.
     """
 
     about: JsonObject

@@ -23,7 +23,7 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
 SPACING_SECONDS = 0.2
 
 _MOST_PROBLEMS = 5
-#: These say that the credentials, the server or a proxy before it fail for every object.
+#: These statuses mean that the credentials, the server or a proxy before it fail for every object.
 _GENERAL_STATUSES = (401, 429, 502, 503, 504)
 
 

@@ -1,4 +1,4 @@
-"""The name that the core's source of one value had here first."""
+"""`StandIn`, the released name of `kubevip.StaticSource`."""
 
 from kubevip import StaticSource as StandIn
 

@@ -13,17 +13,18 @@ from kubevip_k8s.options import parse_lease_name as parse_lease_name
 
 _DIGEST_DIGITS = 10
 
-#: Leases that each elect for one group bear it, with the name that theirs are derived from.
+#: The label of Leases that each elect for one group; its value is the name that their names are derived from.
 SCOPE_LABEL = "kubevip.io/election"
 
-#: The holder of a Lease that nobody elects by any more, since the nodes elect among themselves by raft.
+#: The holder of a Lease that is no longer used for elections, since the nodes elect among themselves by raft.
 RAFT_HOLDER = "kubevip-raft"
 
 
 def lease_of_group(base: LeaseName, group: str) -> LeaseName:
     """Return the Lease that elects for `group` alone: `base`, a dash and the group, as far as that is a name.
 
-    Two groups never get the same: where something of a group's name had to go, a digest of it takes its place.
+    Two groups never get the same Lease: a name that had to be shortened or changed ends in a digest of the group's
+    name.
     """
     derived = f"{base.name}-{group}"
     if len(derived) <= LONGEST_NAME and re.fullmatch(LEASE_NAME, derived):

@@ -39,7 +39,7 @@ class LeaseName:
 def parse_lease_name(text: str) -> LeaseName:
     """Read "NAMESPACE/NAME".
 
-    :raises ValueError: naming what is wrong with it.
+    :raises ValueError: naming the wrong part.
     """
     namespace, slash, name = text.partition("/")
     if not slash:
@@ -109,19 +109,19 @@ class ApiOptions:
 
 @frozen(kw_only=True, slots=False)
 class PoolPlaces:
-    """Where the address pools are."""
+    """The location of the address pools."""
 
     namespace: str = field(default="kube-system", validator=_check_namespace)
     """The namespace of the ConfigMaps of pools."""
     config_maps: tuple[str, ...] = field(default=(MANIFEST_POOLS, "plndr", "kubevip"), validator=_check_config_maps)
-    """The names of the ConfigMaps. All that are there count; of a key that is in several, that of the first."""
+    """The names of the ConfigMaps. All existing ones count; for a key that is in several, the first ConfigMap wins."""
     metallb: str | None = field(default=None, validator=_check_namespace)
     """The namespace of MetalLB's objects, whose pools, advertisements and peers then count, too."""
 
 
 @frozen(kw_only=True)
 class PoolOptions(PoolPlaces, ApiOptions):
-    """Where the address pools are, and the way to the API."""
+    """The location of the address pools, and the way to the API."""
 
     @property
     def pool_keys(self) -> dict[str, object]:

@@ -18,7 +18,7 @@ from kubevip_k8s_testing._server import served
 from kubevip_k8s_testing._serving.certificates import Authority, write_kubeconfig
 from kubevip_k8s_testing.real import missing_programs, run_real_server
 
-#: Of the Services that are made.
+#: The address of the first Service that `--services` makes.
 FIRST_ADDRESS = IPv4Address("10.78.0.1")
 _REQUEST_SECONDS = 10.0
 
@@ -59,7 +59,7 @@ async def _run_fake(arguments: argparse.Namespace, directory: Path, host: str, p
 
 def _run_real(arguments: argparse.Namespace, directory: Path, host: str, port: int) -> None:
     def stop(*_: object) -> None:
-        sys.exit(0)  # through the blocks that end what was started, at whatever moment
+        sys.exit(0)  # unwinds the blocks that end the child processes
 
     signal.signal(signal.SIGTERM, stop)
     with run_real_server(directory, address=host, port=port, names=arguments.name) as server:

@@ -1,4 +1,4 @@
-"""A Kubernetes API in memory, without sockets and clock: requests in, answers out, and the faults of a bad day.
+"""A Kubernetes API in memory, without sockets and clock: requests in, answers out, and injected faults.
 
 It has no admission, controllers, garbage collection, field managers or quotas, and keeps unknown fields.
 `tests/plugins/k8s_client/test_api_server.py` holds it to the real server.
@@ -32,15 +32,15 @@ if TYPE_CHECKING:
     from kubevip_k8s import Resource
     from kubevip_k8s_testing._objects.store import Backup, Change
 
-#: How long the server lets a watch live that does not say: between 30 and 60 minutes; the shortest of it.
+#: The life of a watch without a timeout. The real server takes 30 to 60 minutes.
 _WATCH_SECONDS = 1800.0
 _LAST_REQUESTS = 100_000
 
 
 class FakeCluster:
-    """The state of a cluster and its API machinery. Tests set the scene with its methods, clients ask `answer`.
+    """The state of a cluster and its API machinery. Tests prepare it with its methods; clients call `answer`.
 
-    :param now: tells the wall-clock time for creationTimestamp and the like; nothing is decided by it.
+    :param now: returns the wall-clock time for creationTimestamp and the like; it decides nothing.
     """
 
     def __init__(self, *, now: Callable[[], datetime] = lambda: datetime.now(UTC)) -> None:
@@ -52,7 +52,7 @@ class FakeCluster:
         self.bookmark_seconds = 60.0
         #: Whether a watch from a compacted version is refused with HTTP 410 instead of an ERROR event.
         self.refuses_expired_watches = False
-        #: Nothing is answered while it is set; `freeze` and `thaw` change it.
+        #: No request is answered while this is set; `freeze` and `thaw` change it.
         self.is_frozen = False
         self._rules: list[Rule] = []
         self._watches: list[Watch] = []
@@ -62,7 +62,7 @@ class FakeCluster:
         for name in ("default", "kube-node-lease", "kube-public", "kube-system"):
             self.put(NAMESPACES, {"metadata": {"name": name}})
 
-    # -- the scene
+    # Preparing the cluster
 
     def put(self, resource: Resource, document: Mapping[str, object]) -> Document:
         """Create or replace an object as it is, status included, whatever its version; return the stored object."""
@@ -83,7 +83,7 @@ class FakeCluster:
             self.objects.write(key, None)
 
     def compact(self) -> None:
-        """Forget the past: a list or watch from an earlier version gets 410."""
+        """Drop the history: a list or watch from an earlier version gets 410."""
         self.store.compact()
 
     def save(self) -> Backup:
@@ -96,7 +96,7 @@ class FakeCluster:
         self.store.restore(backup)
 
     def add_token(self, user: User) -> str:
-        """Return a new token that shows its bearer to be `user`."""
+        """Return a new token that authenticates as `user`."""
         token = f"token-{len(self._users)}-{user.name}"
         self._users[token] = user
         return token
@@ -106,19 +106,19 @@ class FakeCluster:
         return self.add_token(service_account(namespace, name))
 
     def revoke(self, token: str) -> None:
-        """Let a token be good no more: 401. Open watches live on, as they do."""
+        """Revoke a token: requests get 401. Open watches go on, as on the real server."""
         del self._users[token]
 
     def api(self, token: str | None = None) -> MemoryApi:
         """Return an Api of the cluster, in memory; without a token it has all rights."""
         return MemoryApi(self, token or self.admin_token)
 
-    # -- faults
+    # Faults
 
     def fail(
         self, fault: Fault, *, when: Callable[[Request], bool] = lambda request: True, times: int | None = None
     ) -> Rule:
-        """Let a fault strike the requests that `when` is true of; the first rule that strikes decides."""
+        """Inject a fault into the requests that `when` accepts; the first matching rule decides."""
         self._rules.append(rule := Rule(fault=fault, when=when, times=times))
         return rule
 
@@ -142,7 +142,7 @@ class FakeCluster:
         self._watches.clear()
         self._wake()
 
-    # -- the driver's side
+    # Calls from the server
 
     def on_wake(self, listener: Callable[[], None]) -> Callable[[], None]:
         """Call `listener` whenever a watch may have an event; return a function that ends the calls."""
@@ -150,7 +150,7 @@ class FakeCluster:
         return lambda: self._listeners.remove(listener)
 
     def fault_of(self, request: Request) -> Fault | None:
-        """Note a request; return the fault that strikes it."""
+        """Record a request; return the fault to inject into it."""
         self.requests.append(request)
         return next((rule.fault for rule in self._rules if rule.strikes(request)), None)
 
@@ -164,7 +164,7 @@ class FakeCluster:
     def open_watch(self, request: Request) -> Watch:
         """Open a watch; the caller ends it with `close_watch`.
 
-        :raises Refusal: as any other request is refused.
+        :raises Refusal: for the same reasons as any other request.
         """
         target, user = target_of(request.path), self._user(request)
         self._authorize(user, self._attempt_of(request, target))
@@ -203,7 +203,7 @@ class FakeCluster:
         """The watches that are open."""
         return tuple(self._watches)
 
-    # -- within
+    # Private methods
 
     def _notify_watches(self, change: Change) -> None:
         for watch in self._watches:
@@ -239,7 +239,7 @@ class FakeCluster:
         resource = target.kind.resource
         plural = f"{resource.plural}/{target.part}" if target.part else resource.plural
         name = target.name
-        if not name and request.method == "GET":  # apiserver/pkg/endpoints/request: a list of one is of that name
+        if not name and request.method == "GET":  # a list of one name counts as that name (apiserver)
             wanted = [term.partition("=") for term in request.query.get("fieldSelector", "").split(",")]
             name = next((value.lstrip("=") for field, _, value in wanted if field == "metadata.name"), "")
         return Attempt(verb=verb, group=resource.group, resource=plural, namespace=target.namespace, name=name)
@@ -342,5 +342,5 @@ def _version(text: str) -> int:
 
 
 def _with_name(query: Mapping[str, str], name: str) -> Mapping[str, str]:
-    """A watch of a single object's path is one with a field selector."""
+    """Return the query of a watch; the path of a single object becomes a field selector."""
     return {**query, "fieldSelector": f"metadata.name={name}"} if name else query

@@ -118,7 +118,7 @@ class _Connection:
     async def _while_connected(self, head: h11.Request, body: bytes) -> None:
         """Serve one request, and stop as soon as the client has gone.
 
-        :raises Unreachable: the connection is of no more use.
+        :raises Unreachable: the connection is broken, or a fault drops it.
         """
         is_broken = False
         async with create_task_group() as group:
@@ -136,7 +136,7 @@ class _Connection:
                     await self._refuse(request)
                 else:
                     await self._serve(request, lambda: group.start_soon(notice_the_end))
-            except (Unreachable, *_GONE):  # raised behind the group, which would wrap it
+            except (Unreachable, *_GONE):  # raised outside the group, which would wrap it
                 is_broken = True
             group.cancel_scope.cancel()
         if is_broken:

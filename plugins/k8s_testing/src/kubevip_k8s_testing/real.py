@@ -1,7 +1,7 @@
 """A real API server with its etcd, as processes, where their programs are found. Needs the extra `testing`.
 
-Looked for in the directory KUBEBUILDER_ASSETS (as envtest of controller-runtime has it), then where `make apiserver`
-leaves them; etcd on PATH, too.
+The programs are looked for in the directory KUBEBUILDER_ASSETS (as envtest of controller-runtime has it), then where
+`make apiserver` leaves them; etcd on PATH, too.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _LAST_WORDS = 2000
 
 @frozen(kw_only=True)
 class RealServer:
-    """A server that is ready: `kubeconfig` is an administrator's, `version` is as it says itself ("v1.34.4").
+    """A server that is ready: `kubeconfig` is an administrator's, `version` the server's own ("v1.34.4").
 
     `store` is the URL of its etcd, on loopback.
     """
@@ -55,7 +55,7 @@ class RealServer:
 
 
 def find_program(name: str) -> Path | None:
-    """Return where "kube-apiserver" or "etcd" is, None if nowhere."""
+    """Return the path of "kube-apiserver" or "etcd"; None if it is not found."""
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kubevip" / "apiserver"
     built = sorted(cache.glob("v*"), key=lambda place: [int(part) for part in re.findall(r"\d+", place.name)])
     directories = [os.environ.get("KUBEBUILDER_ASSETS", ""), *(str(place) for place in reversed(built))]
@@ -66,7 +66,7 @@ def find_program(name: str) -> Path | None:
 
 
 def missing_programs() -> tuple[str, ...]:
-    """Return which of the two programs are nowhere."""
+    """Return the names of the programs that are not found."""
     return tuple(name for name in ("kube-apiserver", "etcd") if find_program(name) is None)
 
 
@@ -79,13 +79,13 @@ def run_real_server(
     names: Sequence[str] = (),
     has_watch_cache: bool = True,
 ) -> Generator[RealServer]:
-    """Run both until left, RBAC on; etcd on loopback. Files and logs are in `directory`, which exists.
+    """Run API server and etcd inside the block, with RBAC; etcd on loopback. Files and logs go to `directory`.
 
     :param port: 0: a free one.
     :param names: more names or addresses for the certificate.
     :param has_watch_cache: whether watches are served from the server's memory, which knows more than a compacted etcd.
-    :raises FileNotFoundError: a program is nowhere.
-    :raises RuntimeError: one did not start; its last words are in the message.
+    :raises FileNotFoundError: a program is not found.
+    :raises RuntimeError: a program did not start; the message has the end of its log.
     """
     etcd, server = find_program("etcd"), find_program("kube-apiserver")
     if etcd is None or server is None:

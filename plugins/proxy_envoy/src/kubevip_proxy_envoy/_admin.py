@@ -1,4 +1,4 @@
-"""Reads Envoy's state from its socket for administrators."""
+"""Reads Envoy's state from its admin socket."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ class _Connection(HTTPConnection):
 
 
 class Admin:
-    """Asks the Envoy at `path`. Each question blocks for a moment, so ask in a thread.
+    """Queries the Envoy at `path`. Each query blocks for a moment, so call it in a thread.
 
-    :raises OSError: when it does not answer.
+    :raises OSError: when Envoy does not answer.
     """
 
     def __init__(self, path: Path) -> None:

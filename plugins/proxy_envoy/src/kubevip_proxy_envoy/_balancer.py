@@ -1,4 +1,4 @@
-"""One load balancer as Envoy has it, and how it does."""
+"""One load balancer in Envoy: its configuration and its health."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Balancer:
     """Envoy's configuration for `listener`, and the reports from Envoy and the workers in front of it.
 
     :param pool: looks up the names of backends, between `enter` and `leave`.
-    :param changed: called when Envoy has to be told something else.
+    :param changed: called when Envoy's configuration has to change.
     """
 
     def __init__(
@@ -48,7 +48,7 @@ class Balancer:
         self.name, self._listener, self._options = name, listener, options
         self._check = listener.health_check or DEFAULT_CHECK
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
-        self._backends: Sequence[Backend] = ()  # those whose addresses are known
+        self._backends: Sequence[Backend] = ()  # the backends whose addresses are known
         self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
         self._tallies = {"": Tally(RequestCounts.BOUNDS_SECONDS)}  # "": Envoy itself, and backends that are gone
         self._changed = changed
@@ -56,9 +56,9 @@ class Balancer:
         self.front: Serving | None = None
         """The workers, which pass connections on to Envoy."""
         self.version = 0
-        """Grows whenever Envoy has to be told something else."""
+        """Grows whenever Envoy's configuration has to change."""
         self.is_ready = Event()
-        """Set once Envoy serves it."""
+        """Set once Envoy serves the load balancer."""
         self._port: int | None = None
         self._problem = ""
         self._down: Collection[str] = ()
@@ -77,7 +77,7 @@ class Balancer:
 
     @property
     def files(self) -> Iterator[Path]:
-        """The files that its resources hold."""
+        """The files whose content is in the load balancer's resources."""
         options, check = self._options, self._check
         if options.tls is not None:
             for one in options.tls.certificates:
@@ -92,11 +92,11 @@ class Balancer:
 
     @property
     def listeners(self) -> tuple[str, ...]:
-        """The names of its listeners in Envoy: that for the workers, and that for HTTP/3."""
+        """The names of the listeners in Envoy: one for the workers, and one for HTTP/3."""
         return (self.name, f"{self.name}-http3") if self._options.http3 else (self.name,)
 
     def find_refusal(self, refusals: Mapping[str, str]) -> str:
-        """Return why Envoy refused the configuration of this load balancer; "" if it did."""
+        """Return why Envoy refused the configuration of this load balancer; "" if Envoy accepted it."""
         if problem := refusals.get(self.name):
             return problem
         problem = refusals.get(self.listeners[-1], "")
@@ -114,7 +114,7 @@ class Balancer:
         return (*made,), cluster(self.name, self._backends, options, self._check, files, authorities)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
-        """Use `backends` for new requests; those that removed ones have begun with drain."""
+        """Use `backends` for new requests; running requests to removed backends drain."""
         self._watch.set_backends(backends)
         self._update()
 
@@ -155,7 +155,7 @@ class Balancer:
 
     @property
     def in_front(self) -> tuple[Backend, ...]:
-        """Where the workers pass connections on to: Envoy, if it ever was ready."""
+        """The one backend of the workers: Envoy, if it ever was ready."""
         return () if self._port is None else (Backend(address="127.0.0.1", port=self._port),)
 
     def hear_envoy(self, port: int | None, down: Collection[str], problem: str) -> None:
@@ -182,7 +182,7 @@ class Balancer:
 
     def _report_health(self) -> None:
         front = self._front
-        is_own = front.is_broken or any(one.is_up for one in front.backends)  # else it is Envoy that has a problem
+        is_own = front.is_broken or any(one.is_up for one in front.backends)  # else the problem is Envoy's
         reason = "it accepts no connection" if self._check is DEFAULT_CHECK else "it failed its health check"
         self._health.tell(
             self._watch.backends,

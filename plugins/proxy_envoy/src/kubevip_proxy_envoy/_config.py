@@ -33,7 +33,7 @@ class EnvoyOptions:
     http2: bool = False
     """Whether backends speak HTTP/2, as those of gRPC do. Clients choose by themselves."""
     http3: bool = False
-    """Whether clients may come by HTTP/3 as well, on the same port of UDP. Responses tell them so (`alt-svc`)."""
+    """Whether clients may come by HTTP/3 as well, on the same port of UDP. Responses advertise that (`alt-svc`)."""
     connect_timeout: Duration = field(default=Duration(1.0))
     """How long a backend may take to accept before the next one is tried."""
     tries: int = 3
@@ -47,9 +47,9 @@ class EnvoyOptions:
     trusted_proxies: tuple[IPv4Network | IPv6Network, ...] = ()
     """Networks of proxies whose `X-Forwarded-*` and `Forwarded` are believed and continued; others' are replaced."""
     tls: FrontTls | None = None
-    """The certificates with which clients are met; left out: without TLS."""
+    """The TLS settings for clients; left out: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)
-    """How backends of `https://` are met."""
+    """The TLS settings for backends of `https://`."""
 
     def __attrs_post_init__(self) -> None:
         problems = find_bad_timeouts(connectTimeout=self.connect_timeout, idleTimeout=self.idle_timeout)

@@ -1,4 +1,4 @@
-"""The files that Envoy watches, and the users' files whose content is in them. All of it blocks: for a thread."""
+"""Writes the files that Envoy watches, with the content of the user's files. All of it blocks: use a thread."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _numbers = count(1)
 
 @contextmanager
 def own_folder(state_dir: Path) -> Generator[Path]:
-    """Make a folder for one Envoy, which nobody else may read, as it has keys; it goes with the body.
+    """Make a folder for one Envoy, readable for this user alone, as it has keys; it is removed after the block.
 
     Folders of an earlier process are removed as well: that process was killed.
     """
@@ -57,10 +57,10 @@ class Files:
         self._made: dict[str, tuple[object, tuple[tuple[Resource, ...], Resource]]] = {}  # and what they were made of
         self._is_written = False
         self.problems: dict[str, str] = {}
-        """Why what was written before still counts for a load balancer, by its name."""
+        """Why a load balancer keeps its previous configuration, by its name."""
 
     def write_all(self, balancers: Collection[Balancer]) -> None:
-        """Write the resources of `balancers`. One whose files cannot be read keeps what it had."""
+        """Write the resources of `balancers`. A balancer whose files cannot be read keeps its previous resources."""
         made: dict[str, tuple[object, tuple[tuple[Resource, ...], Resource]]] = {}
         problems: dict[str, str] = {}
         for balancer in balancers:

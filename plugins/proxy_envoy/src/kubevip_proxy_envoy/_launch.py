@@ -1,6 +1,6 @@
-"""Becomes Envoy: `python -P -m kubevip_proxy_envoy._launch ENVOY ARGUMENTS...`, started as a `WorkerProcess`.
+"""Starts Envoy by exec: `python -P -m kubevip_proxy_envoy._launch ENVOY ARGUMENTS...`, run as a `WorkerProcess`.
 
-In between it has the kernel end the process when its parent ends. Standard library only.
+Before that it asks the kernel to end the process when its parent ends. Standard library only.
 """
 
 from __future__ import annotations
@@ -12,6 +12,6 @@ from kubevip_dataplane.worker import settle
 
 if __name__ == "__main__":
     *command, descriptor, parent = sys.argv[1:]
-    os.close(int(descriptor))  # Envoy is told everything by files
+    os.close(int(descriptor))  # Envoy is configured by files alone
     settle(int(parent))
     os.execv(command[0], command)

@@ -59,7 +59,7 @@ class EnvoyProxy:
     async def _balanced(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AsyncGenerator[tuple[Balancer, Listener, Message]]:
-        """Let Envoy balance for `listener`; yield that, the listener before Envoy, and the options of that one."""
+        """Let Envoy balance for `listener`; yield the balancer, and the workers' listener with its options."""
         options = listener.options if listener.options is not None else EnvoyOptions()
         if not isinstance(options, EnvoyOptions):
             raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
@@ -78,7 +78,7 @@ class EnvoyProxy:
 
 
 class _Serving:
-    """A listener that listens. A `kubevip.Serving`."""
+    """An active listener. A `kubevip.Serving`."""
 
     def __init__(self, balancer: Balancer, front: Serving) -> None:
         self._balancer, self._front = balancer, front

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
     from kubevip_proxy_envoy._balancer import Balancer
 
-#: As much is counted at a time: some 400 lines, in less than a millisecond.
+#: The bytes that are counted at a time: some 400 lines, in less than a millisecond.
 _READ_BYTES = 16 << 10
 
 

@@ -38,7 +38,7 @@ def reset_connections(pid: int, peers: Collection[End]) -> None:
                 request = bytes((family, socket.IPPROTO_TCP, 0, 0)) + _ALL_STATES + ends + _NO_COOKIE
                 kernel.send(_HEADER.pack(_HEADER.size + len(request), _SOCK_DESTROY, _REQUEST_AND_ACK, 0, 0) + request)
                 code = -_ERROR.unpack_from(kernel.recv(4096))[0]
-                if code not in (0, errno.ENOENT):  # it may have ended meanwhile
+                if code not in (0, errno.ENOENT):  # the connection may have ended meanwhile
                     raise OSError(code, os.strerror(code))
 
 

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
-    """Start Envoy and the workers before it; they are gone when this is left."""
+    """Start Envoy and the workers in front of it; they end when the block is left."""
     from kubevip_dataplane.pool import open_pool
     from kubevip_proxy_envoy._engine import find_program, open_engine
     from kubevip_proxy_envoy._files import own_folder
@@ -33,7 +33,7 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 
 def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
-    """Say what would be served here."""
+    """Describe the load balancers of this proxy."""
     from kubevip_dataplane.description import describe
 
     return describe(config.workers, outlook)

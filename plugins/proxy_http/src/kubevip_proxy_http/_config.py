@@ -47,12 +47,12 @@ class Route:
     """Requests that go to some of the backends only, or are treated in a way of their own."""
 
     host: str = ""
-    """The host that they are for, or `*.example.org` for all below it; left out: any."""
+    """The host of the requests, or `*.example.org` for all hosts below it; left out: any."""
     path: str = "/"
-    """The path that they ask for, with what is below it."""
+    """The path of the requests, including all paths below it."""
     backends: tuple[str, ...] = ()
-    """The backends of this load balancer that serve these requests, as `HOST:PORT`; left out: those that no route
-    names."""
+    """The backends of this load balancer that serve these requests, as `HOST:PORT`; left out: the backends that no
+    route names."""
     replace_prefix: str | None = None
     """The path that backends get in place of `path`; `/` strips it."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
@@ -98,12 +98,12 @@ class Headers:
 
 @frozen(kw_only=True)
 class AccessLog:
-    """Where requests are written down."""
+    """The access log: a line for each request."""
 
     file: Path
     """The file that lines are appended to. It may be moved away at any time; a new one is made within a second."""
     format: Literal["combined", "json"] = "combined"
-    """That of Apache and nginx, or a JSON object a line."""
+    """The format of Apache and nginx, or a JSON object a line."""
 
 
 @frozen(kw_only=True)
@@ -127,18 +127,18 @@ class HttpOptions(RelayOptions):
     max_header_bytes: int = 32_768
     """Longest header of a request; the client of a longer one gets a 431."""
     cookie_affinity: str | None = None
-    """The name of a cookie that keeps a client at its backend, also behind a translated address. It names the backend
-    in a way that tells nothing of it."""
+    """The name of a cookie that keeps a client at its backend, also behind a translated address. Its value reveals
+    nothing about the backend."""
     routes: tuple[Route, ...] = ()
-    """Which backends serve a host, or a path and what is below it: the most special route that fits. Other requests go
-    to the backends that no route names."""
+    """Which backends serve a host, or a path and the paths below it: the most specific route that fits. Other requests
+    go to the backends that no route names."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are served; others get a 403. Default: everybody. Behind a proxy of `trustedProxies` or
+    """Networks whose clients are served; others get a 403. Default: all clients. Behind a proxy of `trustedProxies` or
     `proxyProtocolFrom` the client is the one that this proxy names."""
     redirect_to_https: bool = False
     """Whether requests that did not come by HTTPS are redirected to it: GET and HEAD by a 301, others by a 308."""
     https_port: int = 443
-    """The port that they are redirected to."""
+    """The port that requests are redirected to."""
     request_headers: Headers = field(factory=Headers)
     """Fields that are set and removed in each request, after the proxy has added its own."""
     response_headers: Headers = field(factory=Headers)
@@ -149,11 +149,11 @@ class HttpOptions(RelayOptions):
     """Whether each request gets an `X-Request-Id`, for the backend, the client and the access log. One that a trusted
     proxy gave is kept."""
     access_log: AccessLog | None = None
-    """Where requests are written down; left out: nowhere."""
+    """The access log; left out: none is written."""
     tls: FrontTls | None = None
-    """The certificates with which clients are met; left out: without TLS."""
+    """The TLS settings for clients; left out: without TLS."""
     backend_tls: BackendTls = field(factory=BackendTls)
-    """How backends of `https://` are met."""
+    """The TLS settings for backends of `https://`."""
 
     def find_problems(self) -> list[str]:
         """Return a problem for each invalid option."""

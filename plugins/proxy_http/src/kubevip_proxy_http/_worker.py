@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class HttpRelay:
-    """Opens HTTP listeners that share a workshop. A `kubevip_dataplane.worker.Relay`."""
+    """Opens HTTP listeners that share the worker's resources. A `kubevip_dataplane.worker.Relay`."""
 
     def __init__(self, loop: Loop) -> None:
         self._shop = Workshop(loop)

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
-    """Start the workers; they are gone when this is left."""
+    """Start the workers; they end when the block is left."""
     from kubevip_dataplane.pool import WorkerProxy, open_pool, usable_cpus
 
     count = usable_cpus() if config.workers == "auto" else config.workers
@@ -28,7 +28,7 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
 
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
-    """Say what would be served here."""
+    """Describe the load balancers of this proxy, and report routes to unknown backends."""
     from kubevip_dataplane.description import describe, find_unknown_backends
 
     described = describe(config.workers, outlook, uses_paths=True)
@@ -43,7 +43,7 @@ def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
 
 
 async def examine_http(config: HttpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether the ports are free."""
+    """Check whether the ports are free."""
     from kubevip_dataplane.examination import examine
 
     return await examine(outlook)

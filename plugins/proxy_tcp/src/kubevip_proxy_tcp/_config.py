@@ -46,7 +46,7 @@ class TcpOptions(RelayOptions):
     """One load balancer's options for relaying its connections."""
 
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are let in; all others are reset. Default: everybody. Behind a proxy of
+    """Networks whose clients are let in; all others are reset. Default: all clients. Behind a proxy of
     `proxyProtocolFrom` the client is the one that its header names."""
     routes: tuple[Route, ...] = ()
     """Which backends serve a server name of TLS. Other connections go to the backends that no route names."""

@@ -14,7 +14,7 @@ from kubevip_k8s.options import INTERFACE_NAME, LABEL, SUBDOMAIN, ApiOptions, Po
 
 _NAMESPACED = re.compile(rf"{LABEL}/{SUBDOMAIN}")
 
-#: Where Kubernetes tells a Pod which namespace it is in.
+#: The file in which Kubernetes gives a Pod the name of its namespace.
 NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
 
 #: kube-vip's names, which its users have given rights to.
@@ -152,8 +152,8 @@ class K8sSourceConfig(ApiOptions):
     """NAMESPACE/NAME of the Lease by which other Pods held the addresses before `election` or `group` did. Nothing is
     held here while one of them has it; when it is free, these nodes take it for good."""
     former_local_leases: bool = False
-    """Whether Services of the policy Local had Leases of their own, named after that one. It takes rights to all Leases
-    of the namespace."""
+    """Whether Services of the policy Local had Leases of their own, named after `formerLease`. This needs rights to all
+    Leases of the namespace."""
     drain_when: tuple[NodeState, ...] = ()
     """In these states this node gives its addresses to other nodes. cordoned: by `kubectl cordon` or
     `drain`. excluded: by the label node.kubernetes.io/exclude-from-external-load-balancers."""

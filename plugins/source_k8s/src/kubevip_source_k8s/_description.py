@@ -50,7 +50,7 @@ def foresee(config: K8sSourceConfig) -> Desired:
     terms = terms_of(config, node="")
     vip = VirtualIP(
         name="of everything that is read",
-        address=ip_address("192.0.2.1"),  # RFC 5737: nobody's
+        address=ip_address("192.0.2.1"),  # RFC 5737: for documentation
         group=terms.group,
         interface=config.interface,
         announcers=config.announce,

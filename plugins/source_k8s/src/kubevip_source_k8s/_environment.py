@@ -12,11 +12,11 @@ from kubevip_source_k8s._config import CONFIG_MAP, Balance, Mode
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-#: strconv.ParseBool, which read them.
+#: strconv.ParseBool, which reads these values in kube-vip.
 _TRUE = ("1", "t", "T", "TRUE", "true", "True")
 _FALSE = ("0", "f", "F", "FALSE", "false", "False")
 
-#: Those of kube-vip's control plane, which belong to a file of its format; without one nobody would heed them.
+#: The variables of kube-vip's control plane. They belong to a file of its format, and have no effect without one.
 OF_A_FILE = (
     "vip_address",
     "vip_singlenode",
@@ -32,12 +32,12 @@ OF_A_FILE = (
 
 
 def from_environment(environment: Mapping[str, str]) -> Section | None:
-    """Return the section that stands for variables where there is no configuration file; None: they say nothing.
+    """Return the section that the variables stand for where there is no configuration file; None: none is set.
 
     `vip_interface`, `vip_configmap` and `vip_arp` are those of kube-vip's service Pods. Without any of them KUBECONFIG
     stands for the Services of its cluster. kubevip balances these if `--plugins` names its proxy, else kube-proxy does.
 
-    :raises ConfigError: when one of them is not what it should be, or others ask for what only a file can.
+    :raises ConfigError: when a variable is invalid, or needs a configuration file.
     """
     if ignored := [name for name in ("address", "cp_enable", "svc_enable") if environment.get(name)]:
         logging.getLogger("kubevip.k8s").warning("%s: only `kubevip manager` reads that", ", ".join(ignored))

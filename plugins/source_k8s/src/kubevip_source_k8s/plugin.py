@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_k8s(config: K8sSourceConfig, host: Host) -> AsyncGenerator[ConfigSource]:
-    """Open a connection to the API; nothing is asked of it before the source runs."""
+    """Open a connection to the API; no request is sent before the source runs."""
     from kubevip_k8s import open_api
     from kubevip_source_k8s._cluster.config_map_source import ConfigMapSource
     from kubevip_source_k8s._cluster.memory import MEMORY_FILE, Memory
@@ -40,7 +40,7 @@ def describe_k8s(config: K8sSourceConfig, outlook: Outlook) -> Description:
 
 
 async def examine_k8s(config: K8sSourceConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look whether Services can be read, and at kube-proxy."""
+    """Check whether Services can be read, and the mode of kube-proxy."""
     from kubevip_k8s import open_api
     from kubevip_source_k8s._description import examine
 
@@ -70,7 +70,7 @@ K8S = Provider(
 
 @asynccontextmanager
 async def open_group(config: K8sGroupConfig, host: Host) -> AsyncGenerator[Agent]:
-    """Open a connection to the API; nothing is asked of it before the agent runs."""
+    """Open a connection to the API; no request is sent before the agent runs."""
     from kubevip_k8s import open_api
     from kubevip_source_k8s._cluster.group_agent import GroupAgent
 

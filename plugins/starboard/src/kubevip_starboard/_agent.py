@@ -1,4 +1,4 @@
-"""Keeps the addresses that kubevip serves in the packet filter, across changes of both."""
+"""Keeps the addresses that kubevip serves in the packet filter, and follows changes of either."""
 
 from __future__ import annotations
 
@@ -33,8 +33,8 @@ class Starboard:
     """Keeps ranges in the packet filter while it runs.
 
     :param machine: reads the addresses of this machine.
-    :param pools: of these, the addresses are kept that a kubevip holds here. None: all of `ranges` are kept, but for
-        the machine's own addresses.
+    :param pools: the addresses of these pools that a kubevip holds here are kept. None: all of `ranges` are kept,
+        except the machine's own addresses.
     """
 
     def __init__(

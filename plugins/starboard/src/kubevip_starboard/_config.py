@@ -25,6 +25,6 @@ class StarboardConfig(PoolOptions):
     backend: BackendKind = BackendKind.AUTO
     """auto: nftables, iptables where the kernel has no nf_tables for it, and nothing beside kube-proxy in IPVS mode."""
     ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks that are led past kube-proxy whole, held or not; then nothing is asked of the cluster."""
+    """Networks that are led past kube-proxy whole, held or not; then the cluster is not read."""
     keep_rules: bool = False
     """Whether the rules stay when kubevip stops in good order. After a crash they always do."""

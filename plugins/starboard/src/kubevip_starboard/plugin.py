@@ -54,7 +54,7 @@ def desired(config: StarboardConfig) -> Desired:
 
 @asynccontextmanager
 async def open_starboard(config: StarboardConfig, host: Host) -> AsyncGenerator[Agent]:
-    """Open the agent; the rules are gone when it is left, unless they are to stay."""
+    """Open the agent; its rules are removed on leaving, unless `keepRules` is set."""
     from kubevip_k8s import PoolMaps, open_api
     from kubevip_starboard._agent import Starboard
     from kubevip_starboard._backends.choice import make_backend

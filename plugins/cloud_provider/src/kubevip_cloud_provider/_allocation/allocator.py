@@ -1,15 +1,15 @@
 """Decides which Service gets which addresses.
 
-Pure, and driven by what the cluster says: each change marks the Services that it is about, and `settle` decides on
-these, first on those that have or ask for an address, then on the others, the oldest first. Rules:
+Pure, and driven by the cluster's objects: each change marks the Services that it is about, and `settle` decides on
+these, first on Services that have or ask for an address, then on the others, the oldest first. Rules:
 
-- A Service keeps its address while it wants one, also when the pool shrinks or goes, and whoever gave it.
+- A Service keeps its address while it wants one, also when the pool shrinks or goes, or another provider gave it.
 - An address that another machine answers for is taken back before it stands in the status, and is skipped for a while.
-- A requested address is given or refused. While it is refused the Service keeps what it has; one that has nothing gets
-  nothing else.
+- A requested address is given or refused. While it is refused the Service keeps its current address; a Service without
+  one gets no other.
 - A Service that asks for another pool moves there when that pool has room.
 - Each family that a Service wants gets an address. `RequireDualStack` gets both or none.
-- An address is free again when nobody has it in the cluster: not when that was decided, but when it was seen.
+- An address is free again once the cluster shows that no Service has it; the decision alone does not free it.
 """
 
 from __future__ import annotations
@@ -103,7 +103,7 @@ class Allocator:
             self._mark(key)
 
     def set_node(self, name: str, addresses: Iterable[IPAddress]) -> None:
-        """Set the addresses that a node has itself; none: it is gone. No Service gets one of them."""
+        """Set the addresses that a node has itself; none: the node is gone. No Service gets one of them."""
         before, now = self._nodes.pop(name, _NONE), frozenset(addresses)
         if now:
             self._nodes[name] = now
@@ -132,7 +132,7 @@ class Allocator:
         before, had = self.claims.get(key), self._has(key)
         if before is not None and (claim is None or before.uid != claim.uid):
             self._reserved.pop(key, None)
-        self.waiting.forget(key)  # until it is decided on again, if it wants anything
+        self.waiting.forget(key)  # until the next decision on it
         if claim is None or not claim.is_served:
             self.problems.pop(key, None)
         if claim is None:
@@ -206,7 +206,7 @@ class Allocator:
         return found is not None and self.holdings.first_free(found, version) is not None
 
     def _next(self) -> Claim | None:
-        """Return the Service to decide on next; when there is no other, one that waits and for which there is room."""
+        """Return the Service to decide on next; when none is marked, a waiting Service whose pool has room."""
         while True:
             while self._due:
                 _, _, key = heappop(self._due)
@@ -217,7 +217,7 @@ class Allocator:
                 return None
             for key in self.waiting.next(self._has_free):
                 self._mark(key)
-            self._is_any_free = bool(self._due)  # perhaps there is room for those behind them as well
+            self._is_any_free = bool(self._due)  # there may be room for the next waiting Services as well
 
     def settle(self, most: int) -> list[Outcome]:
         """Decide on up to `most` Services; empty: there is nothing to decide."""
@@ -298,7 +298,8 @@ class Allocator:
     def why_lost(self, claim: Claim, address: IPAddress) -> str:
         """Return why a Service cannot keep an address; "" if it can.
 
-        Of two that clash, the one that was given the address keeps it, else the older. The other is decided on again.
+        Of two Services that clash, the one that was given the address keeps it, else the older. The other is decided on
+        again.
         """
         if claim.versions and address.version not in claim.versions:
             return f"the Service has no IPv{address.version}"
@@ -358,7 +359,7 @@ class Allocator:
         has = {address.version for address in current}
         if claim.versions:
             return (version for version in claim.versions if version not in has)
-        # a cluster that is older than the field has one family, and the pool says which
+        # a cluster without the field ipFamilies has one family: that of the pool
         known = sorted({found.version for pool in pools for found in pool.usable})
         return iter(() if has else known[:1] or (4,))
 

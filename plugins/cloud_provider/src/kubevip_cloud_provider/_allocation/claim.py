@@ -2,7 +2,8 @@
 
 The addresses of a Service stand in a condition of its status, "kubevip.io/Allocated". A user who may write Services can
 ask for any address in the annotation or the specification, but cannot write the status: an address in the status was
-given. The server records who wrote each field (`managedFields`), which tells a user's request from kubevip's own notes.
+given. The server records who wrote each field (`managedFields`), which distinguishes a user's request from kubevip's
+own notes.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ if TYPE_CHECKING:
 
 PREFIX = "kube-vip.io/"
 ADDRESSES, INTERFACE = f"{PREFIX}loadbalancerIPs", f"{PREFIX}serviceInterface"
-#: Kubernetes' own name for what a cloud provider has to do before a Service is gone; kube-vip's writes it, too.
+#: Kubernetes' own finalizer for a cloud provider's clean-up; kube-vip's provider writes it, too.
 FINALIZER = "service.kubernetes.io/load-balancer-cleanup"
 
 #: The name by which the server records kubevip's writes. Without a `fieldManager` it takes the same from User-Agent.
@@ -63,10 +64,10 @@ class Rules:
 class Claim:
     """The fields of a Service that the allocator needs.
 
-    `is_ours`: it is for us to care for; unless `is_deleted`, it wants addresses. `versions` are the families that it
-    wants, none if it does not say; `needs_all`: all of them or nothing. `pinned` are the addresses that a user wrote
-    into it, and `asked` the same while it lacks one of them. `pool` is the name of the pool that it asks for. It may
-    share an address with Services that have the same `sharing_key`.
+    `is_ours`: this provider is responsible for the Service; unless `is_deleted`, it wants addresses. `versions` are the
+    families that it wants, none if it does not say; `needs_all`: all of them or nothing. `pinned` are the addresses
+    that a user wrote into it, and `asked` the same while it lacks one of them. `pool` is the name of the pool that it
+    asks for. It may share an address with Services that have the same `sharing_key`.
 
     `given` are those that it has been given. Until then, `inherited` are those that another load balancer left in its
     status, which it keeps; and `before` those in the list of its namespace, which it gets again if it can.

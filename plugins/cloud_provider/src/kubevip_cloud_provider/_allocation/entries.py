@@ -31,7 +31,7 @@ MOST_ENTRIES = 5000
 def addresses_in(config_map: JsonObject) -> dict[str, tuple[IPAddress, ...]]:
     """Return the addresses that a ConfigMap lists, by the uid of the Service.
 
-    They were given by a cloud provider that wrote them nowhere else.
+    An earlier cloud provider gave these addresses, and wrote them nowhere else.
     """
     found: dict[str, dict[IPAddress, None]] = {}
     for entry in _entries(config_map):
@@ -70,7 +70,7 @@ def _entries_of(claim: Claim, addresses: tuple[IPAddress, ...]) -> Iterator[Mapp
 
 
 def _entries(config_map: JsonObject) -> list[JsonObject]:
-    """Return the entries that are there; text that is no such list has none."""
+    """Return the entries of a ConfigMap; text that is no such list has none."""
     try:
         found = json.loads(fields.text(config_map, "data", KEY) or "{}")
     except (ValueError, RecursionError):

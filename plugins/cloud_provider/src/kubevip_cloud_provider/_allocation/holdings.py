@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 _NOBODY: Mapping[Key, Claim] = {}
 
-#: So many addresses of a namespace are looked at for one to share, the newest first; all of them when the pool is full.
+#: So many addresses of a namespace are tried for sharing, the newest first; all of them when the pool is full.
 MOST_LOOKED_AT = 8
 
 
@@ -86,7 +86,7 @@ class Holdings:
                 del self._of_sharing_key[claim.key[0], claim.sharing_key]
 
     def add_other(self, address: IPAddress, user: str) -> None:
-        """Note another user of an address than our Services: "node n1"."""
+        """Note a user of an address that is none of our Services: "node n1"."""
         self.space.take_address(address)
         self._others.setdefault(address, {})[user] = None
 
@@ -140,7 +140,7 @@ class Holdings:
         return ""
 
     def shareable(self, claim: Claim, pool: Pool, pools: Pools, version: int, *, is_full: bool) -> IPAddress | None:
-        """Return an address of `pool` that Services of the same namespace have, and that this one can have as well."""
+        """Return an address of `pool` that Services of the claim's namespace have, and that the claim can share."""
         namespace = claim.key[0]
         known: Iterable[IPAddress] = ()
         if claim.sharing_key:
@@ -154,7 +154,7 @@ class Holdings:
         return None
 
     def clashing(self, claim: Claim, address: IPAddress) -> Iterator[Claim]:
-        """Yield the other Services that cannot have an address together with this one, which has it.
+        """Yield the other Services on an address whose ports clash with those of `claim`.
 
         Services of several namespaces have one address only by a sharing key, or if another load balancer gave it.
         """
@@ -184,7 +184,7 @@ def _why_unwilling(claim: Claim, other: Claim, address: IPAddress, pools: Pools)
 def _why_apart(claim: Claim, other: Claim, interface: str) -> str:
     """Return why two Services cannot share an address, "" if they can.
 
-    :param interface: the device of those that name none.
+    :param interface: the device of Services that name none.
     """
     if both := sorted(set(claim.ports) & set(other.ports)):
         protocol, number = both[0]

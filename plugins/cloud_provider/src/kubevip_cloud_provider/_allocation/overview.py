@@ -29,7 +29,7 @@ class Use:
 
 @frozen(kw_only=True)
 class PoolUse:
-    """A pool and its addresses in use. `taken` counts what nodes and others have, too."""
+    """A pool and its addresses in use. `taken` also counts the addresses of nodes and of other load balancers."""
 
     pool: Pool
     size: int
@@ -51,8 +51,8 @@ class Overview:
     """All pools.
 
     `outside` are addresses that were given and are in no pool any more; `others` those of the pools that a node or
-    another load balancer has, and who that is; `waiting` the Services without one, and why; `changes` what
-    a cloud provider would take away.
+    another load balancer has, with that user; `waiting` the Services without an address, and why; `changes` the
+    addresses that a cloud provider would take away.
     """
 
     pools: tuple[PoolUse, ...]

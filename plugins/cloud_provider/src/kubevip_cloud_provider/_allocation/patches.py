@@ -21,7 +21,7 @@ _LONGEST_MESSAGE = 1000
 
 
 def service_patch(outcome: Outcome, *, now: str) -> JsonObject | None:
-    """Return the merge patch of a Service; None: it is as it should be.
+    """Return the merge patch of a Service; None: no change is needed.
 
     :param now: wall-clock time as "2026-11-22T10:15:02Z".
     """

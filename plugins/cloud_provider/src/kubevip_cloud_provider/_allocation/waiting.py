@@ -12,19 +12,19 @@ if TYPE_CHECKING:
     from kubevip_cloud_provider._allocation.claim import Claim
     from kubevip_k8s import Key
 
-#: The goal that a Service waits for: any address of a pool and a family, or one that it has asked for.
+#: The goal of a Service that waits for any address: a pool and a family.
 Goal = tuple[str, int]
 
 
 class Waiting:
     """The waiting Services, by the address or pool that they wait for.
 
-    One that waits for several things is woken by the first.
+    A Service that waits for several addresses or pools is woken by the first.
     """
 
     def __init__(self) -> None:
         self._queues: dict[Goal, list[tuple[tuple[str, Key], Key]]] = {}
-        self._queued: set[tuple[Goal, Key]] = set()  # each has one place in a queue, also while it waits for nothing
+        self._queued: set[tuple[Goal, Key]] = set()  # a Service keeps its one place in a queue after `forget`
         self._goals: dict[Key, set[Goal]] = {}
         self._for_address: dict[IPAddress, dict[Key, None]] = {}
         self._addresses: dict[Key, tuple[IPAddress, ...]] = {}
@@ -64,7 +64,7 @@ class Waiting:
         return (key for key in tuple(self._goals) if key[0] == namespace)
 
     def next(self, has_free: Callable[[str, int], bool]) -> Iterator[Key]:
-        """Yield the first that waits for each pool that has a free address."""
+        """Yield the oldest waiting Service of each pool that has a free address."""
         for goal, queue in tuple(self._queues.items()):
             while queue and goal not in self._goals.get(queue[0][1], ()):
                 self._queued.remove((goal, heappop(queue)[1]))

@@ -30,7 +30,7 @@ log = logging.getLogger("kubevip.cloud-provider")
 CONTROLLER = "kubevip.io/cloud-provider"
 #: So many Services are decided on at a time, and reserve their addresses with one request.
 MOST_AT_ONCE = 50
-#: So many of them are written to at a time.
+#: So many Services are written to at a time.
 MOST_REQUESTS = 10
 #: Changes that come together are decided on together.
 GATHER_SECONDS = 0.02
@@ -41,7 +41,7 @@ HEALTH_SECONDS = 1.0
 
 
 class CloudProvider:
-    """Gives Services their addresses. Any number may run at once; one alone has less to do.
+    """Gives Services their addresses. Any number of providers may run at once, but a single one has less to do.
 
     :param node: the node that reports.
     """
@@ -60,7 +60,7 @@ class CloudProvider:
 
     @property
     def problem(self) -> str:
-        """Why Services may wait, "" if none does for a reason that lies in the cluster."""
+        """Why Services may be waiting for the API; "" if the API works."""
         return self._failure or (self._view.problem if self._view is not None else "")
 
     def status(self) -> Mapping[str, object]:
@@ -113,7 +113,7 @@ class CloudProvider:
     async def _give(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Decide and write after each change.
 
-        :raises Overtaken: somebody else gives addresses, too.
+        :raises Overtaken: another provider gives addresses, too.
         """
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
@@ -138,7 +138,7 @@ class CloudProvider:
     async def _write(self, outcomes: list[Outcome], lists: Lists) -> None:
         """Write the outcomes. A Service that the server refuses is left to the retries.
 
-        :raises ApiError: the server fails for all; some may be written.
+        :raises ApiError: the server fails for all Services; some outcomes may be written.
         """
         limiter = CapacityLimiter(MOST_REQUESTS)
         errors: list[ApiError] = []

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.cloud-provider")
 
 REQUEST_SECONDS = 10.0
-#: So often a list is read and written again that somebody else changes all the time.
+#: The most attempts to write a list that another writer keeps changing.
 MOST_ATTEMPTS = 5
 
 
@@ -40,9 +40,9 @@ class Lists:
         self._api, self._view, self._allocator = api, view, allocator
         self._locks: defaultdict[str, Lock] = defaultdict(Lock)
         self._written: dict[str, str] = {}
-        """By namespace: the newest version that is known here, until it is seen."""
+        """By namespace: the newest version that this process knows, until the watch shows it."""
         self._warnings: dict[str, str] = {}
-        """By namespace: why its list is not as it should be, which was said."""
+        """By namespace: the logged reason why its list is incomplete."""
 
     async def write(self, namespace: str) -> None:
         """Write the addresses of a namespace's Services into its list; return when that is done.

@@ -1,8 +1,8 @@
 """Makes sure that two cloud providers never give one address to two Services, even if both believe to be the only one.
 
 Each Service is an object of its own, so two writers that give one address to two of them would not notice each other.
-So an address is first reserved in one object that all write, the ConfigMap `kubevip-reservations`, and only if nobody
-else has written there since this process read it. A process that finds that somebody has reads all Services anew. A
+So an address is first reserved in one object that all write, the ConfigMap `kubevip-reservations`, and only if no other
+provider has written there since this process read it. A process that finds such a write reads all Services anew. A
 reservation is dropped when the address stands in the status of its Service, where every new reader finds it.
 """
 
@@ -41,9 +41,9 @@ class Overtaken(Exception):
 
 
 class Reservations:
-    """The object, as this process read or wrote it last.
+    """The ConfigMap of reservations, as this process last read or wrote it.
 
-    :param namespace: that of the pools.
+    :param namespace: the namespace of the pools.
     """
 
     def __init__(self, api: Api, namespace: str) -> None:
@@ -53,23 +53,23 @@ class Reservations:
     async def read(self) -> Mapping[str, tuple[IPAddress, ...]]:
         """Return the addresses that are reserved, by the uid of their Service.
 
-        :raises ApiError: it cannot be read.
+        :raises ApiError: the ConfigMap cannot be read.
         """
         path = CONFIG_MAPS.path(self._namespace, NAME)
         found: JsonObject = {}
         try:
             found = await self._api.request("GET", path, timeout_seconds=REQUEST_SECONDS)
         except NotFound:
-            pass  # where the rights permit it, the first reservation makes it
+            pass  # where the rights permit, the first reservation creates the ConfigMap
         self._metadata = as_mapping(found.get("metadata"))
         return _addresses(fields.text(found, "data", KEY))
 
     async def write(self, reserved: Mapping[str, tuple[IPAddress, ...]]) -> None:
-        """Reserve addresses; returns when they are.
+        """Reserve addresses; return when the server has stored the reservation.
 
-        :param reserved: all that this process has given and not seen in the cluster yet.
-        :raises Overtaken: they may not be.
-        :raises ApiError: the server refuses for another reason; they are not.
+        :param reserved: all addresses that this process has given and not yet seen in the cluster.
+        :raises Overtaken: another provider has written, or the outcome is unknown.
+        :raises ApiError: the server refuses for another reason; nothing is reserved.
         """
         text = json.dumps({uid: [str(address) for address in addresses] for uid, addresses in reserved.items()})
         metadata = {**self._metadata, "namespace": self._namespace, "name": NAME}  # with the manifest's labels
@@ -97,7 +97,7 @@ class Reservations:
 def _addresses(text: str) -> Mapping[str, tuple[IPAddress, ...]]:
     """Parse the reserved addresses.
 
-    :raises ApiError: it is damaged; nobody can say then what is free.
+    :raises ApiError: the text is damaged, so the free addresses are unknown.
     """
     try:
         found = as_mapping(json.loads(text or "{}"))

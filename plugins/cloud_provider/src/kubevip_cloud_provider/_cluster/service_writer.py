@@ -35,7 +35,7 @@ class ServiceWriter:
         self._api, self._events = api, events
 
     async def write(self, outcome: Outcome) -> bool:
-        """Write an outcome, if it is not there already; return False when the Service has changed since.
+        """Write an outcome unless the Service has it already; return False when the Service has changed since.
 
         :raises ApiError: the server does not answer, or refuses.
         """
@@ -55,7 +55,7 @@ class ServiceWriter:
                     _check_condition(answer)
         except (Conflict, NotFound):
             return False
-        except Invalid as error:  # of this Service alone, until somebody changes it
+        except Invalid as error:  # concerns this Service alone, until it changes
             self.report_refusal(outcome, error)
             return True
         self._report_outcome(outcome, is_written=patch is not None)
@@ -90,9 +90,9 @@ class ServiceWriter:
 
 
 def _check_condition(answer: JsonObject) -> None:
-    """See that the server kept the condition.
+    """Check that the server kept the condition.
 
-    :raises Invalid: it is older than the field, and drops it silently.
+    :raises Invalid: the server is older than the field, and drops it silently.
     """
     if not as_sequence(fields.inner(answer, "status").get("conditions")):
         raise Invalid(422, "", "the API server does not know status.conditions of Services: Kubernetes 1.20 is needed")

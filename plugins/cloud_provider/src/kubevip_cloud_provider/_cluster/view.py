@@ -34,14 +34,14 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api, Change, JsonObject, Key
     from kubevip_k8s.pools import Pools
 
-#: So many Services are taken over in one go, about a millisecond of work; then others have their turn.
+#: So many Services are loaded in one go, about a millisecond of work; then other tasks run.
 SLICE = 50
 #: An address that another machine answers for is skipped for so long.
 SKIP_SECONDS = 300.0
 
 
 class View:
-    """Copies of the objects that the allocator needs. It gets them when they are whole, and then each change.
+    """Copies of the objects that the allocator needs. The allocator gets the complete copies, then each change.
 
     `changed` is set by each change; the task that waits for it replaces it with a new event. `dirty` are namespaces
     whose list of addresses may be out of date.
@@ -101,7 +101,7 @@ class View:
         for (_, name), addresses in self._nodes.objects.items():
             self._allocator.set_node(name, addresses)
         for at, key in enumerate(tuple(self._services.objects)):
-            if (claim := self._services.objects.get(key)) is not None:  # else it went in a pause, which was reported
+            if (claim := self._services.objects.get(key)) is not None:  # else it was deleted meanwhile
                 self._set_claim(key, claim)
             if at % SLICE == SLICE - 1:
                 await checkpoint()
@@ -149,7 +149,7 @@ class View:
 
 
 def _addresses_of_node(node: JsonObject) -> tuple[IPAddress, ...]:
-    """Return the addresses that a node says are its own; its names are passed over."""
+    """Return the IP addresses that a Node reports; its host names are skipped."""
     addresses = fields.objects(node, "status", "addresses")
     return tuple(read_addresses(as_text(it.get("address")) for it in addresses))
 

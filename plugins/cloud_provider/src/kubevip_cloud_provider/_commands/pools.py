@@ -196,5 +196,5 @@ def _table(head: tuple[str, ...], rows: Sequence[tuple[str, ...]]) -> Iterator[s
 
 
 def _size(size: int) -> str:
-    """Write how many addresses a pool has; of IPv6 mostly a power of two."""
+    """Format the size of a pool; a large one, as of IPv6, as a power of two."""
     return f"2^{size.bit_length() - 1}" if size >= 2**24 and size.bit_count() == 1 else str(size)

@@ -1,4 +1,4 @@
-"""Asks the API server of this node whether it is ready: one TLS connection a question."""
+"""Asks the API server of this node whether it is ready, over a new TLS connection each time."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _NAMED = 4
 
 
 class ApiServerCheck:
-    """Good: `path` answers 200, by the server that the CA knows under its name."""
+    """Passes when `path` answers 200, from a server whose certificate the CA has signed for its name."""
 
     def __init__(self, config: ApiServerConfig) -> None:
         self._config = config
@@ -38,7 +38,7 @@ class ApiServerCheck:
         self._disk = CapacityLimiter(1)  # a disk that stalls costs one thread, however often it is asked
 
     async def probe(self, target: Target) -> CheckResult:
-        """Ask once. `target` says nothing: the configuration says what is this node's."""
+        """Send one request. `target` is unused: the configuration names this node's server."""
         try:
             problem = await self._ask()
         except CredentialsError as error:

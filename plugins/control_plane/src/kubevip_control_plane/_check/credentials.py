@@ -15,7 +15,7 @@ _SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 
 
 class CredentialsError(Exception):
-    """The files are missing or broken; one line."""
+    """The files are missing or broken; the message is one line."""
 
 
 @frozen(kw_only=True)
@@ -60,7 +60,7 @@ def _files_of(installer: Installer) -> Iterator[TlsFiles]:
 
 
 class Credentials:
-    """A TLS context from the first candidate that is there; made again when one of its files changed.
+    """A TLS context from the first existing candidate; made again when one of its files has changed.
 
     Not for use by two threads at once.
     """
@@ -73,7 +73,7 @@ class Credentials:
     def read(self) -> Login:
         """Return the credentials for one connection. Reads the disk, which may stall: call it from a thread.
 
-        :raises CredentialsError: naming the file and what is wrong with it.
+        :raises CredentialsError: naming the file and its fault.
         """
         files: TlsFiles | None = None
         try:
@@ -89,7 +89,7 @@ class Credentials:
             raise CredentialsError(f"{named}: {error.strerror or error}") from error
 
     def _choose(self) -> TlsFiles:
-        """Return the first candidate whose files are all there, or else the first whose CA is."""
+        """Return the first candidate whose files all exist, or else the first whose CA exists."""
         begun = [it for it in self._files if it.ca.exists()]
         if not begun:
             raise CredentialsError(f"{', '.join(dict.fromkeys(str(it.ca) for it in self._files))}: not there yet")

@@ -43,7 +43,7 @@ _PURPOSES: Mapping[str, str] = {
     "rbac": "print a service account with the rights that kubevip needs, for one that runs outside of the cluster",
 }
 
-#: How the nodes elect, unless somebody says otherwise.
+#: The default election of each kind of manifest.
 _WAYS: Mapping[str, ElectionKind] = {
     "pod": ElectionKind.RAFT,
     "daemonset": ElectionKind.RAFT,
@@ -355,5 +355,5 @@ class KindParser(argparse.ArgumentParser):
 
 
 def pass_on(kind: str, arguments: Sequence[str]) -> NoReturn:
-    """Become the command that prints manifests in kube-vip's shape."""
+    """Replace this process by the command that prints manifests in kube-vip's shape."""
     os.execv(sys.executable, [sys.executable, "-P", "-m", "kubevip", "manager", "--manifest", kind, *arguments])

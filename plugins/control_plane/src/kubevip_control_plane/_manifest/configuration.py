@@ -7,7 +7,7 @@ from itertools import zip_longest
 from kubevip_control_plane._manifest.pod import OWN_KEYS, STATE_FOLDER, Json
 from kubevip_control_plane._manifest.wanted import API_PORT, ElectionKind, ManifestOptions
 
-#: kube-vip's names of the Leases, so that whoever replaces it does not get a second holder.
+#: kube-vip's names of the Leases, so that replacing kube-vip causes no second holder.
 CONTROL_PLANE_LEASE, SERVICES_LEASE = "plndr-cp-lock", "plndr-svcs-lock"
 
 #: With anycast only the cloud provider needs an election. Raft, if it ran before, has the usual Lease for good.
@@ -54,7 +54,7 @@ def _control_plane(wanted: ManifestOptions) -> Json:
         # A node without an API server must not keep the address: its kubelet, and `kubeadm join`, need the others.
         election = {"anycast": {"whenUnfit": "withdraw"}}
     else:
-        # controlPlane: not through the virtual IP that this is about, nor the cluster IP, which comes after it
+        # controlPlane: not through the virtual IP that this is about, nor the cluster IP, which depends on it
         election = {"k8s": {"lease": f"{wanted.namespace}/{CONTROL_PLANE_LEASE}", "controlPlane": True}}
         if wanted.api_port != API_PORT:
             election["k8s"] |= _own_server(wanted)
@@ -84,8 +84,8 @@ def _timing(wanted: ManifestOptions) -> Json:
 def _add_agents(written: Json, wanted: ManifestOptions) -> None:
     """Add the agents that give addresses, and the one that leads traffic past kube-proxy.
 
-    With Leases the former run on the node that has that of the Services: so it is held before there is any Service, and
-    the first one need not wait for it.
+    With Leases the agents that give addresses use the Lease of the Services: so it is held before any Service exists,
+    and the first Service need not wait for it.
     """
     name, access = "cloud-provider", _own_server(wanted)
     by = "raft"

@@ -9,8 +9,8 @@ from attrs import frozen
 class Installation:
     """The names that one manifest gives.
 
-    `name` is that of its objects and the value of the label that selects its Pods. `instance` is what its Pods are
-    called on their nodes, "" where each has the name of its namespace.
+    `name` is the name of its objects and the value of the label that selects its Pods. `instance` is the instance name
+    of its Pods on their nodes; "": the name of their namespace.
     """
 
     name: str
@@ -22,7 +22,7 @@ class Installation:
         return {"app.kubernetes.io/name": "kubevip", "app.kubernetes.io/instance": self.name}
 
     def cluster_wide(self, namespace: str) -> str:
-        """Return the name of its objects that are in no namespace. A colon is in no other name that is used here."""
+        """Return the name of the installation's cluster-wide objects. No other name that is used here has a colon."""
         return f"{self.name}:{namespace}"
 
 

@@ -11,7 +11,7 @@ from kubevip_control_plane._manifest.parts import CONFIG_MAP, CONTROL_PLANE, SER
 from kubevip_control_plane._manifest.routing import PASSWORD_FILE, PASSWORD_FOLDER
 from kubevip_control_plane._manifest.wanted import ElectionKind, ManifestOptions
 
-#: The same as in the systemd unit; root without any other capability can do what the files of root allow.
+#: The same as in the systemd unit; root without any other capability has only the file permissions of root.
 CAPABILITIES = ("NET_ADMIN", "NET_RAW", "NET_BIND_SERVICE")
 
 CONFIG_FOLDER = "/etc/kubevip"
@@ -158,9 +158,9 @@ def _spec(
             *({"name": name, "value": value} for name, value in (environment or {}).items()),
         ],
         "securityContext": _security(*CAPABILITIES),
-        # Both probes ask the same, each time for 0.1 s of a processor: often until the Pod is ready, seldom from then
-        # on. A roll-out waits for them; traffic does not. A Pod may wait for other nodes for days, so the first never
-        # gives up. No liveness probe: the parent process replaces a child that hangs.
+        # Both probes run the same command, each time for 0.1 s of a processor: often until the Pod is ready, seldom
+        # from then on. A roll-out waits for them; traffic does not. A Pod may wait for other nodes for days, so the
+        # first never gives up. No liveness probe: the parent process replaces a child that hangs.
         "startupProbe": _probe(period_seconds=2, failures=1_000_000),
         "readinessProbe": _probe(period_seconds=10, failures=3),
         "resources": {"requests": _requests(wanted)},

@@ -61,7 +61,7 @@ def _networks(text: str) -> Iterable[Network]:
     first, dash, last = text.partition("-")
     if not dash:
         return (ip_network(text, strict=False),)
-    # of two families: a TypeError
+    # ends of two families raise TypeError
     return summarize_address_range(ip_address(first.strip()), ip_address(last.strip()))
 
 

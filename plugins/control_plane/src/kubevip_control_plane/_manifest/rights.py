@@ -55,7 +55,7 @@ def election_rights(*leases: str) -> tuple[Right, ...]:
 
 
 def takeover_rights(lease: str) -> tuple[Right, ...]:
-    """Return the rights that nodes which elect among themselves need to keep others from holding by a Lease."""
+    """Return the rights that nodes with raft need to take a Lease away from its electors."""
     return (
         Right(
             group=_LEASES,
@@ -104,7 +104,7 @@ NODE_RIGHTS = (
 
 
 def config_map_rights(name: str) -> tuple[Right, ...]:
-    """Return the rights in a namespace that following the ConfigMap `name` and its services' endpoints takes."""
+    """Return the rights in a namespace to follow the ConfigMap `name` and the endpoints of its Services."""
     return (
         Right(
             group="",
@@ -142,10 +142,10 @@ SERVICE_RIGHTS: tuple[Right, ...] = (
     Right(group="", resource="nodes", verbs=("get",), why="warn when the kubelet took a virtual IP for the node's own"),
     _EVENTS,
 )
-"""Across the cluster: following Services of type LoadBalancer."""
+"""The rights across the cluster to follow Services of type LoadBalancer."""
 
 
-#: The rights in the namespace of the pools that giving Services addresses takes.
+#: The rights in the namespace of the pools to give Services addresses.
 POOL_RIGHTS = (
     Right(
         group="",
@@ -163,7 +163,7 @@ POOL_RIGHTS = (
     ),
 )
 
-#: The rights in MetalLB's namespace that reading its objects takes.
+#: The rights in MetalLB's namespace to read its objects.
 METALLB_RIGHTS = (
     *(
         Right(group="metallb.io", resource=it, verbs=("list", "watch"), why="read pools, advertisements and peers")
@@ -173,7 +173,7 @@ METALLB_RIGHTS = (
     Right(group="", resource="secrets", verbs=("list", "watch"), why="read the passwords of peers"),
 )
 
-#: The right across the cluster that the `namespaceSelectors` of pools take.
+#: The right across the cluster that the `namespaceSelectors` of pools need.
 NAMESPACE_RIGHT = Right(group="", resource="namespaces", verbs=("list", "watch"), why="know their labels")
 
 #: The rights across the cluster to list the addresses of each namespace in its ConfigMap.

@@ -11,7 +11,7 @@ _NO_TEXT_TO_GO = re.compile(r"[yYnN]|[-+.]?[0-9][0-9_]*\.?[0-9]*([eE][-+]?[0-9]+
 
 
 class _Dumper(yaml.SafeDumper):
-    """Writes a text of several lines as such a one."""
+    """Writes a text of several lines as a literal block."""
 
     def ignore_aliases(self, data: object) -> bool:
         """Write equal parts out, so that no reader has to look for an anchor."""

@@ -189,7 +189,7 @@ class ManifestOptions:
                 raise ValueError(f"--pool: {pool.namespace} contains {taken[0]}, which is in use; name other addresses")
 
     def _check_metrics(self) -> None:
-        """Check that there is a configuration to name them in, and that they have a place.
+        """Check that the manifest has a configuration for the metrics, and that their address is valid.
 
         :raises ValueError: naming the option and the remedy.
         """

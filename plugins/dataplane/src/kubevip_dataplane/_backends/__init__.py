@@ -1,1 +1,1 @@
-"""Which backend is next, and how each of them is."""
+"""Chooses the next backend, and records the health of each."""

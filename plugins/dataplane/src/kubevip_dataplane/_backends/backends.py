@@ -1,11 +1,11 @@
-"""The backends of one listener: whose turn it is, and which of them answered when last asked (passive health).
+"""The backends of one listener: which comes next, and which answered the last connection (passive health).
 
 A backend that refused or stayed silent is left out for `RETRY_SECONDS`; after that one connection at a time finds out
-whether it is back. When nobody else is left, those that refused are asked all the same, because a refusal costs a
+whether it is back. When no other is left, backends that refused are tried all the same, because a refusal costs a
 client nothing and a backend that came back serves at once; a silent one would cost each client the whole timeout.
 
-With a limit for each, those that have as many clients as they may are passed over; when there is no other, the client
-is told to wait. With a slow start, one that came up or was added has a small share at first, which grows.
+With a limit per backend, a backend at its limit is skipped; when there is no other, the client waits. With a slow
+start, a backend that came up or was added has a small share at first, which grows.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 #: How long a backend that failed is left out.
 RETRY_SECONDS = 2.0
 
-#: The part of its share that a backend has when it begins, and how many times it grows until that is whole.
+#: The part of its share that a backend begins with, and the number of steps in which that grows to the whole.
 FIRST_SHARE = 0.1
 STEPS = 50
 
 
 class Target:
-    """One backend, with its last known health. Compared by identity; `key` tells which backend it is."""
+    """One backend, with its last known health. Compared by identity; `key` identifies the backend."""
 
     __slots__ = (
         "accepted",
@@ -57,30 +57,31 @@ class Target:
         self.key = key
         self.address = (host, port)
         self.name = name or host
-        """The name that its certificate has to bear: the host as it was configured."""
+        """The name that the backend's certificate has to bear: the host as it was configured."""
         self.is_encrypted = is_encrypted
         self.aliases: Sequence[str] = ()
         """The configured backends, as "NAME:PORT", whose address this is."""
         self.path = b""
         """The path of its URL without the last slash: it goes before the path of each request."""
         self.connections = 0
-        """Clients that it serves now, in this process."""
+        """The clients that the backend serves now, in this process."""
         self.accepted = self.transferred_bytes = 0
         """The connections that it accepted from this process, and their bytes in both directions."""
         self.is_backup = False
-        """Whether it is used only while no other one is up."""
+        """Whether the backend is used only while no other one is up."""
         self.illness = ""
-        """Why it failed its health check; empty: it did not, or there is none. Nobody is sent to it while it is ill."""
+        """Why the backend failed its health check; empty: it did not, or there is none. An ill backend gets no
+        clients."""
         self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.weight = weight
         self.reason = ""
-        """Why it is down; empty: it is up."""
+        """Why the backend is down; empty: it is up."""
         self.unanswered = 0
-        """Requests in a row that it accepted and left without a response."""
+        """The requests in a row that the backend accepted and left without a response."""
         self.down_until = 0.0
         self.is_silent = False
         self.is_asked = False
-        """Whether a connection is finding out if it is back."""
+        """Whether a connection is finding out if the backend is back."""
 
     @classmethod
     def parse(cls, wire: Mapping[str, Any]) -> Target:  # Any: JSON
@@ -99,7 +100,7 @@ class Target:
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:
-        """Return whether `names` has it as "HOST:PORT", by its address or by the name that it was configured with."""
+        """Return whether `names` has this backend as "HOST:PORT", by its address or by its configured name."""
         return self.key in names or not names.isdisjoint(self.aliases)
 
 
@@ -112,9 +113,9 @@ NOBODY = Target("nobody", "", 0)
 class Backends:
     """The backends that new connections may use; pure: `now` is any clock that does not jump, in seconds.
 
-    :param is_least_first: the one that serves the fewest clients for its weight comes next, whosever turn it is.
-    :param most_each: clients that one may serve at a time; 0: there is no limit.
-    :param slow_seconds: how long the share of one that came up, or was added, grows.
+    :param is_least_first: the backend with the fewest clients for its weight comes next, regardless of turns.
+    :param most_each: the most clients of one backend at a time; 0: no limit.
+    :param slow_seconds: how long the share of a backend grows after it came up, or was added.
     :param routed: the backends that any route names.
     """
 
@@ -130,19 +131,19 @@ class Backends:
         self._routed = routed
         self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
         self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
-        self._growing: dict[int, float | None] = {}  # those whose share grows, and since when; None: the next choice
+        self._growing: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
         self._grow_at = 0.0
         self.keys: frozenset[str] = frozenset()
-        """The keys of all, those that rest among them."""
+        """The keys of all backends, including the resting ones."""
         self._targets: tuple[Target, ...] = ()
         self._resting: list[Target] = []
         self._turns, self._own = RoundRobin(()), Rendezvous((), ())
-        self._circle: Iterator[Target] | None = None  # whose turn it is while all are up and none counts for more
+        self._circle: Iterator[Target] | None = None  # the turns while all are up and of equal weight
         self._all: Sequence[int] = ()
         self._backups: Sequence[int] = ()
         self._down = 0
         self.changes = 0
-        """Grows whenever a backend goes down, comes up or says another reason."""
+        """Grows whenever a backend goes down, comes up or fails for another reason."""
         self.replace(targets)
 
     def __len__(self) -> int:
@@ -151,7 +152,7 @@ class Backends:
     def replace(self, targets: Iterable[Target]) -> None:
         """Use `targets` from now on; targets that stay (same key and address) keep their state.
 
-        Those of weight 0 rest: no new connection may use them, but their traffic is still counted.
+        Targets of weight 0 rest: no new connection may use them, but their traffic is still counted.
         """
         known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._resting)}
         self._resting = []
@@ -211,11 +212,11 @@ class Backends:
     ) -> Target | None:
         """Return the backend for a connection that has tried `tried`; None when there is none to try; maybe `BUSY`.
 
-        :param among: says of a key whether that backend may be chosen; None: all may.
-        :param rather: says of a key whether that backend is to be chosen if it is up.
+        :param among: returns whether the backend of a key may be chosen; None: all may.
+        :param rather: returns whether the backend of a key is preferred while it is up.
         :param client: connections with the same value get the same backend while that is up; "": all take turns.
 
-        The caller says how it went: `answered` or `failed`, or `spared` when it gave up before knowing.
+        The caller reports the outcome: `answered` or `failed`, or `spared` when it gave up before knowing.
         """
         is_free = not tried and not self._down and among is None and rather is None
         if is_free and self._circle is not None and not client and not self._growing:
@@ -242,7 +243,7 @@ class Backends:
         return target
 
     def _usable(self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None) -> list[int]:
-        """Return the backends that are up; else backups; else those that refused."""
+        """Return the backends that are up; else the backups; else the backends that refused."""
         open_ = self._open(self._all, tried, among)
         usable = [index for index in open_ if self._is_usable(self._targets[index], now)]
         if not usable:
@@ -311,12 +312,12 @@ class Backends:
         target.is_asked = False
 
     def _count(self, target: Target, step: int) -> None:
-        if any(target is own for own in self._targets):  # one that was removed meanwhile does not count
+        if any(target is own for own in self._targets):  # a removed backend does not count
             self._down += step
             self.changes += 1
 
     def down(self) -> dict[str, str]:
-        """Return why each backend that is down is so, by key."""
+        """Return the reason of each backend that is down, by key."""
         return {target.key: target.reason for target in self._targets if target.reason}
 
     def traffic(self) -> dict[str, tuple[int, int, int]]:

@@ -1,11 +1,12 @@
-"""Which of several comes next: smooth weighted round robin, or the one that a client has always had.
+"""Chooses among candidates: by smooth weighted round robin, or always the same one for a client.
 
-Round robin: each turn everybody gains its weight, the one with most is chosen and pays the sum of all that took part.
-Over a whole cycle each is chosen as often as its weight says, and the turns of a heavy one are spread, not bunched.
+Round robin: in each turn every candidate gains its weight; the one with most credit is chosen and pays the sum of all
+that took part. Over a whole cycle each is chosen as often as its weight says, and the turns of a heavy one are spread,
+not bunched.
 
 Rendezvous (Thaler and Ravishankar, 1998): client and candidate together make a number, and the candidate with the
 highest wins. Nothing has to be remembered, so all workers and all nodes choose alike; when a candidate comes or goes,
-only the clients move that it wins or had.
+only the clients that it wins or had move.
 """
 
 from __future__ import annotations
@@ -25,11 +26,11 @@ class RoundRobin:
         if any(weight < 1 for weight in weights):
             raise ValueError("a weight is at least 1")
         self.weights: list[float] = [*weights]
-        """May be changed at any time."""
+        """The weights; they may be changed at any time."""
         self._credits = [0.0] * len(weights)
 
     def choose(self, candidates: Iterable[int]) -> int | None:
-        """Return whose turn it is among `candidates`; None when there are none. The lowest index wins a tie."""
+        """Return the next of `candidates`; None when there are none. The lowest index wins a tie."""
         credits, weights = self._credits, self.weights
         best, most, total = None, 0.0, 0.0
         for index in candidates:
@@ -44,7 +45,7 @@ class RoundRobin:
 
 
 class Rendezvous:
-    """Gives each client its own among candidates that are known by their index."""
+    """Gives each client a fixed candidate; candidates are known by their index."""
 
     def __init__(self, keys: Sequence[str], weights: Sequence[int]) -> None:
         self._keys = [key.encode() for key in keys]

@@ -83,11 +83,11 @@ class HealthTeller:
     ) -> ListenerHealth | None:
         """Report on `backends`; return the report, or None if nothing changed.
 
-        Those of weight 0 are not checked, so they are never down; they show how many connections they still have.
+        Backends of weight 0 are not checked, so they are never down; they show how many connections they still have.
 
         :param down: why backends are down, by `str(backend)`.
         :param traffic: each backend's share of the connections, likewise, if that is counted.
-        :param requests: the requests that each backend answered, likewise; those under other keys count for the
+        :param requests: the requests that each backend answered, likewise; requests under other keys count for the
             listener alone. None: requests are not counted.
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
         """

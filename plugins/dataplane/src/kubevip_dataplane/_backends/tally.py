@@ -7,7 +7,7 @@ from operator import add
 
 
 class Tally:
-    """The responses of one backend, or those of the proxy itself.
+    """The responses of one backend, or of the proxy itself.
 
     :param bounds: of the buckets of latency, in seconds, rising.
     """
@@ -16,7 +16,7 @@ class Tally:
 
     def __init__(self, bounds: tuple[float, ...]) -> None:
         self._bounds = bounds
-        self._by_digit = [0] * 10  # the first one of the status
+        self._by_digit = [0] * 10  # by the first digit of the status
         self._by_latency = [0] * (len(bounds) + 1)
         self._seconds = 0.0
 

@@ -1,1 +1,1 @@
-"""The control process's side: workers are kept running, sockets are opened, and what workers report is told."""
+"""The control process's side: keeps workers running, opens sockets, and passes the workers' reports on."""

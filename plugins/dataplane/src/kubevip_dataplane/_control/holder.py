@@ -28,7 +28,7 @@ class ListeningSocket:
     inode: int
 
     def stands_in_the_way_of(self, address: IPAddress | None, port: int) -> bool:
-        """Whether nobody else can listen on `address` (None: all) and `port`."""
+        """Return whether this socket keeps others from listening on `address` (None: all) and `port`."""
         if self.port != port:
             return False
         if address is None or self.address == address:
@@ -61,7 +61,7 @@ def read_proc_address(text: str) -> tuple[IPAddress, int]:
 
 
 def find_holder(address: IPAddress | None, port: int) -> str:
-    """Describe who listens in the way of `address` (None: all) and `port`; "" when that cannot be found out.
+    """Describe the process that occupies `address` (None: all) and `port`; "" when that cannot be found out.
 
     Reads all of /proc: a matter of milliseconds, so not in the event loop.
     """
@@ -85,7 +85,7 @@ def _process_with(inode: int) -> str:
 
 
 def _has(process: Path, inode: int) -> bool:
-    """Whether a process has the socket `inode` open; False if it ended, or is somebody else's."""
+    """Return whether a process has the socket `inode` open; False if it ended, or belongs to another user."""
     wanted = f"socket:[{inode}]"
     with contextlib.suppress(OSError), os.scandir(process / "fd") as descriptors:
         for fd in descriptors:

@@ -30,7 +30,7 @@ _NO_IPV6 = (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL, errno.EPROTONOSUPPORT)
 
 
 def show_place(address: IPAddress | None, port: int) -> str:
-    """Write where a listener listens, as people read it: "192.168.0.75:6443", "[2001:db8::75]:6443", "*:6443"."""
+    """Format the address of a listener for people: "192.168.0.75:6443", "[2001:db8::75]:6443", "*:6443"."""
     if address is None:
         return f"*:{port}"
     return f"[{address}]:{port}" if address.version == 6 else f"{address}:{port}"
@@ -42,7 +42,7 @@ async def open_sockets(listener: Listener, count: int) -> tuple[socket.socket, .
     They are bound, do not listen yet, and need not have their address on the machine. A listener on every address
     serves IPv4 and IPv6; where there is no IPv6, IPv4.
 
-    :raises ProxyError: naming the place and what to do.
+    :raises ProxyError: naming the address and the remedy.
     """
     sockets: list[socket.socket] = []
     try:
@@ -60,13 +60,13 @@ async def open_sockets(listener: Listener, count: int) -> tuple[socket.socket, .
 
 
 async def reserve_port(listener: Listener, count: int = 1) -> tuple[socket.socket, ...]:
-    """Open `count` sockets for `listener` that do not listen, but could: nobody else has the port.
+    """Open `count` sockets for `listener` that do not listen, but could: no other process has the port.
 
-    :raises ProxyError: naming the place and what to do.
+    :raises ProxyError: naming the address and the remedy.
     """
     sockets = await open_sockets(listener, count)
     try:
-        await listen(listener, sockets)  # others may bind the same place as long as none of them listens
+        await listen(listener, sockets)  # a bind alone does not show that the port is free
         stop_listening(sockets)
     except BaseException:
         close_sockets(sockets)
@@ -77,7 +77,7 @@ async def reserve_port(listener: Listener, count: int = 1) -> tuple[socket.socke
 async def listen(listener: Listener, sockets: Sequence[socket.socket]) -> None:
     """Let `sockets` listen.
 
-    :raises ProxyError: naming the place and what to do; also when the tenure of a bound listener is over.
+    :raises ProxyError: naming the address and the remedy; also when the tenure of a bound listener is over.
     """
     try:
         listen_now(listener, sockets)
@@ -101,10 +101,10 @@ def listen_now(listener: Listener, sockets: Sequence[socket.socket]) -> None:
 
 
 def stop_listening(sockets: Sequence[socket.socket]) -> None:
-    """End the listening at once, whatever a worker is doing: the port is free. They can listen again.
+    """Stop listening at once, regardless of the workers: the port is free. The sockets can listen again.
 
-    One that does not listen is left alone: the kernel would refuse, and remember all the same that it is shut, so that
-    a client that connects to it later is cut off.
+    A socket that does not listen is left alone: the kernel would refuse, and remember all the same that it is shut, so
+    that a client that connects to it later is cut off.
     """
     for opened in sockets:
         with contextlib.suppress(OSError):
@@ -113,7 +113,7 @@ def stop_listening(sockets: Sequence[socket.socket]) -> None:
 
 
 def close_sockets(sockets: Sequence[socket.socket]) -> None:
-    """End the listening at once and close the sockets; others may have the port now."""
+    """Stop listening at once and close the sockets; other processes may have the port now."""
     stop_listening(sockets)
     for opened in sockets:
         opened.close()
@@ -158,7 +158,7 @@ def _open_at(
 def _number_of(device: str) -> int:
     try:
         return socket.if_nametoindex(device)
-    except OSError:  # it bears no errno
+    except OSError:  # the error has no errno
         raise OSError(errno.ENODEV, os.strerror(errno.ENODEV)) from None
 
 
@@ -166,7 +166,7 @@ def _outlive_address(opened: socket.socket, family: socket.AddressFamily) -> Non
     """Let connections be reset also when their address has left this machine (ip(7), IP_TRANSPARENT).
 
     Otherwise the kernel refuses to send from it, and clients would wait. Connections take this over from the listening
-    socket. Without CAP_NET_ADMIN or CAP_NET_RAW it is refused, and clients hear of the end from the new holder.
+    socket. Without CAP_NET_ADMIN or CAP_NET_RAW it is refused, and the new holder resets the clients.
     """
     option = (
         (socket.IPPROTO_IPV6, _IPV6_TRANSPARENT) if family == socket.AF_INET6 else (socket.IPPROTO_IP, _IP_TRANSPARENT)

@@ -1,7 +1,7 @@
 """Backends that are given by host name: each address of the name becomes a backend of its own.
 
 getaddrinfo cannot be interrupted, and a resolver that is dead keeps it for a minute. The interpreter waits for the
-worker threads of asyncio and anyio when it exits, so a question in one of them would delay the end of the process past
+worker threads of asyncio and anyio when it exits, so a lookup in one of them would delay the end of the process past
 the time that it is given. It does not wait for a daemon thread.
 """
 
@@ -36,9 +36,9 @@ BATCH_SECONDS = 0.1
 _DISCARD_PORT = 9
 
 
-@lru_cache(maxsize=20_000)  # asked again and again of each backend, of which there may be thousands
+@lru_cache(maxsize=20_000)  # called again and again for each of thousands of backends
 def is_literal(host: str) -> bool:
-    """Whether `host` is an address and needs no question."""
+    """Return whether `host` is an address and needs no lookup."""
     try:
         ip_address(host)
     except ValueError:
@@ -50,7 +50,7 @@ class Resolved(NamedTuple):
     """The backends of a listener by address; the mappings are by `str(backend)`."""
 
     backends: tuple[Backend, ...]
-    """One for each address, with its name as `host`. A name whose addresses are unknown stays as it was written."""
+    """One backend for each address, with its name as `host`. A name without known addresses stays as written."""
     unknown: Mapping[str, str]
     """Why the addresses of these names are unknown."""
     aliases: Mapping[str, Sequence[str]]
@@ -70,7 +70,7 @@ class Names:
         self._wake = Event()
 
     def follow(self, owner: object, backends: Iterable[Backend], changed: Callable[[], None]) -> None:
-        """Look up the names of `backends`, instead of those that `owner` had, and call `changed` for new results."""
+        """Look up the names of `backends` instead of `owner`'s previous names, and call `changed` for new results."""
         if names := frozenset(backend.address for backend in backends if not is_literal(backend.address)):
             self._followers[owner] = names, changed
             self._wake.set()
@@ -84,7 +84,7 @@ class Names:
     def resolve(self, backends: Sequence[Backend]) -> Resolved:
         """Return `backends` with the known addresses of their names.
 
-        Where several have one address, the heaviest counts.
+        Where several backends have one address, the one of the highest weight counts.
         """
         if all(is_literal(backend.address) for backend in backends):
             return Resolved(tuple(backends), {}, {})
@@ -153,14 +153,14 @@ class Lookup:
     """The addresses of one name, sorted: resolvers rotate them, which must not count as a change."""
 
     def __init__(self, name: str) -> None:
-        """Ask.
+        """Start the lookup in a thread.
 
-        :raises OSError: when there is no descriptor or thread to be had for it.
+        :raises OSError: when no descriptor or thread is available.
         """
         self._name = name
         self._answer: list[str] = []
         self._error: Exception | None = None
-        self._done, self._theirs = socket.socketpair()  # the thread closes its end: the one sign that needs no loop
+        self._done, self._theirs = socket.socketpair()  # the thread closes its end when it is done
         try:
             Thread(target=self._ask, name=f"resolve {name}", daemon=True).start()
         except RuntimeError as error:
@@ -169,7 +169,7 @@ class Lookup:
             raise OSError(errno.EAGAIN, "no thread to ask in; raise the limit of tasks") from error
 
     async def answer(self) -> list[str]:
-        """Return the addresses. Called once; when it is cancelled, the thread is left to itself.
+        """Return the addresses. Call it once; after a cancellation the thread ends by itself.
 
         :raises OSError: the resolver's error; also for a name that cannot be asked for.
         """
@@ -193,7 +193,7 @@ class Lookup:
 
 
 def _has_route(address: str) -> bool:
-    """Whether this machine could reach `address`; one without IPv6 would list those as down for ever. Sends nothing."""
+    """Return whether this machine has a route to `address`; one without would stay down for ever. Sends nothing."""
     try:
         with socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_DGRAM) as probe:
             probe.connect((address, _DISCARD_PORT))

@@ -24,7 +24,7 @@ class WorkerProxy(Generic[OptionsT]):
     """A `kubevip.abc.Proxy` whose listeners are served by the workers of `pool`.
 
     :param options: the default options of a listener; all other options are of the same class.
-    :param wire_options: returns what each of so many workers is told of a listener's options.
+    :param wire_options: encodes a listener's options for each of a number of workers.
     """
 
     def __init__(self, pool: WorkerPool, options: OptionsT, wire_options: Callable[[OptionsT, int], Message]) -> None:

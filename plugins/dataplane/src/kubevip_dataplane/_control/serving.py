@@ -1,4 +1,4 @@
-"""One listener in the control process: its sockets, what the workers are told about it, and what they tell."""
+"""One listener in the control process: its sockets, the orders to its workers, and their reports."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: How long a worker may take to do what it was told, before it is killed: that ends its connections as well.
+#: How long a worker may take to carry out an order, before it is killed: that ends its connections as well.
 OBEY_SECONDS = 0.5
 
 #: The options that say how clients' traffic reaches a backend; its checks go the same way.
@@ -46,11 +46,11 @@ class _Report:
     traffic: Mapping[str, Sequence[int]] = field(factory=dict[str, Sequence[int]])
     requests: Mapping[str, RequestCounts] = field(factory=dict[str, RequestCounts])
     has_ended: bool = False
-    """Whether that worker is gone, which the pool has logged."""
+    """Whether the worker has ended, which the pool has logged."""
 
 
 class ServedListener:
-    """A listener that listens. A `kubevip.Serving` for the core, a `HostedListener` for the pool."""
+    """An active listener. A `kubevip.Serving` for the core, a `HostedListener` for the pool."""
 
     def __init__(
         self,
@@ -198,7 +198,7 @@ class ServedListener:
         keys = {key for one in counted for key in one}
         return {key: add_requests(one[key] for one in counted if key in one) for key in keys}
 
-    # Coming and going
+    # Opening and closing
 
     def enter(self) -> None:
         """Pass the listener to the workers."""
@@ -220,7 +220,7 @@ class ServedListener:
     async def leave(self) -> None:
         """Stop listening, end the connections or let them drain; returns when nothing is relayed any more.
 
-        Also when cancelled: how long that takes is bounded by the drain, which `set_drain` can cut short, and by
+        It also completes when cancelled. Its time is bounded by the drain, which `set_drain` can cut short, and by
         `OBEY_SECONDS`, after which a worker that does not obey is killed.
         """
         stop_listening(self._sockets)
@@ -310,7 +310,8 @@ async def serve(
 ) -> AsyncGenerator[Serving]:
     """Serve `listener` in the workers of `pool`; see `kubevip.abc.Proxy.serve`.
 
-    Entered when it listens; no worker is waited for, because clients wait in the socket's queue until one accepts.
+    Entered when the sockets listen; no worker is waited for, because clients wait in the socket's queue until one
+    accepts.
 
     :param options: the options for the relay in the worker; JSON-compatible.
     :raises ProxyError: when a socket cannot be opened.

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class StandbyListener:
-    """A bound listener that is ready: its sockets are, and all that is left is to listen. A `kubevip.Standby`."""
+    """A bound listener whose sockets are open and only have to listen. A `kubevip.Standby`."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class StandbyListener:
             self._served.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
-        """Let open connections go on for `seconds` once it is closed, or from now on if it is closing."""
+        """Let open connections go on for `seconds` once the listener is closed, or from now on if it is closing."""
         self._drain_seconds = seconds
         for served in (self._served, *self._leaving):
             if served is not None:
@@ -94,7 +94,7 @@ class StandbyListener:
                 self.report_failure()
 
     def report_failure(self) -> None:
-        """While it does not listen, report whether the workers keep ending: this node should not take the address."""
+        """Report, while not listening, whether the workers keep ending: then this node should not take the address."""
         if self._served is None:
             self._report(ListenerHealth(problem=self._pool.failure, is_broken=bool(self._pool.failure)))
 

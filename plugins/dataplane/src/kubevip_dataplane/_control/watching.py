@@ -1,4 +1,4 @@
-"""Where the backends of one listener are, and which of them are ill: for proxies that relay outside of the workers."""
+"""Resolves and checks the backends of one listener, for proxies that relay outside of the workers."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ if TYPE_CHECKING:
 class BackendWatch:
     """Looks up the names of `backends`, and lets a worker run `check` on them, between `enter` and `leave`.
 
-    :param check: None: nobody is asked, and only those whose names are unknown are down.
-    :param changed: called when `down` or `backends` return something else.
+    :param check: None: no backend is checked, and only backends with unknown names are down.
+    :param changed: called when the result of `down` or `backends` changes.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class BackendWatch:
         self._resolved = pool.names.resolve(backends)
         self._ill: Mapping[str, str] = {}
         self.problem = ""
-        """Why nobody is asked."""
+        """Why no backend is checked; "" if the checks run."""
 
     # Calls from its owner
 
@@ -44,7 +44,7 @@ class BackendWatch:
             self._pool.admit(self)
 
     def leave(self) -> None:
-        """End the lookups and the checks; nothing is said any more."""
+        """End the lookups and the checks; `changed` is not called any more."""
         self._changed = lambda: None
         self._pool.names.forget(self)
         self._pool.forget(self)
@@ -87,7 +87,7 @@ class BackendWatch:
             self._changed()
 
     def lost(self, index: int, reason: str) -> None:
-        """Keep the last results: another worker is about to ask."""
+        """Keep the last results: another worker is about to run the checks."""
 
     def describe(self) -> Message | None:
         """Return nothing: the next version checks the backends anew."""

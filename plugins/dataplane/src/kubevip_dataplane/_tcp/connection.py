@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._tcp.settings import TcpSettings
     from kubevip_dataplane.worker import BalancedListener, Origin, Socket, Target
 
-#: As much is read of a client before it has a backend: most first messages are shorter.
+#: The most bytes that are read from a client before it has a backend: most first messages are shorter.
 FIRST_BYTES = 4 << 10
 
 _FAILED = select.EPOLLERR | select.EPOLLHUP
@@ -44,7 +44,7 @@ class Connection:
     def __init__(self, listener: BalancedListener[TcpSettings], sock: Socket, host: str) -> None:
         self._listener, self._host = listener, host
         self.origin: Origin | None = None
-        """The PROXY header that it came with."""
+        """The PROXY header that the client sent."""
         self._client = End(self, sock, listener.shop)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
@@ -53,7 +53,7 @@ class Connection:
         self.target: Target | None = None
         """The backend that is tried, or that accepted."""
         self.started_at = self.active_at = listener.shop.loop.now
-        """`active_at`: when something was last heard of either end."""
+        """`active_at`: the time of the last event of either end."""
         self.deadline = 0.0
         """When the backend that is tried must have accepted."""
         self.is_up = False
@@ -61,7 +61,7 @@ class Connection:
         self.is_over = False
 
     def start(self) -> None:
-        """Find a backend for it. If the client has spoken already, its bytes save a packet of the handshake there."""
+        """Find a backend. Bytes that the client has sent already save a packet of the backend's handshake."""
         try:
             self._first = self._client.sock.recv(FIRST_BYTES)
         except BlockingIOError:
@@ -79,7 +79,7 @@ class Connection:
     def seek(self) -> bool:
         """Begin to connect to the next backend; reset the client when there is none left to try.
 
-        False: all that could serve it are busy.
+        Return False if all usable backends are busy.
         """
         listener = self._listener
         client = self._host if listener.options.has_affinity else ""
@@ -121,7 +121,7 @@ class Connection:
         """Handle events of either end before a backend has accepted."""
         if end is self._client:
             if events & _FAILED:
-                self.reset()  # it gave up waiting; a FIN alone is no reason, its request may be complete
+                self.reset()  # the client gave up; a FIN alone may end a complete request
         elif events & _FAILED and (code := _refusal(end)):
             self._listener.refused(self._abandon(), code)
             self._listener.find_backend(self)
@@ -169,7 +169,7 @@ class Connection:
         server.delays_acks = first != b""
         if listener.options.proxy_protocol is not None:
             first = self._header(listener.options.proxy_protocol) + first
-        client.watch(WATCH)  # reports what has come since, also if that was reported before
+        client.watch(WATCH)  # also reports bytes that were reported before
         if events != select.EPOLLOUT:
             server.on_events(events & ~select.EPOLLOUT)  # a server that speaks first, or has left already
         if first and not self.is_over:
@@ -184,7 +184,7 @@ class Connection:
         try:
             port = int(sock.getpeername()[1])
         except OSError:
-            port = 0  # it has gone again
+            port = 0  # the client has gone
         return encode_header(version, (self._host, port), target)
 
     def check_time(self, now: float) -> None:
@@ -199,14 +199,14 @@ class Connection:
             self._listener.keep_alive(cast("Socket", self._server.sock))
 
     def wind_up(self) -> None:
-        """Go on: a connection has no end that this proxy could see coming."""
+        """Do nothing: this proxy cannot see when a TCP connection is idle."""
 
     def close(self) -> None:
         """Close the connection: both directions have come to their end."""
         self._end(End.close)
 
     def reset(self) -> None:
-        """End the connection with a RST to both sides: undelivered bytes are lost, and they are told so."""
+        """End the connection with a RST to both sides, so that they learn that undelivered bytes are lost."""
         self._end(End.reset)
 
     def hang_up(self) -> None:
@@ -231,7 +231,7 @@ class Connection:
 
 
 def _refusal(end: End) -> int:
-    """Return the error with which a backend turned the connection down; 0 when it said something before it did.
+    """Return the error with which a backend refused the connection; 0 when it sent bytes before it closed.
 
     In that case no other backend is tried: the client gets this backend's bytes, and then its end.
     """

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 HELLO_SECONDS = 5.0
 
 
-#: As much is read at most. A ClientHello with post-quantum keys has about 2 KiB.
+#: The most bytes that are read. A ClientHello with post-quantum keys has about 2 KiB.
 MOST_BYTES = 32 << 10
 
 _RECORD_HEADER_BYTES, _MESSAGE_HEADER_BYTES = 5, 4

@@ -33,6 +33,6 @@ class TcpSettings(Settings):
     def __init__(self, wire: Message) -> None:
         super().__init__(wire)
         self.proxy_protocol: Literal["v1", "v2"] | None = wire["proxyProtocol"]
-        """How backends are told of the client's address; None: they are not."""
+        """The version of the PROXY header for backends; None: they get none."""
         self.routes = ServerNames(wire["routes"]) if wire.get("routes") else None
         self.routed = frozenset[str](name for route in wire.get("routes", ()) for name in route["backends"])

@@ -1,4 +1,4 @@
-"""Checks the backends of one listener again and again. One worker does it for all.
+"""Checks the backends of one listener again and again. One worker does that for all workers.
 
 Each check is a connection of its own: a backend that is ill may still answer on an old one.
 """
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from kubevip_dataplane._messages import Message
     from kubevip_dataplane._worker.loop import Loop
 
-#: With more backends than can be asked at this rate, each is asked less often than it was configured. A question takes
-#: some 80 µs, so asking never takes a tenth of a processor.
+#: With more backends than can be checked at this rate, each is checked less often than it was configured. A check takes
+#: some 80 µs, so checking never takes a tenth of a processor.
 QUESTIONS_PER_SECOND = 1000
 
-#: So much of what a late loop missed is made up for at once.
+#: A late loop catches up on at most this much time at once.
 _CATCH_UP_SECONDS = 0.02
 
 
@@ -31,7 +31,7 @@ class Verdict:
     The first answer counts by itself; after that it takes `fall` bad ones in a row to be down, and `rise` good ones to
     be up again.
 
-    :param reason: why it is known to be down already; "" when nothing is known.
+    :param reason: why the backend is known to be down already; "" when nothing is known.
     """
 
     __slots__ = ("_against", "_fall", "_is_known", "_rise", "reason")
@@ -41,7 +41,7 @@ class Verdict:
         self._is_known = bool(reason)
         self._against = 0
         self.reason = reason
-        """Why it is down; "": it is up."""
+        """Why the backend is down; "": it is up."""
 
     def record_answer(self, reason: str) -> bool:
         """Record an answer, "" for a good one, else its fault; return whether `reason` changed."""
@@ -68,7 +68,7 @@ class CheckSettings(ProbeSettings):
 
 
 class Pace:
-    """Calls functions in their order, at a bounded rate; at once while that is kept."""
+    """Calls functions in order, at a bounded rate; without delay while the rate allows."""
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -95,7 +95,7 @@ class Pace:
 class Checker:
     """Checks `targets` until it is stopped, and calls `changed` whenever the result of `down` changes.
 
-    :param pace: that of all who ask here.
+    :param pace: shared by all checkers of this worker.
     :param wire: the settings of the check, as `kubevip_dataplane.pool` sends them.
     """
 
@@ -103,12 +103,12 @@ class Checker:
         self._loop, self._pace, self._changed = loop, pace, changed
         self._asked: dict[str, _CheckedBackend] = {}
         self.problem = ""
-        """Why nobody is asked."""
+        """Why no backend is checked; "" if the checks run."""
         self._settings = CheckSettings(wire)
         self._files = (wire.get("caFile"), *(self._settings.certificate or ()))
 
     def set_targets(self, targets: Iterable[Target]) -> None:
-        """Ask `targets` from now on; targets that stay keep their state."""
+        """Check `targets` from now on; targets that stay keep their state."""
         wanted = {target.key: target for target in targets if target.weight}
         self._load_files(wanted.values())
         for key in self._asked.keys() - wanted.keys():
@@ -138,18 +138,18 @@ class Checker:
             self._loop.call_soon(self._changed)
 
     def down(self) -> dict[str, str]:
-        """Return why each backend that is down is so, by key."""
+        """Return the reason of each backend that is down, by key."""
         return {key: asked.verdict.reason for key, asked in self._asked.items() if asked.verdict.reason}
 
     def stop(self) -> None:
-        """Ask nobody any more."""
+        """Stop all checks."""
         for asked in self._asked.values():
             asked.stop()
         self._asked.clear()
 
 
 class _CheckedBackend:
-    """One backend that is asked again and again."""
+    """One backend that is checked again and again."""
 
     def __init__(
         self, loop: Loop, pace: Pace, settings: CheckSettings, target: Target, changed: Callable[[], None]
@@ -158,7 +158,7 @@ class _CheckedBackend:
         self.target = target
         self.verdict = Verdict(rise=settings.rise, fall=settings.fall, reason=target.illness)
         self.offset_seconds = 0.0
-        """How much sooner its second check comes, so that not all backends are asked at once from then on."""
+        """How much sooner the second check comes, so that the backends' later checks are spread."""
         self._probe: Probe | None = None
         self._is_stopped = False
 

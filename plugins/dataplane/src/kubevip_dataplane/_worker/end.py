@@ -1,17 +1,17 @@
-"""One end of a relayed connection: its socket, and what was received on it on the way to the other end.
+"""One end of a relayed connection: its socket, and the received bytes on their way to the other end.
 
 Rules of this module
 
-* Sockets are watched edge-triggered and registered once. An edge is not repeated, so whoever stops reading before the
-  socket is empty has a reason that wakes it again: bytes that the other end did not take (its EPOLLOUT), or a place in
-  the loop's queue because the budget of this turn is used up.
+* Sockets are watched edge-triggered and registered once. An edge is not repeated, so an end that stops reading before
+  its socket is empty needs another wake-up: bytes that the other end did not take (its EPOLLOUT), or a place in the
+  loop's queue because the budget of this turn is used up.
 * A read that fills less than the buffer has emptied the socket (epoll(7), questions 9), and if the FIN was already
   reported there is nothing behind it either. That saves one failing read per turn. It does not hold before an urgent
   byte, nor with an error pending: then reading goes on until the kernel says there is no more.
 * At most one buffer, or one pipe, of bytes waits between the two ends; while it does, nothing is read.
 * Small messages are copied through one buffer that all connections share. After `SPLICE_AFTER` full buffers in a row a
   direction is spliced through a pipe, until a turn moves less than `SMALL_BYTES`.
-* An end of data is passed on as a FIN once everything before it was sent; any error resets both ends, so that nobody
+* An end of data is passed on as a FIN once everything before it was sent; any error resets both ends, so that no peer
   takes a part for the whole. A FIN that came with the last bytes leaves in one packet with them.
 """
 
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 #: Full buffers in a row after which a direction is spliced; and bytes in a turn below which it is copied again.
 SPLICE_AFTER, SMALL_BYTES = 3, 16 << 10
 
-#: Reads per direction and turn; then the others have theirs.
+#: Reads per direction and turn; then other connections are served.
 BUDGET = 8
 
 _READABLE = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR | select.EPOLLPRI
@@ -44,7 +44,7 @@ _TURN = range(BUDGET)
 
 #: The events that a client is watched for; EPOLLOUT is added when a send to it first blocks.
 WATCH = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLPRI | select.EPOLLET
-#: The events that a backend is watched for: EPOLLOUT is how it says that it is connected.
+#: The events that a backend is watched for: EPOLLOUT signals that it is connected.
 WATCH_ALL = WATCH | select.EPOLLOUT
 
 
@@ -52,7 +52,7 @@ class Pair(Protocol):
     """The connection that two ends make up."""
 
     active_at: float
-    """When something last moved, by the loop's clock."""
+    """The time of the last event, by the loop's clock."""
 
     is_up: bool
     """Whether both ends are connected."""
@@ -77,7 +77,7 @@ class _Over:
     is_up = is_over = True
 
     def on_connecting(self, end: End, events: int) -> None:
-        """Nothing comes any more."""
+        """Do nothing: the connection is closed."""
 
     def close(self) -> None:
         """Do nothing: the connection is closed."""
@@ -119,14 +119,14 @@ class End:
         self.sock, self.fd, self._shop = sock, sock.fileno(), shop
         self.other: End | None = None
         self.target = NOBODY
-        """The backend for which the bytes count that are sent on from here."""
+        """The backend for which the bytes that are sent on from here are counted."""
         self.delays_acks = False
         """Whether TCP_QUICKACK is off, until the first bytes come. If they are the last, too, that saves an ACK."""
         self.mask = 0
-        """The events that the loop watches it for; 0: not yet."""
+        """The events that the loop watches the socket for; 0: not yet."""
         self._is_holding = False  # bytes wait here that the other end did not take
-        self._pending: memoryview | None = None  # these, if they were copied
-        self._pipe: Pipe | None = None  # these, if they are spliced
+        self._pending: memoryview | None = None  # the waiting bytes, if they were copied
+        self._pipe: Pipe | None = None  # the waiting bytes, if they are spliced
         self._in_pipe = 0
         self._full_reads = 0
         self._is_at_eof = False  # everything was read, and then the FIN
@@ -196,7 +196,7 @@ class End:
             if not self._is_holding:
                 self.pump()
             elif events & select.EPOLLERR:
-                connection.reset()  # it was reset, and what it sent before cannot be delivered now
+                connection.reset()  # the peer reset it, and its earlier bytes cannot be delivered
 
     def pump(self) -> None:
         """Move bytes to the other end until either would block or the budget of this turn is used up."""
@@ -280,7 +280,7 @@ class End:
         self._queue()
 
     def _flush(self, other: End) -> bool:
-        """Send the waiting bytes; return whether all of it went."""
+        """Send the waiting bytes; return whether all were sent."""
         try:
             if self._pending is not None:
                 sent = other.sock.send(self._pending)
@@ -306,7 +306,7 @@ class End:
             self.watch(self.mask | select.EPOLLOUT)
 
     def _finish(self, other: End) -> None:
-        """Pass the end of data on; with the second of them the connection is over."""
+        """Pass the end of data on; when both directions have ended, close the connection."""
         self._is_at_eof = True
         if self._is_shut:
             self.connection.close()
@@ -341,6 +341,6 @@ class End:
         self._shop.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
-        """Close the socket with a RST: undelivered bytes are lost, and its peer is told so."""
+        """Close the socket with a RST, so that the peer learns that undelivered bytes are lost."""
         reset_on_close(self.sock)
         self.close()

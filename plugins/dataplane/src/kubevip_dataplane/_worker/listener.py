@@ -1,6 +1,6 @@
 """One listening socket in a worker: accepts clients up to a limit, and keeps their connections.
 
-Each proxy derives its own listener from `BalancedListener`, and so decides what a connection does with its client.
+Each proxy derives its own listener from `BalancedListener`, with its own kind of connection.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket
 
-#: Clients accepted per turn; then the connections that are open have theirs. Measured: with 8 a short connection takes
-#: a tenth less time than with 64. Of a long queue an eighth is accepted, so that a crowd gets in beside busy clients.
+#: Clients accepted per turn; then the open connections are served. Measured: with 8 a short connection takes a tenth
+#: less time than with 64. Of a long queue an eighth is accepted, so that a burst gets in beside busy clients.
 ACCEPT_FEW, ACCEPT_MOST = 8, 64
 
 #: A client is watched for giving up once its backend has taken this long.
@@ -39,7 +39,7 @@ WATCH_CLIENT_SECONDS = 0.1
 #: Pause after an accept that failed for want of descriptors or memory, unless a connection ends before.
 PAUSE_SECONDS = 0.25
 
-#: Connections are asked whether they took too long this many times per timeout, at least every `SWEEP_SECONDS`.
+#: Connections are checked this many times per timeout, at least every `SWEEP_SECONDS`.
 SWEEPS_PER_TIMEOUT = 4
 SWEEP_SECONDS = 30.0
 
@@ -59,7 +59,7 @@ class BalancedListener(Generic[SettingsT]):
     """Accepts the clients of one listening socket. A `kubevip_dataplane.worker.RelayListener`."""
 
     has_lasting_clients = True
-    """Whether the kernel looks after clients from the beginning; else their connections say when (SO_KEEPALIVE)."""
+    """Whether TCP keepalive is on for clients from the start; else each connection turns it on (SO_KEEPALIVE)."""
 
     def __init__(
         self,
@@ -92,7 +92,7 @@ class BalancedListener(Generic[SettingsT]):
         self._accepted = self._connect_errors = 0
         self._is_paused = self._is_resuming = self._is_ticking = self._is_closed = False
         self.is_closing = False
-        """Whether it accepts nobody any more, and ends when its last connection does."""
+        """Whether the listener accepts no more clients, and ends with its last connection."""
         self._close_at = 0.0
         # Accepted sockets inherit these options.
         set_keepalive(listening, settings.keepalive_seconds, is_on=self.has_lasting_clients)
@@ -117,16 +117,16 @@ class BalancedListener(Generic[SettingsT]):
         raise NotImplementedError
 
     def set_origin(self, connection: Relayed, origin: Origin) -> None:
-        """Give a new connection the PROXY header that it came with, if it needs more of that than `host`."""
+        """Give a new connection its PROXY header, if the connection needs more of that than `host`."""
 
     def tidy(self, now: float) -> None:
-        """Free the resources that were kept too long for other connections to use; called now and then."""
+        """Free the resources that were kept for reuse and are too old; called now and then."""
 
     def clear(self) -> None:
-        """Let go of all that was kept: the listener closes."""
+        """Free all kept resources: the listener closes."""
 
     def _shortest_timeout(self) -> float:
-        """Return the shortest of the spans that `Relayed.check_time` is about, in seconds."""
+        """Return the shortest of the timeouts that `Relayed.check_time` applies, in seconds."""
         return self.options.idle_seconds
 
     # Clients
@@ -137,7 +137,7 @@ class BalancedListener(Generic[SettingsT]):
         if listening is None:
             return
         if events & select.EPOLLHUP:
-            self._stop_listening()  # the control process shut it down; it will say so
+            self._stop_listening()  # the control process shut it down; its order follows
             return
         room = self.options.most_connections - len(self._connections) - len(self._header_readers)
         if room <= 0:
@@ -186,7 +186,7 @@ class BalancedListener(Generic[SettingsT]):
             self._queue.wake()
 
     def connect(self, target: Target, *, has_data: bool = False) -> Socket | None:
-        """Begin to connect to `target`; return None when that failed at once, which is noted.
+        """Begin to connect to `target`; if that fails at once, record the failure and return None.
 
         :param has_data: the last ACK of the handshake waits for the first bytes; see `End.delays_acks`.
         """
@@ -215,12 +215,12 @@ class BalancedListener(Generic[SettingsT]):
             try:
                 return new_socket(target.family)
             except OSError:
-                pass  # somebody else was quicker
+                pass  # another process took the descriptor
         self.backends.spared(target)
         return None
 
     def keep_alive(self, sock: Socket) -> None:
-        """Notice when the backend at the other end vanishes. Four system calls: not for what is over in a moment."""
+        """Turn on TCP keepalive for a backend's socket. It takes four system calls, so short connections do without."""
         set_keepalive(sock, self.options.keepalive_seconds)
 
     def answered(self, target: Target) -> None:
@@ -234,7 +234,7 @@ class BalancedListener(Generic[SettingsT]):
             self.backends.spared(target)
             self.complain(OSError(code, os.strerror(code)))
         else:
-            is_silent = code in (errno.ETIMEDOUT, errno.EHOSTUNREACH)  # the kernel asked for as long as it may
+            is_silent = code in (errno.ETIMEDOUT, errno.EHOSTUNREACH)  # the kernel gave up retrying
             self.failed(target, os.strerror(code).lower(), is_silent=is_silent)
 
     def failed(self, target: Target, reason: str, *, is_silent: bool) -> None:
@@ -251,7 +251,7 @@ class BalancedListener(Generic[SettingsT]):
                 self._queue.wake()
 
     def complain(self, error: OSError) -> None:
-        """Accept nobody for a moment: this machine lacks what a connection needs."""
+        """Pause accepting for a moment: this machine lacks descriptors, memory or ports."""
         self._pause(f"{(error.strerror or str(error)).lower()}: new clients wait")
         self._resume_later()
 
@@ -298,7 +298,7 @@ class BalancedListener(Generic[SettingsT]):
         return min(WATCH_CLIENT_SECONDS, self.options.connect_seconds / 4)
 
     def _tick(self) -> None:
-        """Look after the connections that have been without a backend for a while."""
+        """Time out, or watch the client of, the attempts that have waited for a backend for a while."""
         now = self.now
         for attempt in tuple(self.connecting):
             if attempt.deadline <= now:
@@ -338,7 +338,7 @@ class BalancedListener(Generic[SettingsT]):
         self._notices.changed()
 
     def _reset_strangers(self) -> None:
-        """Reset connections to backends that were removed long enough ago; those that came back meanwhile stay."""
+        """Reset connections to removed backends whose drain is over, unless a backend came back meanwhile."""
         over = {key for key, when in self._leaving.items() if when <= self.now}
         self._reset_connections_to(over)
         for key in over:
@@ -353,7 +353,7 @@ class BalancedListener(Generic[SettingsT]):
                 connection.redirect()
 
     def close(self, drain_seconds: float) -> None:
-        """Stop listening at once; reset the connections after `drain_seconds` and tell when all are over."""
+        """Stop listening at once; reset the connections after `drain_seconds`, and report when all are over."""
         if self._is_closed:
             return
         self._stop_listening()
@@ -368,7 +368,7 @@ class BalancedListener(Generic[SettingsT]):
             self._loop.call_at(self._close_at, self._expire)
 
     def _wind_up(self) -> None:
-        """End the connections on which nothing is under way."""
+        """End the idle connections."""
         self._admission.close()
         for connection in tuple(self._connections):
             connection.wind_up()
@@ -382,7 +382,7 @@ class BalancedListener(Generic[SettingsT]):
         over = tuple(self._connections)
         for connection in over:
             connection.hang_up()
-        self._finish()  # the address may go now: backends are told from another one
+        self._finish()  # the address may go now: the backends are reset from another one
         for connection in over:
             connection.reset()
 

@@ -21,14 +21,14 @@ BATCH = 256
 
 
 class Source(Protocol):
-    """Something with a descriptor that the loop watches."""
+    """An object with a descriptor that the loop watches."""
 
     def on_events(self, events: int) -> None:
         """Handle `events`, a mask of `select.EPOLL...`; must not block."""
 
 
 class Closable(Protocol):
-    """A socket or another thing with a descriptor."""
+    """A socket or another object with a descriptor."""
 
     def close(self) -> None:
         """Close the descriptor."""
@@ -37,7 +37,7 @@ class Closable(Protocol):
 class Loop:
     """Calls sources on their events, callbacks soon or at a time, until `stop`.
 
-    :param clock: the function that tells the time, in seconds; must not go back.
+    :param clock: returns the time, in seconds; must not go back.
     """
 
     def __init__(self, clock: Callable[[], float] = monotonic) -> None:
@@ -58,7 +58,7 @@ class Loop:
         self._epoll.register(fd, mask)
 
     def modify(self, fd: int, mask: int) -> None:
-        """Watch `fd` for other events; with EPOLLET, what is already there is reported again."""
+        """Watch `fd` for other events; with EPOLLET, pending events are reported again."""
         self._epoll.modify(fd, mask)
 
     def hand_over(self, fd: int, source: Source) -> None:
@@ -66,12 +66,12 @@ class Loop:
         self._sources[fd] = source
 
     def remove(self, fd: int) -> None:
-        """Watch `fd` no more; needed before a close only where another process shares what is open."""
+        """Stop watching `fd`; needed before a close only where another process shares the open file."""
         if self._sources.pop(fd, None) is not None:
             self._epoll.unregister(fd)
 
     def discard(self, fd: int, thing: Closable) -> None:
-        """Close `thing`, whose descriptor is `fd`, as soon as no event in hand can be about it."""
+        """Close `thing`, whose descriptor is `fd`, as soon as no event of this batch can refer to it."""
         self._sources.pop(fd, None)
         if self._is_in_batch:
             self._discarded.append(thing)
@@ -83,7 +83,10 @@ class Loop:
         self._soon.append(callback)
 
     def call_at(self, when: float, callback: Callable[[], None]) -> None:
-        """Call `callback` once the clock reads `when`. There is no way back: the callback asks if it still applies."""
+        """Call `callback` at the time `when`.
+
+        Timers cannot be cancelled: the callback checks whether it still applies.
+        """
         heappush(self._timers, (when, next(self._ticket), callback))
 
     def stop(self) -> None:
@@ -96,7 +99,7 @@ class Loop:
             self.turn(self._timeout())
 
     def turn(self, patience: float | None) -> None:
-        """Wait up to `patience` seconds (None: for ever) for events, and deal with all that is due then."""
+        """Wait up to `patience` seconds (None: for ever) for events; handle them, the callbacks and the due timers."""
         batch = self._epoll.poll(patience, BATCH)
         self.now = self._clock()
         sources = self._sources

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket, Stream
 
-#: As much of an answer is searched for the expected text.
+#: The most bytes of an answer that are searched for the expected text.
 MOST_ANSWER_BYTES = 64 << 10
 
 _LOST = select.EPOLLERR | select.EPOLLHUP
@@ -92,7 +92,7 @@ class ProbeSettings:
         """Whether the backend has to do more than to accept or encrypt a connection."""
 
     def address_of(self, target: Target) -> tuple[str, int]:
-        """Return where to connect to."""
+        """Return the address and port to connect to."""
         return target.address[0], self._wire.get("port") or target.address[1]
 
     def _is_traffic_port(self, target: Target) -> bool:
@@ -110,7 +110,7 @@ class ProbeSettings:
         return is_like_traffic or self._wire["type"] in ("tls", "https")
 
     def context_for(self, target: Target) -> SSLContext | None:
-        """Return how to encrypt for `target`; None: the connection is plain.
+        """Return the TLS context for `target`; None: the connection is plain.
 
         :raises OSError: when the file of the authorities or of the client certificate cannot be used.
         """
@@ -150,16 +150,16 @@ class Probe:
         self._fd = -1
         self._is_over = self._is_connected = False
         self.answer = b""
-        """What the backend has sent so far."""
+        """The bytes that the backend has sent so far."""
         self.is_timed_out = False
 
     def begin(self) -> None:
-        """Connect."""
+        """Begin to connect."""
         try:
             self._context = self._settings.context_for(self._target)
             sock = new_socket(self._target.family)
         except OSError:
-            self.end(None)  # this machine lacks what it needs, which says nothing about the backend
+            self.end(None)  # this machine lacks a resource, which says nothing about the backend
             return
         self._sock, self._fd = sock, sock.fileno()
         sock.connect_ex(self._settings.address_of(self._target))  # an error is reported as an event
@@ -167,7 +167,7 @@ class Probe:
         self._loop.call_at(self._loop.now + self._settings.timeout_seconds, self._time_out)
 
     def on_events(self, events: int) -> None:
-        """Go on: it is connected, or the backend has answered."""
+        """Go on after the connection was made, or the backend has answered."""
         try:
             if self._is_connected:
                 self._read()
@@ -221,7 +221,7 @@ class Probe:
                 self.answer += data
         except BlockingIOError:
             is_complete = False
-        except OSError as caught:  # what came before it counts: many servers end TLS without a word
+        except OSError as caught:  # earlier bytes count: many servers end TLS without close_notify
             error = caught
         if error is not None and not self.answer:
             self._fail(error)

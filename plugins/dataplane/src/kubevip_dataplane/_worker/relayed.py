@@ -40,11 +40,11 @@ class Settings:
         self.tries = int(wire["tries"])
         self.most_connections = int(wire["mostConnections"])
         self.backend_limit: Message | None = wire.get("backendLimit")
-        """How much one backend gets at a time, as `kubevip_dataplane.options.BackendLimit` says it; None: no limit."""
+        """The limit per backend, as `kubevip_dataplane.options.BackendLimit.wire` encodes it; None: no limit."""
         self.slow_start_seconds = float(wire.get("slowStartSeconds", 0.0))
         self.has_affinity = bool(wire["clientAffinity"])
         self.greeted_by = SourceRanges(wire["proxyProtocolFrom"])
-        """Where proxies are that begin with the address of their client."""
+        """The networks of proxies whose connections begin with a PROXY header."""
         self.is_least_first = wire["balance"] == "leastConnections"
         self.source_ranges = SourceRanges(wire.get("sourceRanges", ()))
         self.closes_when_down = bool(wire.get("closeConnections"))
@@ -54,10 +54,10 @@ class Settings:
 
 
 class Attempt(Protocol):
-    """Something that waits for a backend to accept a connection."""
+    """A connection that waits for a backend to accept it."""
 
     started_at: float
-    """When its client came, by the loop's clock."""
+    """When the client came, by the loop's clock."""
 
     deadline: float
     """When the backend must have accepted."""
@@ -74,7 +74,7 @@ class Relayed(Seeker, Protocol):
 
     @property
     def target(self) -> Target | None:
-        """The backend that it uses or tries, if any."""
+        """The backend that the connection uses or tries, if any."""
         raise NotImplementedError
 
     @property
@@ -83,7 +83,7 @@ class Relayed(Seeker, Protocol):
         raise NotImplementedError
 
     def start(self) -> None:
-        """Begin; the listener knows it now."""
+        """Begin to serve the client; the listener has registered the connection."""
 
     def check_time(self, now: float) -> None:
         """End the connection if one of its timeouts has passed."""
@@ -92,7 +92,7 @@ class Relayed(Seeker, Protocol):
         """Give up the backend that is tried, because it was removed, and try the next."""
 
     def wind_up(self) -> None:
-        """Note that the listener closes: end when what is under way is done."""
+        """Note that the listener closes: end when the current exchange is done."""
 
     def hang_up(self) -> None:
         """Reset the client's side; nothing is relayed any more. `reset` follows."""

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 #: 0.94. Past a limit per user (pipe-user-pages-soft) the kernel refuses, and the pipe stays as it is.
 PIPE_BYTES = 1 << 20
 
-#: Empty pipes that are kept for the next one to need one.
+#: The most empty pipes that are kept for reuse.
 MOST_IDLE = 64
 
 
@@ -64,7 +64,7 @@ class Pipes:
             pipe.close()
 
     def shrink(self) -> None:
-        """Close all idle pipes: somebody needs the descriptors."""
+        """Close all idle pipes, to free their descriptors."""
         while self._idle:
             self._idle.pop().close()
 
@@ -72,8 +72,8 @@ class Pipes:
 class Workshop:
     """The loop, one buffer, the pipes, and a descriptor in reserve.
 
-    With the reserve a client that was accepted as the last one that fits still gets its backend; after that nobody is
-    accepted until the reserve is there again.
+    With the reserve a client that was accepted as the last one that fits still gets its backend; after that no client
+    is accepted until the reserve is there again.
     """
 
     def __init__(self, loop: Loop) -> None:

@@ -31,13 +31,13 @@ class RelayListener(Protocol):
         """Use `targets` for new connections; end connections to others after `drain_seconds`."""
 
     def close(self, drain_seconds: float) -> None:
-        """Stop listening at once, end the connections after `drain_seconds` (0: reset them now), then tell.
+        """Stop listening at once, end the connections after `drain_seconds` (0: reset them now), then report the end.
 
-        Called again while it drains, it sets a new end.
+        A second call during the drain sets a new end.
         """
 
     def health(self) -> Message:
-        """Return the fields of the message `health`, but for `id`."""
+        """Return the fields of the message `health`, except `id`."""
         raise NotImplementedError
 
 
@@ -48,7 +48,7 @@ class Notices(Protocol):
         """Note that the result of `health` has changed; cheap, may be called for every connection."""
 
     def closed(self) -> None:
-        """Say that nothing listens and nothing is relayed any more."""
+        """Report that the listener and all its connections are closed."""
 
 
 class Relay(Protocol):
@@ -86,7 +86,7 @@ class Session:
             self._loop.call_soon(self._read)
 
     def _read(self) -> None:
-        """Do all that was said so far: a listener that was opened meets no client before its newest backends."""
+        """Carry out all received orders, so that a new listener has its newest backends before its first client."""
         while True:
             try:
                 data, fds, _flags, _address = socket.recv_fds(self._channel, _CHUNK_BYTES, _MOST_SOCKETS)
@@ -135,14 +135,14 @@ class Session:
                 raise ValueError(f"unknown message {other!r}")
 
     def end(self) -> None:
-        """Reset all connections and stop the loop: nobody is there any more who could say what is wanted."""
+        """Reset all connections and stop the loop: the control process is gone."""
         for entry in tuple(self._listeners.values()):
             if entry.listener is not None:
                 entry.listener.close(0.0)
         self._loop.stop()
 
     def forget(self, name: str) -> None:
-        """Forget the listener `name`, which is closed, and say so."""
+        """Forget the listener `name`, which is closed, and report that."""
         del self._listeners[name]
         self.send({"do": "closed", "id": name})
 
@@ -167,14 +167,14 @@ class Session:
             self._loop.modify(self._channel.fileno(), select.EPOLLIN | select.EPOLLOUT)
             return
         except OSError:
-            self._unsent.clear()  # it is gone; reading will say so
+            self._unsent.clear()  # the control process is gone; the next read shows that
             return
         if was_waiting:
             self._loop.modify(self._channel.fileno(), select.EPOLLIN)
 
 
 class _Entry:
-    """One listener as the session knows it; tells the control process about it, at a bounded rate."""
+    """One listener of the session; reports to the control process at a bounded rate."""
 
     __slots__ = ("_is_due", "_last", "_name", "_session", "checker", "listener")
 

@@ -41,7 +41,7 @@ class Stream(Protocol):
     """The methods that the data path needs of a connected socket, plain or encrypted; none of them blocks."""
 
     def fileno(self) -> int:
-        """Return its descriptor."""
+        """Return the socket's descriptor."""
         raise NotImplementedError
 
     def recv(self, size: int, /) -> bytes:
@@ -57,7 +57,7 @@ class Stream(Protocol):
         raise NotImplementedError
 
     def shutdown(self, how: int, /) -> None:
-        """Say that nothing more is sent."""
+        """Signal the end of the data to send."""
 
     def setsockopt(self, level: int, option: int, value: bytes, /) -> None:
         """Set an option of the socket."""
@@ -81,9 +81,9 @@ def new_socket(family: int) -> Socket:
 
 
 def acceptor(listening: socket.socket) -> Callable[[], tuple[Socket, str]]:
-    """Return a function that accepts one client and says from which address it comes.
+    """Return a function that accepts one client, and returns its socket and its address.
 
-    It raises what accept(2) does, and BlockingIOError if none waits.
+    The function raises the errors of accept(2), and BlockingIOError if no client waits.
     """
     take = cast("Callable[[], tuple[int, tuple[str, int]]]", listening._accept)  # type: ignore[attr-defined]  # pyright: ignore
     family = int(listening.family)
@@ -111,7 +111,7 @@ def own_place(fd: int) -> str:
 def count_waiting(listening: socket.socket) -> int:
     """Return how many clients wait to be accepted, at least 1.
 
-    It takes a fifth of an accept(2) that finds nobody, for which the kernel makes a socket and throws it away.
+    This takes a fifth of an accept(2) that finds no client, for which the kernel makes a socket and throws it away.
     """
     info = listening.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO_BYTES)
     return int.from_bytes(info[-4:], sys.byteorder) or 1

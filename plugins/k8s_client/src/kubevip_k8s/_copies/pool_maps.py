@@ -30,9 +30,10 @@ _SHORT_TEXT = 2000
 
 
 class PoolMaps:
-    """The objects that `options` names.
+    """Follows the ConfigMaps and MetalLB objects that `options` names.
 
-    Released manifests grant no right to `kubevip-pools`. Beside others it counts as absent while it is forbidden.
+    Released manifests grant no right to `kubevip-pools`. Beside other ConfigMaps it counts as absent while it is
+    forbidden.
 
     :param recall: returns the saved copy of a collection by its path, for a start without the API.
     """

@@ -46,9 +46,9 @@ class Change(Generic[KeptT]):
 
 
 class Reflection(Generic[KeptT]):
-    """The copy. `version` is the resourceVersion to watch from; None: it has to be listed (again).
+    """The copy of a collection. `version` is the resourceVersion to watch from; None: a list is needed first.
 
-    :param keep: returns what is kept of an object; the rest is not needed again. Pure; of any JSON object.
+    :param keep: returns the fields to keep of an object. It must be pure, and accept any JSON object.
     """
 
     def __init__(self, keep: Callable[[JsonObject], KeptT]) -> None:
@@ -73,7 +73,7 @@ class Reflection(Generic[KeptT]):
     def add_item(self, item: object) -> None:
         """Add one object of a list.
 
-        :raises BadAnswer: it is none.
+        :raises BadAnswer: the item is no object with a name.
         """
         found = _object(item)
         key = key_of(found)
@@ -82,7 +82,7 @@ class Reflection(Generic[KeptT]):
     def end_page(self, page: JsonObject) -> str | None:
         """Read a page's metadata; return the token of the next page, None when this was the last.
 
-        :raises BadAnswer: it is not a page of a list.
+        :raises BadAnswer: the answer is no page of a list.
         """
         metadata = as_mapping(page.get("metadata"))
         if page.get("items") is not None or "resourceVersion" not in metadata:
@@ -118,7 +118,7 @@ class Reflection(Generic[KeptT]):
 
         :raises Gone: the server no longer has the version; list again.
         :raises ApiError: the server reports an error of the watch.
-        :raises BadAnswer: it is no event.
+        :raises BadAnswer: the event is malformed.
         """
         kind, found = event.get("type"), event.get("object")
         if kind == "ERROR":
@@ -146,7 +146,7 @@ class Reflection(Generic[KeptT]):
 def key_of(found: JsonObject) -> Key:
     """Return the namespace and name of an object.
 
-    :raises BadAnswer: it has no name.
+    :raises BadAnswer: the object has no name.
     """
     if not (key := fields.key_of(found))[1]:
         raise BadAnswer("an object without a name")

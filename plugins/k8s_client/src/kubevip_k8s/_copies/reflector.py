@@ -40,7 +40,7 @@ PAGE_OBJECTS = 500
 PAGE_SHRINKS = 8
 LIST_SECONDS = 30.0
 #: The server sends a bookmark about once a minute, but none of a kind of which nothing has changed since it started. So
-#: more silence than this may be a connection that is dead, or nothing: the watch is opened again, which shows it.
+#: longer silence may or may not be a dead connection: the watch is opened again to find out.
 IDLE_SECONDS = 75.0
 #: A watch is asked to end after this time up to twice as long, so that watches of many nodes do not begin together.
 WATCH_SECONDS = 300.0
@@ -49,11 +49,11 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.2, 30.0
 #: When a server answers again, waiting reflectors go on within this time, each at another moment.
 RECOVERY_SECONDS = 1.0
 #: A watch that ended in good order before this time counts as a failure, or it would be opened hundreds of times a
-#: second where something in between closes it at once.
+#: second where a proxy closes it at once.
 SHORTEST_WATCH_SECONDS = 1.0
-#: So many changes of a list are reported in one go, about 2 ms of work for the receiver; then others have their turn.
+#: So many changes of a list are reported in one go, about 2 ms of work for the receiver; then other tasks run.
 SLICE_CHANGES = 25
-#: Where there is a copy of before, the server has so long to give a newer one.
+#: With a saved copy at hand, the server has this long to give a newer one.
 RECALL_SECONDS = 3.0
 
 
@@ -63,8 +63,8 @@ class Reflector(Generic[KeptT]):
     `objects` is the copy; `synced` becomes true when it was first whole and reported; `problem` says why it
     may be old now, "" when it is followed. Objects are never changed, only replaced.
 
-    :param keep: returns what is kept of an object; the rest, most of which nobody reads, is forgotten at once. Pure.
-    :param recall: returns a copy of before, with its version, or None. It is used when the server gives no list at the
+    :param keep: returns the fields to keep of an object; the rest is dropped at once. It must be pure.
+    :param recall: returns a saved copy, with its version, or None. It is used when the server gives no list at the
         start; the changes since then are reported when it does.
     :param is_optional: a collection that is forbidden from the start counts as empty, and is no problem.
     :param is_custom: so does a collection whose definition is not installed.
@@ -120,7 +120,7 @@ class Reflector(Generic[KeptT]):
         """Follow the collection until cancelled.
 
         `on_changes` is called with the difference that each list makes, a few changes at a time and at least once, and
-        with each change that a watch brings; `objects` has it already.
+        with each change that a watch brings; `objects` has the change already.
         """
         while True:
             began, is_outage = current_time(), False
@@ -155,7 +155,7 @@ class Reflector(Generic[KeptT]):
         self.problem = str(error)
         if isinstance(error, BadAnswer):  # a watch from the same version would send it again
             self._reflection.begin_list()
-        if not self.synced.value:  # after a refusal, too: a process that runs also goes on with what it knows
+        if not self.synced.value:  # after a refusal, too: a running process also goes on with its copy
             await self._begin_with_copy(on_changes)
         if isinstance(error, Forbidden | NotFound) and self.refusal.value != self.problem:
             self.refusal.set(self.problem)
@@ -231,17 +231,17 @@ class Reflector(Generic[KeptT]):
                     self._note_success()
                     if change is not None:
                         on_changes((change,))
-                        await checkpoint()  # events that have come together need not be waited for
+                        await checkpoint()  # events that arrive together would not let other tasks run
             except TimedOut as error:
                 log.debug("%s: watching again: %s", self._path, error)
 
     async def _check_version(self) -> None:
-        """See that the server still has the version that is watched from.
+        """Check that the server still has the version that the watch begins at.
 
-        It was away, perhaps to be restored from a backup. Then its versions have gone back, and it would send nothing
-        until they have risen to ours again, which may take days.
+        The server was away, perhaps to be restored from a backup. Then its versions have gone back, and it would send
+        nothing until they have risen to ours again, which may take days.
 
-        :raises Gone: it has not.
+        :raises Gone: the server no longer has the version.
         """
         self.requests += 1
         query = {**self._selectors, "limit": "1"}
@@ -253,9 +253,9 @@ class Reflector(Generic[KeptT]):
             raise Gone(410, "", "the server has gone back to an older version, as after a restored backup")
 
     async def _wait(self, seconds: float, *, is_outage: bool) -> None:
-        """Wait that long; after an outage less, when the server answers others again.
+        """Wait for `seconds`; after an outage only until the server answers another request of this process.
 
-        That happens once in the longest pause at most: it may be that this one alone is not answered.
+        The wait is cut short once per longest pause at most: the server may fail for this reflector alone.
         """
         if not is_outage or not isinstance(self._api, SupportsRecovery):
             await sleep(seconds)

@@ -34,7 +34,7 @@ ACCEPT_SECONDS = 30.0
 
 @asynccontextmanager
 async def open_api(access: Access) -> AsyncGenerator[HttpApi]:
-    """Open the API as `access` says, until left; nothing is asked of the server by it. Needs asyncio.
+    """Open the API as `access` says, for the duration of the block. Opening sends no request. Needs asyncio.
 
     Credentials are read at once, and again when their files change or the server refuses them: while a kubeconfig is
     not there, requests fail with `NoAccess`. A connection is kept for the next request.
@@ -114,7 +114,7 @@ class HttpApi:
     async def _send_request(
         self, method: str, path: str, query: Mapping[str, str], data: bytes | None, content_type: str
     ) -> AsyncGenerator[aiohttp.ClientResponse]:
-        """Send a request; entered with an answer that is no refusal. Left, its connection is free or closed."""
+        """Send a request and yield its response; raise for a refusal. On leaving, the connection is free or closed."""
         session = await self._sessions.current()
         credentials = session.credentials
         headers = [("Accept", JSON), ("Accept-Encoding", "identity"), ("User-Agent", "kubevip"), *credentials.headers]
@@ -132,7 +132,7 @@ class HttpApi:
                         params=dict(query),
                         data=data,
                         headers=headers,
-                        allow_redirects=False,  # credentials go to nobody else
+                        allow_redirects=False,  # credentials go to no other server
                         server_hostname=credentials.tls_server_name,
                         proxy=credentials.proxy,
                     )
@@ -147,8 +147,8 @@ class HttpApi:
                     await self._refuse(what, response)
                 yield response
             finally:
-                # A response that was read to its end has given its connection back already. Any other is gone at once,
-                # and not when the other side agrees to end TLS.
+                # A response that was read to its end has given its connection back already. Any other connection is
+                # aborted, without waiting for the server to end TLS.
                 if response.connection is not None and response.connection.transport is not None:
                     response.connection.transport.abort()
                 response.close()
@@ -236,7 +236,7 @@ def _decoded(what: str, text: bytes) -> JsonObject:
 
 
 async def _decode_items(what: str, text: bytes, each: Callable[[object], None]) -> JsonObject:
-    """Decode a list and give its objects to `each`, with a pause after every few of them; return the rest of it."""
+    """Decode a list and pass its objects to `each`, with a pause after every few; return its other fields."""
     listing = Listing(what, text)
     while listing.decode(each):
         await checkpoint()

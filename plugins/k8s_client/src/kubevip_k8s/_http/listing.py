@@ -1,4 +1,4 @@
-"""Decodes a list object by object, so that its objects are never all in memory at once, and others have their turn.
+"""Decodes a list object by object, so that its objects are never all in memory at once, and other tasks run.
 
 Sans-IO. The JSON library decodes a text without a pause: 500 objects of 5 KB take 30 ms.
 """
@@ -21,10 +21,10 @@ _SPACE = re.compile(r"[ \t\n\r]*")
 
 
 class Listing:
-    """The text of a list. `rest` is what it says besides its items, when all was decoded.
+    """The text of a list. `rest` has its fields besides the items, once all is decoded.
 
     :param what: names the request in errors.
-    :raises BadAnswer: from here and from `decode`: it is no JSON object.
+    :raises BadAnswer: from here and from `decode`: the text is no JSON object.
     """
 
     def __init__(self, what: str, text: bytes) -> None:
@@ -36,7 +36,7 @@ class Listing:
         self._is_among_items = self._has_begun = False
 
     def decode(self, each: Callable[[object], None]) -> bool:
-        """Decode some more and give the items in it to `each`; return whether there is more."""
+        """Decode the next slice and pass its items to `each`; return whether there is more."""
         end = self._at + SLICE_CHARACTERS
         while self._at < end:
             if self._is_at_end("]" if self._is_among_items else "}"):

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.k8s")
 
 CONNECT_SECONDS = 5.0
-#: Files are looked at so often; so soon after a failed reading it is tried again.
+#: The interval at which the files are checked, and the pause after a failed reading.
 LOOK_SECONDS, RETRY_SECONDS = 5.0, 1.0
 #: Without a change of files credentials are read again after this time.
 STALE_SECONDS = 300.0
@@ -44,7 +44,7 @@ class Reachability:
         self._answers, self._recovered = True, Event()
 
     def record_outcome(self, *, is_answered: bool) -> None:
-        """Record whether the server answered a request; every answer counts, except that it cannot work."""
+        """Record whether the server answered a request; any status below 500 counts as an answer."""
         has_recovered, self._answers = is_answered and not self._answers, is_answered
         if has_recovered:
             self._recovered.set()
@@ -93,7 +93,7 @@ class Session:
 
 
 class Sessions:
-    """Gives the session for now, while `follow` runs."""
+    """Provides the current session, while `follow` runs."""
 
     def __init__(self, access: Access) -> None:
         self._access = access
@@ -106,7 +106,7 @@ class Sessions:
     async def current(self) -> Session:
         """Return the session for one request; waits while the credentials are read for the first time.
 
-        :raises NoAccess: they could not be read. That is tried again by itself.
+        :raises NoAccess: the credentials could not be read. `follow` tries again.
         """
         await self._has_looked.wait()
         if self._session is None:
@@ -115,7 +115,7 @@ class Sessions:
         return self._session
 
     async def recovered(self) -> None:
-        """Return when the server answers again; see `SupportsRecovery`. Without credentials it is not known which."""
+        """Return when the server answers again; see `SupportsRecovery`. Without credentials it never returns."""
         if self._session is None:
             await sleep_forever()
         else:
@@ -171,7 +171,7 @@ class Sessions:
             await before.replace()
 
     async def _wait_until_due(self) -> None:
-        """Wait until files have changed, a server has doubted, or the time has come."""
+        """Wait until a file has changed, a server has refused the credentials, or they are due for renewal."""
         seen = file_states(self._session.credentials.files) if self._session is not None else ()
         await sleep(RETRY_SECONDS)  # also when every request is refused
         if self._session is None:
@@ -193,6 +193,6 @@ def _open(context: ssl.SSLContext) -> aiohttp.ClientSession:
         connector=aiohttp.TCPConnector(ssl=context, limit=0, keepalive_timeout=30.0),
         timeout=aiohttp.ClientTimeout(total=None, sock_connect=CONNECT_SECONDS),
         cookie_jar=aiohttp.DummyCookieJar(),
-        auto_decompress=False,  # nothing is asked to be compressed, and so every answer is as large as it says
+        auto_decompress=False,  # compression is never asked for, so the bounds on size hold
         skip_auto_headers=("Accept-Encoding", "User-Agent"),
     )

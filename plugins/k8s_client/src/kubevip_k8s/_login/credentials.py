@@ -63,7 +63,7 @@ def _kubeconfigs(access: Access) -> tuple[Path, ...]:
 
 
 def _of_login(login: Login, files: Sequence[Path], access: Access) -> Credentials:
-    """Read the files that a kubeconfig names: they change more often than it, and need no child process."""
+    """Read the files that a kubeconfig names: they change more often, and need no child process."""
     token_file = Path(login.token_file) if login.token_file else None
     authorization = _bearer(token_file) if token_file is not None else login.authorization or None
     server = (access.server or login.server).rstrip("/")
@@ -150,7 +150,7 @@ def _describe(error: Exception, access: Access, files: Sequence[Path]) -> str:
             what if access.is_optional else f"{what} yet; make one, or name another with `kubeconfig` or --kubeconfig"
         )
     if isinstance(error, OSError) and error.strerror:
-        is_other = error.filename and error.filename not in map(str, files)  # which the message names already
+        is_other = error.filename and error.filename not in map(str, files)  # the message names the kubeconfigs already
         return f"{error.filename}: {error.strerror}" if is_other else error.strerror
     return " ".join(str(error).split()) or type(error).__name__
 

@@ -52,7 +52,7 @@ _MOST_MEMORY_BYTES = 512 << 20
 
 
 class NoToken(ValueError):
-    """A command or an issuer gave no token; it may give one later."""
+    """A command or an issuer gave no token; a later attempt may succeed."""
 
 
 class Entry:

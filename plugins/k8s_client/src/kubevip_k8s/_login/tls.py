@@ -48,7 +48,7 @@ def tls_context(credentials: Credentials) -> ssl.SSLContext:
         # OpenSSL takes certificates of a client from a file only
         with _in_memory(credentials.certificate) as certificate, _in_memory(credentials.key) as key:
             context.load_cert_chain(certificate, key, password="")  # "": never ask a terminal
-    if not credentials.is_verified:  # the user's own word, in the kubeconfig
+    if not credentials.is_verified:  # the kubeconfig asks for that
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE
     return context
@@ -56,7 +56,7 @@ def tls_context(credentials: Credentials) -> ssl.SSLContext:
 
 @contextmanager
 def _in_memory(text: str) -> Generator[str]:
-    """Yield the path of a file with `text` that is in memory alone, and is gone when this is left."""
+    """Yield the path of a file with `text` that exists only in memory, and only inside the block."""
     descriptor = os.memfd_create("kubevip")
     try:
         with os.fdopen(os.dup(descriptor), "w", encoding="ascii") as file:

@@ -12,7 +12,7 @@ Pure: `read_pools` takes objects of the API and returns `Pools`. The keys are th
 | `interface-NAMESPACE`, `interface-global` | the network device of the addresses |
 
 Named pools stand in keys `pool-NAME`, or in MetalLB's objects. Besides those a namespace has one pool, the first
-that is there of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network stands for all of its
+existing one of `cidr-NAMESPACE`, `cidr-global`, `range-NAMESPACE` and `range-global`. A network stands for all of its
 addresses, whichever of them is written: 192.168.0.210/29 is 192.168.0.208 to 192.168.0.215.
 """
 

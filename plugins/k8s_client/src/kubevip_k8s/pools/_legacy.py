@@ -54,7 +54,8 @@ _PROFILE = {
 def load_yaml(text: str) -> object:
     """Return the value of one YAML document.
 
-    :raises ValueError: when the text is none, or too long; the message quotes nothing of it, as it may have passwords.
+    :raises ValueError: when the text is no YAML, or too long; the message quotes nothing, as the text may have
+        passwords.
     """
     if len(text) > LONGEST_TEXT:
         raise ValueError(f"is longer than {LONGEST_TEXT // 1024} KiB")

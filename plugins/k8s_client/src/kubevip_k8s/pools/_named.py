@@ -55,7 +55,7 @@ def read_nodes_and_interfaces(spec: Spec) -> Advertisement:
 def read_interface(text: str) -> str:
     """Return the name of a network device.
 
-    :raises ValueError: when no device can have it.
+    :raises ValueError: when no device can have this name.
     """
     if not re.fullmatch(INTERFACE_NAME, text):
         raise ValueError(f'expected the name of a network device (1-15 of a-z, 0-9, ".", "_", "-"), got "{text[:40]}"')

@@ -80,8 +80,8 @@ class Pool:
 
     `ranges` are the addresses that belong to it, and `usable` those that Services may have, which are fewer where the
     ends of networks are skipped. Both are in ascending order, IPv4 first, and without overlaps. A pool of which nothing
-    could be read has none, so that a typing error gives nobody an address of another pool. Without `advertisements` no
-    node announces its addresses.
+    could be read has none, so that a typing error gives no Service an address of another pool. Without `advertisements`
+    no node announces its addresses.
     """
 
     key: str
@@ -136,7 +136,7 @@ class Pools:
         return next((self.pools[key] for key in keys_of(namespace) if key in self.pools), None)
 
     def open_to(self, namespace: str, labels: Mapping[str, str]) -> list[Pool]:
-        """Return the pools that a Service may use: those reserved for it, its namespace's, and those for everybody."""
+        """Return the pools that a Service may use: reserved named pools, its namespace's pool, then unreserved ones."""
         named = [(pool, it.is_everybody) for pool, it in self._named if it.includes(namespace, labels)]
         reserved, common = ([pool for pool, is_common in named if is_common is wanted] for wanted in (False, True))
         return [*reserved, *filter(None, [self.pool_of(namespace)]), *common]
@@ -155,5 +155,5 @@ class Pools:
 
 
 def keys_of(namespace: str) -> tuple[str, ...]:
-    """Return the keys that the pool of a namespace may have; the first that is there counts, as with kube-vip."""
+    """Return the keys that the pool of a namespace may have; the first existing one counts, as with kube-vip."""
     return (f"cidr-{namespace}", f"cidr-{GLOBAL}", f"range-{namespace}", f"range-{GLOBAL}")

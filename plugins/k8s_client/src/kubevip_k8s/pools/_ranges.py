@@ -39,7 +39,7 @@ class AddressRange:
             raise ValueError(f"{self} ends before it begins: write {self.last}-{self.first}")
 
     def __str__(self) -> str:
-        """Show as "192.168.0.200-192.168.0.207"; one address alone as that."""
+        """Show as "192.168.0.200-192.168.0.207"; a range of one address as that address."""
         return str(self.first) if self.first == self.last else f"{self.first}-{self.last}"
 
     def __contains__(self, address: object) -> bool:
@@ -77,7 +77,7 @@ class AddressRange:
 def read_network(text: str) -> AddressRange:
     """Return the addresses of the network that `text` names; an address alone is a network of one.
 
-    :raises ValueError: when it is none, or no Service could use it; the message is for people.
+    :raises ValueError: when the text is no network, or no Service could use it; the message is for people.
     """
     if "-" in text:
         raise ValueError(
@@ -93,7 +93,7 @@ def read_network(text: str) -> AddressRange:
 def read_range(text: str) -> AddressRange:
     """Return the range that is written as "FIRST-LAST"; an address alone is a range of one.
 
-    :raises ValueError: when it is none, or no Service could use it; the message is for people.
+    :raises ValueError: when the text is no range, or no Service could use it; the message is for people.
     """
     if "/" in text:
         raise ValueError(

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s._api import JsonObject
 
-#: Where the pools are: of the original cloud provider, and of today's.
+#: The default location of the pools: kubevip's ConfigMap, and those of kube-vip's original and current cloud provider.
 NAMESPACE = "kube-system"
 CONFIG_MAPS = ("kubevip-pools", "plndr", "kubevip")
 
@@ -54,7 +54,7 @@ def read_pools(
 
 
 class _Reader:
-    """Collects the keys of all ConfigMaps, then reads them: some say how others are meant."""
+    """Collects the keys of all ConfigMaps, then reads them: some keys change the meaning of others."""
 
     def __init__(self, namespaces: Mapping[str, Mapping[str, str]], last_valid: LastValid) -> None:
         self._namespaces, self._needs_namespaces, self._last_valid = namespaces, False, last_valid

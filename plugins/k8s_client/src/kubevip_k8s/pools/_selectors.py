@@ -40,7 +40,7 @@ def _is_met(requirement: Requirement, labels: Mapping[str, str]) -> bool:
 def read_selector(value: object) -> tuple[Requirement, ...]:
     """Return the requirements of one selector.
 
-    :raises ValueError: when it is none; the message is for people.
+    :raises ValueError: when the value is no selector; the message is for people.
     """
     selector = fields.as_mapping(value)
     if selector is not value or not selector.keys() <= {"matchLabels", "matchExpressions"}:

@@ -26,7 +26,7 @@ LEASED = "kubevip.io/Leased"
 #: kubevip's own prefix, MetalLB's, and MetalLB's older one. The first annotation that is set counts.
 PREFIXES = ("kubevip.io/", "metallb.io/", "metallb.universe.tf/")
 ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY = "loadBalancerIPs", "address-pool", "allow-shared-ip"
-#: The full names of all of them.
+#: The full names of these annotations, under all prefixes.
 REQUEST_ANNOTATIONS = tuple(prefix + name for prefix in PREFIXES for name in (ASKED_ADDRESSES, ASKED_POOL, SHARING_KEY))
 
 #: A Service asks for this address to get one from a DHCP server.

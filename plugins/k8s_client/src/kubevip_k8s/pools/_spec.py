@@ -34,7 +34,7 @@ class LastValid:
         self._now: dict[tuple[str, str], Any] = {}
 
     def begin(self) -> None:
-        """Begin to read all objects anew; those that are not read again are forgotten."""
+        """Begin to read all objects anew; an object that is not read again is forgotten."""
         self._before, self._now = self._now, {}
 
     def read(self, kind: str, name: str, read: Callable[[], T], problems: list[Problem]) -> T | None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
-#: A JSON object. Any: `_validation` judges a client's input, which a type checker cannot.
+#: A JSON object. Any: `validation` checks a client's input, which a type checker cannot.
 Document = dict[str, Any]
 
 

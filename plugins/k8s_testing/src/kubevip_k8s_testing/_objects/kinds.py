@@ -38,8 +38,8 @@ class Kind:
     """The rules of the server for one resource.
 
     `has_status`: `/status` is a part of its own, and a write of the object does not touch it. `is_born_with_status`:
-    except when it is created. `is_made_by_put`: PUT of an object that is not there makes it. `needs_version`: PUT
-    without a resourceVersion is refused. `counts_generations`: metadata.generation rises with the spec.
+    except for the creation. `is_made_by_put`: PUT of a missing object creates it. `needs_version`: PUT without a
+    resourceVersion is refused. `counts_generations`: metadata.generation rises with the spec.
     """
 
     resource: Resource

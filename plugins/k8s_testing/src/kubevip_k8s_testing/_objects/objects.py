@@ -212,7 +212,7 @@ class Objects:
         details = _details(key.resource, key.name) | {"uid": old["metadata"]["uid"]}
         return {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "details": details}
 
-    # -- within
+    # Private methods
 
     def _there(self, target: Target) -> Document:
         if (document := self._store.get(_key(target))) is None:
@@ -251,7 +251,7 @@ class Objects:
                 "must be specified for an update",
                 details=_details(resource, target.name),
             )
-        if kind.has_status:  # each write keeps the other's half
+        if kind.has_status:  # a write of the object keeps the status, and the reverse
             halves = _without_metadata(old) if target.part == "status" else {"status": old.get("status")}
             document |= copy.deepcopy(halves)
             if document.get("status") is None:
@@ -280,7 +280,7 @@ class Objects:
             metadata.update({name: old["metadata"][name] for name in _KEPT if name in old["metadata"]})
             if kind.counts_generations and _without_metadata(document) != _without_metadata(old):
                 metadata["generation"] = old["metadata"].get("generation", 1) + 1
-            if resource.kind == "Service":  # allotted once
+            if resource.kind == "Service":  # assigned once
                 for name in ("clusterIP", "clusterIPs"):
                     if name in old.get("spec", {}):
                         document.setdefault("spec", {}).setdefault(name, old["spec"][name])

@@ -137,7 +137,7 @@ def _json_patched(document: Document, operations: list[Document]) -> Document:
 
 
 def _or_missing(document: Document, steps: list[str]) -> Any:
-    """A test for null holds where nothing is: so does the server's library."""
+    """Return the value at a path; None for a missing key, which the server's library lets pass a test for null."""
     container = _value_at(document, steps[:-1])
     return _child(container, steps[-1]) if isinstance(container, list) else mapping(container).get(steps[-1])
 
@@ -149,7 +149,7 @@ def _key_of(name: str, both: list[Any]) -> str | None:
 
 
 def _strategically(target: Document, patch: Document) -> Document:
-    """Merge with the directives that kubectl sends: $patch, $deleteFromPrimitiveList; the others order, no more."""
+    """Merge with kubectl's directives $patch and $deleteFromPrimitiveList; the others only order, and are ignored."""
     if patch.get("$patch") == "replace":
         return {name: value for name, value in patch.items() if name != "$patch"}
     for name, value in patch.items():

@@ -16,16 +16,16 @@ if TYPE_CHECKING:
 
     from kubevip_k8s_testing._objects.store import Store
 
-#: A member of it is asked nothing.
+#: The members of this group have all rights.
 MASTERS = "system:masters"
-#: The paths that anybody may read.
+#: The paths that any client may read.
 PUBLIC_PATHS = ("/healthz", "/livez", "/readyz", "/version")
 _DISCOVERY_PATHS = ("/api", "/apis", "/openapi")
 
 
 @frozen(kw_only=True)
 class User:
-    """The user that asks."""
+    """The user that sends a request."""
 
     name: str
     groups: tuple[str, ...] = ()
@@ -43,7 +43,7 @@ def service_account(namespace: str, name: str) -> User:
 
 @frozen(kw_only=True)
 class Attempt:
-    """The question: a verb on a resource, or on another path ("/metrics")."""
+    """The access to authorize: a verb on a resource, or on another path ("/metrics")."""
 
     verb: str
     group: str = ""
@@ -98,7 +98,7 @@ def _permits(rule: Document, attempt: Attempt) -> bool:
 
 
 def is_permitted(store: Store, user: User, attempt: Attempt) -> bool:
-    """Return whether a user may do it."""
+    """Return whether a user has the right for an attempt."""
     if MASTERS in user.groups:
         return True
     if attempt.path:

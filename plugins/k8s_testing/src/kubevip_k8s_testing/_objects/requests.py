@@ -27,7 +27,7 @@ _TRUE = ("true", "True", "1")
 
 @frozen(kw_only=True)
 class Request:
-    """One request. `token` is what the client showed; None is nobody."""
+    """One request. `token` is the client's bearer token; None: anonymous."""
 
     method: str
     path: str

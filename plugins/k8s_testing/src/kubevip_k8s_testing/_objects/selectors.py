@@ -22,7 +22,7 @@ _SET = re.compile(rf"({_NAME})\s+(in|notin)\s*\(([^()]*)\)")
 _EQUAL = re.compile(rf"({_NAME})\s*(==|=|!=)\s*([A-Za-z0-9._/-]*)")
 _THERE = re.compile(rf"(!?)\s*({_NAME})")
 
-#: Beside metadata.name and metadata.namespace.
+#: The selectable fields besides metadata.name and metadata.namespace.
 _FIELDS = {
     "pods": ("spec.nodeName", "spec.serviceAccountName", "status.phase", "status.podIP"),
     "nodes": ("spec.unschedulable",),
@@ -77,7 +77,7 @@ def _field(document: Document, path: str) -> str:
 
 @frozen(kw_only=True)
 class Selection:
-    """Which objects a list or a watch is about."""
+    """The objects that a list or a watch selects."""
 
     resource: Resource
     namespace: str = ""
@@ -105,7 +105,7 @@ class Selection:
         return bool(self.labels or self.fields)
 
     def selects(self, resource: Resource, document: Document | None) -> bool:
-        """Return whether an object is one of them; None, an object that is not there, never is."""
+        """Return whether an object is selected; None, a missing object, never is."""
         if document is None or resource != self.resource:
             return False
         metadata = document["metadata"]

@@ -23,7 +23,7 @@ _FIRST_VERSION = 100
 
 @frozen(kw_only=True)
 class Key:
-    """Which object; the namespace of a cluster's own object is ""."""
+    """The identity of an object; the namespace of a cluster-wide object is ""."""
 
     resource: Resource
     namespace: str = ""
@@ -42,7 +42,7 @@ class Change:
 
 @frozen(kw_only=True)
 class Page:
-    """A part of a list: its objects, the version it is of, where the next begins ("" if nowhere), how many are left."""
+    """A page of a list: its objects, its version, the next page's token ("": none), and how many objects are left."""
 
     items: tuple[Document, ...]
     version: int
@@ -73,7 +73,7 @@ def _of_token(token: str) -> tuple[int, tuple[str, str]]:
 class Store:
     """Objects by key. Every write has a version of its own; they rise over all resources, never repeat, may skip.
 
-    But for a store that is restored from a backup: its versions go back.
+    Only a restore from a backup makes the versions go back.
     """
 
     def __init__(self) -> None:
@@ -106,7 +106,7 @@ class Store:
         return change
 
     def compact(self) -> None:
-        """Forget the past: lists and watches from before now are answered with 410."""
+        """Drop the history: lists and watches from before now are answered with 410."""
         self.compacted = self.version
         self._log.clear()
 
@@ -122,7 +122,7 @@ class Store:
     def since(self, version: int) -> list[Change]:
         """Return the changes after a version.
 
-        :raises Refusal: 410: it is compacted.
+        :raises Refusal: 410: the version is compacted.
         """
         if version < self.compacted:
             raise expired(f"too old resource version: {version} ({self.compacted})")

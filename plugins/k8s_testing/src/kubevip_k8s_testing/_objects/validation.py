@@ -24,7 +24,7 @@ _MICRO_TIME_LAYOUT = "2006-01-02T15:04:05.000000Z07:00"
 _LARGEST_CONFIG_MAP = 1 << 20
 _INT32 = 1 << 31
 
-_Problem = tuple[str, str]  # where, what
+_Problem = tuple[str, str]  # the field, and the message
 
 _MICRO_TIMES = {
     "Lease": (("spec", "acquireTime"), ("spec", "renewTime")),

@@ -41,7 +41,7 @@ def _alternative(name: str) -> x509.GeneralName:
 
 
 class Authority:
-    """A certificate authority: a client that trusts `certificate` trusts only the servers that it makes."""
+    """A certificate authority: a client that trusts `certificate` trusts only the servers that it signs."""
 
     def __init__(self) -> None:
         self._key = ec.generate_private_key(ec.SECP256R1())
@@ -106,7 +106,7 @@ class Authority:
 
 
 def kubeconfig(url: str, token: str, *, authority: bytes | None = None) -> str:
-    """Return the text of one: the server at `url`, trusted if `authority` (PEM) signed it, asked with `token`."""
+    """Return a kubeconfig as JSON, for the server at `url`, with the CA `authority` (PEM) and with `token`."""
     cluster = {"server": url}
     if authority is not None:
         cluster["certificate-authority-data"] = base64.b64encode(authority).decode()

@@ -18,7 +18,7 @@ _VERBS = ["create", "delete", "get", "list", "patch", "update", "watch"]
 
 
 def discovered(request: Request) -> Answer | None:
-    """Return the answer, None if the request is not of this sort."""
+    """Return the answer to a request for discovery; None for any other request."""
     if request.method != "GET":
         return None
     path = request.path

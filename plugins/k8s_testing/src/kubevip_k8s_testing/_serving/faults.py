@@ -21,14 +21,14 @@ class Delay:
 
 @frozen(kw_only=True)
 class Stall:
-    """The request is never answered. `is_carried_out`: but done."""
+    """The request is never answered. `is_carried_out`: it takes effect all the same."""
 
     is_carried_out: bool = False
 
 
 @frozen(kw_only=True)
 class Drop:
-    """The connection breaks. `is_carried_out`: after the deed, so that only its answer is lost."""
+    """The connection breaks. `is_carried_out`: the request takes effect, and only its answer is lost."""
 
     is_carried_out: bool = False
 
@@ -57,7 +57,7 @@ Fault = Delay | Stall | Drop | Fail | Raw
 
 @mutable(kw_only=True, eq=False)
 class Rule:
-    """A fault for the requests that `when` is true of, the next `times` of them (None: all)."""
+    """A fault for the requests that `when` accepts, the next `times` of them (None: all)."""
 
     fault: Fault
     when: Callable[[Request], bool]
@@ -65,7 +65,7 @@ class Rule:
     hits: int = field(default=0, init=False)
 
     def strikes(self, request: Request) -> bool:
-        """Return whether the rule strikes this request; count it if so."""
+        """Return whether the rule applies to this request; count it if so."""
         if (self.times is not None and self.hits >= self.times) or not self.when(request):
             return False
         self.hits += 1

@@ -48,7 +48,7 @@ class Waker:
         self._event.set()
 
     async def wait(self, seconds: float) -> bool:
-        """Return True as soon as it rings, False after `seconds`."""
+        """Return True as soon as the cluster changes, False after `seconds`."""
         with move_on_after(seconds):
             await self._event.wait()
         is_woken, self._event = self._event.is_set(), Event()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @mutable(kw_only=True, eq=False)
 class Watch:
-    """An open watch: its server takes `events`, and ends it after `timeout_seconds` or when it `is_over`."""
+    """An open watch: the server sends its events, and ends it after `timeout_seconds` or when it `is_over`."""
 
     selection: Selection
     version: int
@@ -55,7 +55,7 @@ class Watch:
         self.is_over = True
 
     def bookmark(self) -> Document:
-        """Return an event that says no more than how far this watch has come."""
+        """Return an event that has only the version that this watch has reached."""
         resource = self.selection.resource
         metadata = {"resourceVersion": str(self.version), "creationTimestamp": None}
         document = {"kind": resource.kind, "apiVersion": resource.api_version, "metadata": metadata}

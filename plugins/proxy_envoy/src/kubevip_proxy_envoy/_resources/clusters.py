@@ -1,4 +1,4 @@
-"""Where requests go: the backends of a load balancer, how they are met, and how they are asked if they are well."""
+"""Envoy's clusters: the backends of a load balancer, TLS with them, and their health checks."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def cluster(
     files: Mapping[Path, bytes],
     authorities: str,
 ) -> Resource:
-    """Return the cluster `name` with `backends`, which have addresses, but for those of weight 0.
+    """Return the cluster `name` with `backends`, which have addresses; backends of weight 0 are left out.
 
     It has no outlier detection: that counts a request that a backend drops, so a client could take the backend out.
 
     :param files: the content of the files that `options.backend_tls` and `check` name.
-    :param authorities: the file of those that this machine trusts.
+    :param authorities: the file of the authorities that this machine trusts.
     """
     used = [backend for backend in backends if backend.weight]
     endpoints = [
@@ -66,7 +66,7 @@ def cluster(
         type="STATIC",
         connect_timeout=span(options.connect_timeout),
         lb_policy=_POLICIES[options.balance],
-        common_lb_config={"healthy_panic_threshold": {"value": 0}},  # never send to those that are down
+        common_lb_config={"healthy_panic_threshold": {"value": 0}},  # never send to backends that are down
         load_assignment={
             "cluster_name": name,
             "endpoints": endpoints,
@@ -151,7 +151,7 @@ def _tls_for_requests(
 ) -> Resource:
     """Return the transport to a backend whose certificate has to bear `name`.
 
-    :param authorities: the file of those that this machine trusts.
+    :param authorities: the file of the authorities that this machine trusts.
     """
     validation: Resource = {}
     if tls.verify:

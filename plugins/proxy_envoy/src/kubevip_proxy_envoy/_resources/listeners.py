@@ -1,4 +1,4 @@
-"""How requests come in: from kubevip's workers on loopback, each connection with the address of its client.
+"""Envoy's listeners: requests come from kubevip's workers on loopback, each connection with its client's address.
 
 HTTP/3 comes by UDP, which those workers do not pass on: for that Envoy itself listens at the virtual IP.
 """
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane.options import FrontTls
     from kubevip_proxy_envoy._config import EnvoyOptions
 
-#: Protocols that a client may change to: those that browsers and kubectl ask for.
+#: Protocols that a client may change to: the ones that browsers and kubectl ask for.
 _UPGRADES = ("websocket", "SPDY/3.1")
 
 #: How long clients may remember that there is HTTP/3.
@@ -25,7 +25,8 @@ _KNOWN_SECONDS = 86_400
 #: Requests that are tried elsewhere: no backend has seen them.
 _RETRY_ON = "connect-failure,refused-stream,reset-before-request"
 
-#: The fields that tell backends of the client. They replace what a client wrote, unless it is a trusted proxy.
+#: The fields that give backends the client's address and host. They replace the client's own, unless it is a trusted
+#: proxy.
 _HOP = {
     "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
     "x-forwarded-host": "%REQ(:AUTHORITY)%",
@@ -42,7 +43,7 @@ _LOG_LINE = "%UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_DURATION% %DURATION%"
 def listener(name: str, port: int, options: EnvoyOptions, files: Mapping[Path, bytes], log: Path) -> Resource:
     """Return the listener `name`, whose requests go to the cluster of the same name. Envoy chooses its port.
 
-    :param port: where clients find it.
+    :param port: the port that clients connect to.
     :param files: the content of the files that `options.tls` names.
     :param log: gets a line for each response.
     """
@@ -83,9 +84,9 @@ def quic_listener(
 ) -> Resource:
     """Return the listener `name` for HTTP/3, whose requests go to `cluster`.
 
-    It is there before its address: until then nothing reaches it.
+    The listener is bound before its address is on this machine; until then no packet reaches it.
     """
-    assert options.tls is not None  # the options see to it
+    assert options.tls is not None  # `EnvoyOptions` checks that
     place = {"protocol": "UDP", "address": address, "port_value": port, "ipv4_compat": address == "::"}
     encryption = extension(
         "quic",
@@ -167,7 +168,7 @@ def _own_connections() -> Resource:
 
 
 def _context(tls: FrontTls, files: Mapping[Path, bytes], *protocols: str) -> Resource:
-    """Return how clients are met that speak one of `protocols`."""
+    """Return the TLS settings for clients that speak one of `protocols`."""
     common: Resource = {
         "alpn_protocols": protocols,
         "tls_certificates": [

@@ -1,4 +1,4 @@
-"""How Envoy names the types of its messages."""
+"""Builds the typed messages of Envoy's configuration."""
 
 from __future__ import annotations
 

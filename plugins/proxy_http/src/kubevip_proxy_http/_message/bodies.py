@@ -1,4 +1,4 @@
-"""Where a body ends: after a number of bytes, or with the last chunk (RFC 9112 6 and 7)."""
+"""Finds the end of a body: after a number of bytes, or with the last chunk (RFC 9112 6 and 7)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _is_forbidden = re.compile(
 
 
 class Chunks:
-    """Follows a chunked body from chunk to chunk; it is passed on as it comes.
+    """Follows a chunked body from chunk to chunk; the body is passed on as it comes.
 
     Only checked bytes are passed on: the beginning of a line waits until its end is there. A line in an
     unusual spelling is passed on as its size alone.
@@ -98,7 +98,7 @@ def _check_line(data: bytes, at: int) -> None:
 
 
 def _end_of_trailers(data: bytes, start: int) -> int | None:
-    """Return where the trailer section that begins at `start` ends; None when that is still to come."""
+    """Return where the trailer section that begins at `start` ends; None while it is incomplete."""
     begin = start - 2  # with the CRLF of the line before, as fields have it
     end = data.find(b"\r\n\r\n", begin)
     if end < 0 or end - begin > MOST_TRAILER_BYTES:

@@ -15,8 +15,8 @@ MOST_FIELDS = 128
 
 _is_well_formed = re.compile(FIELDS).fullmatch
 
-#: Fields that say something to a proxy: about this connection and no other (RFC 9110 7.6.1), about the length of the
-#: body, about where the request came from. CGI and WSGI read "_" as "-", so both spellings count.
+#: The fields that concern a proxy: about this connection and no other (RFC 9110 7.6.1), about the length of the body,
+#: about where the request came from. CGI and WSGI read "_" as "-", so both spellings count.
 _notable = re.compile(
     rb"(?i)\r\n(connection|content-length|expect|host|keep-alive|proxy-connection|te|transfer-encoding|upgrade"
     rb"|forwarded|x[-_]forwarded[-_](?:for|host|port|proto)"
@@ -31,7 +31,7 @@ _is_host = re.compile(rb"(?:[0-9A-Za-z._~%!$&'()*+,;=-]*|\[[0-9A-Fa-f:.]+\])(?::
 _ESSENTIAL = frozenset((b"content-length", b"host", b"transfer-encoding", b"content-type", b"authorization", b"cookie"))
 _CONNECTION_OPTIONS = frozenset((b"close", b"keep-alive", b"upgrade", b"te"))
 
-#: The fields that tell of earlier hops, and the attribute of `Fields` for each.
+#: The fields that describe earlier hops, and the attribute of `Fields` for each.
 _HOPS = {
     b"forwarded": "forwarded",
     b"x-forwarded-for": "forwarded_for",
@@ -75,10 +75,10 @@ class Fields:
         self.ends_1_0, self.ends_1_1 = True, False
         """Whether the connection ends with the message, in either version (RFC 9112 9.3)."""
         self.upgrade = b""
-        """The protocols that `Upgrade` names; empty when `Connection` does not say that it counts."""
+        """The protocols that `Upgrade` names; empty unless `Connection` lists "upgrade"."""
         self.expects_continue = self.takes_trailers = False
         self.signs_in = False
-        """Whether it has credentials that count for the whole connection: NTLM or Negotiate (RFC 4559 6)."""
+        """Whether the head has credentials that count for the whole connection: NTLM or Negotiate (RFC 4559 6)."""
         self.forwarded = self.forwarded_for = self.forwarded_host = self.forwarded_port = self.forwarded_proto = b""
         """The request's hops so far, as an earlier proxy or the client states it. None of it is in `text`."""
 
@@ -86,7 +86,7 @@ class Fields:
 def read_fields(lines: bytes, most_fields: int = MOST_FIELDS) -> Fields:
     """Read field lines, each with the CRLF before it.
 
-    :raises Refused: when anything about them is wrong or could be read in two ways.
+    :raises Refused: when a field is invalid or ambiguous.
     """
     if _is_well_formed(lines) is None:
         raise Refused(400, _fault(lines))
@@ -179,7 +179,7 @@ def _without_named(lines: bytes, names: frozenset[bytes]) -> bytes:
 
 
 def _fault(lines: bytes) -> str:
-    """Say what is wrong with field lines that are not well formed."""
+    """Describe the fault of field lines that are not well formed."""
     for line in lines.split(b"\r\n")[1:]:
         if _is_well_formed(b"\r\n" + line) is None:
             if line[:1] in (b" ", b"\t"):

@@ -39,14 +39,14 @@ _PHRASES = {
 
 
 class Forwarding:
-    """Says to backends which client a request is from, and how it came.
+    """Adds the fields that give backends the client's address, host and scheme.
 
-    The request's own account of that is believed only when it comes from a proxy that is trusted; else it is replaced,
-    because anybody can write it.
+    The request's own fields of that kind are believed only from a trusted proxy; else they are replaced, because any
+    client can write them.
 
     :param host: the client's address.
-    :param trusts: says of an address whether what comes from there is believed; None: nobody is.
-    :param has_ids: requests get an `X-Request-Id`, so those that they bring are left out here.
+    :param trusts: returns whether an address is that of a trusted proxy; None: no proxy is trusted.
+    :param has_ids: requests get an `X-Request-Id`, so their own ids are left out here.
     :param edits: applied last, so they can also replace the fields that are added here.
     """
 
@@ -120,7 +120,7 @@ class Forwarding:
         self.fields, self.source, self.request_id = None, self._address, b""
 
     def set_id(self, new_id: bytes) -> None:
-        """Give the request the id that it brings, if that is believed, else `new_id`."""
+        """Give the request its own id if it comes from a trusted proxy, else `new_id`."""
         assert self.fields is not None
         self.request_id = self._id_of(self.fields) or new_id
 
@@ -139,7 +139,7 @@ class Forwarding:
         return fields.forwarded_proto.lower().startswith(b"https") or b"proto=https" in fields.forwarded.lower()
 
     def _client_of(self, fields: Fields) -> str:
-        """Return where a trusted proxy's request comes from: the last hop on its way that is no trusted proxy."""
+        """Return the client of a trusted proxy's request: the last hop on its way that is no trusted proxy."""
         assert self._trusts is not None
         address = self._address
         for hop in reversed(fields.forwarded_for.split(b",")):
@@ -153,7 +153,7 @@ class Forwarding:
         return address
 
     def _id_of(self, fields: Fields) -> bytes:
-        """Return the id that a request brings; empty when it has none, or is not believed."""
+        """Return the id that a request brings; empty when it has none, or comes from no trusted proxy."""
         found = _request_id.search(fields.text) if self._is_trusted else None
         return found[1] if found is not None else b""
 
@@ -165,9 +165,9 @@ def with_path(message: bytes, path: bytes) -> bytes:
 
 
 def upgrade_of(fields: Fields) -> bytes:
-    """Return the protocol that a request asks for, if it may have it.
+    """Return the protocol that a request asks to change to, if that is allowed.
 
-    HTTP/2 without TLS ("h2c") is none: requests in it would pass unseen.
+    HTTP/2 without TLS ("h2c") is not allowed: requests in it would pass unseen.
     """
     return b"" if b"h2c" in fields.upgrade.lower() else fields.upgrade
 
@@ -184,7 +184,7 @@ def head_of(
     """Return the head of a response as the client gets it.
 
     :param is_last: the connection ends with the response.
-    :param is_for_1_0: the client speaks HTTP/1.0, which has no chunks and ends connections unless told otherwise.
+    :param is_for_1_0: the client speaks HTTP/1.0, which has no chunks and ends connections by default.
     :param extra: further field lines, each with the CRLF before it.
     """
     line, text = response.line, response.fields.text

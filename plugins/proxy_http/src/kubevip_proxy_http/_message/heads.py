@@ -7,7 +7,7 @@ import re
 from kubevip_proxy_http._message.fields import Fields, read_fields, without_fields
 from kubevip_proxy_http._message.grammar import TOKEN, VALUE, Refused
 
-#: Bytes of a request line, and of a whole head without its end, where nobody says otherwise.
+#: The default limits of a request line, and of a whole head without its end, in bytes.
 MOST_LINE_BYTES = 8 << 10
 MOST_HEAD_BYTES = 32 << 10
 
@@ -25,7 +25,7 @@ _SLASH, _HASH = b"/#"  # as numbers: `in` with bytes first tries to read them as
 
 
 class Request:
-    """The head of a request. `size` is what it takes of the data that it was read from."""
+    """The head of a request. `size` is its length in the data that it was read from."""
 
     __slots__ = ("fields", "is_1_0", "is_last", "method", "size", "target")
 
@@ -45,23 +45,23 @@ class Response:
         self.is_last = fields.ends_1_0 if is_1_0 else fields.ends_1_1
         """Whether the backend wants no other request on this connection."""
         self.passed_on = b""
-        """The head as most clients get it, for those who come next; empty: nobody did yet."""
+        """The head as most clients get it, cached for the next equal response; empty: not made yet."""
 
 
 class RequestReader:
-    """Reads the heads of the requests of one client; fields that are as before, as most are, cost a comparison."""
+    """Reads the heads of one client's requests; fields that equal the previous request's cost only a comparison."""
 
     __slots__ = ("_checked", "_fields", "_lines", "_most_bytes", "_request")
 
     def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
         self._most_bytes = most_bytes
-        self._checked = 0  # of an incomplete head: one that comes in pieces is searched only once
+        self._checked = 0  # bytes of an incomplete head that were searched already
         self._lines: bytes | None = None
         self._fields = _NO_FIELDS
         self._request: Request | None = None
 
     def read(self, data: bytes) -> Request | None:
-        """Return the head that `data` begins with; None when more of it is to come, or it begins with an empty line.
+        """Return the head that `data` begins with; None while it is incomplete, or begins with an empty line.
 
         The result is valid until the next call, which may use the same object again.
 
@@ -107,7 +107,7 @@ class RequestReader:
 
 
 class ResponseReader:
-    """Reads the heads of the responses of one backend; one that is as before costs a comparison."""
+    """Reads the heads of one backend's responses; a head that equals the previous one costs only a comparison."""
 
     __slots__ = ("_checked", "_head", "_most_bytes", "_response")
 
@@ -118,7 +118,7 @@ class ResponseReader:
         self._response: Response | None = None
 
     def read(self, data: bytes) -> Response | None:
-        """Return the head that `data` begins with; None when more of it is to come.
+        """Return the head that `data` begins with; None while it is incomplete.
 
         :raises Refused: with the status for the client.
         """
@@ -159,7 +159,7 @@ def _remove_framing(response: Response) -> None:
     """Correct a response that announces a body though its status has none (RFC 9112 6.3): clients would wait for it."""
     fields = response.fields
     if response.status == 304 and not fields.is_chunked:
-        return  # the length of what the client has (RFC 9110 8.6)
+        return  # the length of the client's cached copy (RFC 9110 8.6)
     fields.text = without_fields(fields.text, (b"content-length", b"transfer-encoding"))
     fields.length, fields.is_chunked = None, False
     response.is_last = True  # if the backend does send that body, it must not pass for the next response
@@ -174,7 +174,7 @@ def _check_size(data: bytes, end: int, most_bytes: int) -> None:
 
 
 def _check_beginning(data: bytes, start: int) -> None:
-    """Refuse bytes that can become no request: else its sender would wait for an answer until the time is up."""
+    """Refuse bytes that can become no request: else the client would wait for an answer until the timeout."""
     if _bare_line_feed(data, start):
         raise Refused(400, "a line that does not end with CRLF")
     if not _is_beginning(data):

@@ -13,7 +13,7 @@ _noted = re.compile(rb"(?i)\r\n(referer|user-agent):[ \t]*([^\r\n]*)").finditer
 #: Bytes that cannot stand between quotes as they are; outside of quotes a blank cannot either.
 _unsafe = re.compile(rb"[^ !#-\[\]-~]").sub
 
-#: As much of the first line of a request that could not be read is logged.
+#: The most bytes that are logged of the first line of an unreadable request.
 _UNREAD_BYTES = 512
 
 
@@ -71,5 +71,5 @@ def _notes(request: Request) -> dict[str, str]:
 
 
 def _text(data: bytes) -> str:
-    """Return `data` as it can stand between quotes: others write it, and a log is read by programs, too."""
+    """Escape `data` to stand between quotes: clients write it, and programs read the log, too."""
     return _unsafe(lambda found: b"\\x%02x" % found[0][0], data).decode()

@@ -27,12 +27,12 @@ _separators = re.compile(rb"[/\\]+").sub
 
 
 class Route:
-    """Requests to `host` ("*.example.org": below it; "": any) whose path is `path` or below, and what they get.
+    """A route: the requests to `host` ("*.example.org": below it; "": any) whose path is `path` or below.
 
     :param backends: as "HOST:PORT"; none: the backends that no route names.
-    :param prefix: takes the place of `path` in the request that the backend gets; None: nothing does.
-    :param admits: says whether a client's address may send these requests; None: all may.
-    :param redirects: whether those that did not come by HTTPS are sent there.
+    :param prefix: takes the place of `path` in the request that the backend gets; None: the path stays.
+    :param admits: returns whether a client's address may send these requests; None: all may.
+    :param redirects: whether requests that did not come by HTTPS are redirected to it.
     """
 
     __slots__ = ("admits", "backends", "host", "loose_path", "path", "prefix", "redirects")
@@ -65,9 +65,9 @@ class Route:
 
 
 class Routes:
-    """The routes of a load balancer, the most special first: a host, then a domain, then any; the longest path.
+    """The routes of a load balancer, the most specific first: a host, then a domain, then any; the longest path.
 
-    :param admits: says whether a client's address may send requests at all; None: all may.
+    :param admits: returns whether a client's address may send requests at all; None: all may.
     :param redirects: whether requests that take no route are sent to HTTPS, on `https_port`.
     """
 

@@ -18,7 +18,7 @@ FLUSH_BYTES = 64 << 10
 
 
 class AccessLog:
-    """Appends to `file`, which may be moved away at any time: then there is a new one within a second.
+    """Appends to `file`, which may be moved away at any time: a new one is made within a second.
 
     Several processes may write the same file: each writes whole lines at once (O_APPEND).
     """

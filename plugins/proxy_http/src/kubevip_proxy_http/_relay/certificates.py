@@ -1,4 +1,4 @@
-"""The certificates in front: which one a client gets, and new ones as soon as their files have changed."""
+"""The server certificates: chooses one for each client, and reloads them when their files have changed."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CRITICAL = bytes((0x01, 0x01, 0xFF))
 class Certificates:
     """The server certificates, by the name that a client asks for (SNI); the first one is for all others.
 
-    Files that cannot be used leave in force what was read before, and are named in `problem`.
+    When a file cannot be used, the previous certificates stay in force, and `problem` names the file.
 
     :param wire: `certificates`, each a pair of files, `clientCaFile` and `isClientCertificateNeeded`.
     """
@@ -35,7 +35,7 @@ class Certificates:
         self._stamps: list[tuple[int, int, int]] | None = None
         self._by_name: Mapping[str, ssl.SSLContext] = {}
         self.context: ssl.SSLContext | None = None
-        """How to begin with a client; None: there is no certificate that could be shown."""
+        """The TLS context that a handshake begins with; None: there is no usable certificate."""
         self.problem = ""
         self.refresh()
 

@@ -30,11 +30,11 @@ _empty_lines = re.compile(rb"\A(?:\r\n)+").sub
 _NO_ROUTE = frozenset[str]()
 
 
-#: How long a client that is told to go may take to read that, while what it still sends is thrown away. A socket that
-#: is closed with something unread is reset, and the answer may be lost with it (RFC 9112 9.6).
+#: How long a client may take to read its last response, while its further bytes are discarded. A socket that is closed
+#: with unread bytes is reset, and the answer may be lost with it (RFC 9112 9.6).
 LINGER_SECONDS = 2.0
 
-#: How long a response may stand still once its client sends no more: it may have gone.
+#: How long a response may stand still once its client sends no more: the client may have gone.
 HALF_CLOSED_SECONDS = 5.0
 
 
@@ -87,11 +87,11 @@ class Client(Wire):
         self._tunnel: Tunnel | None = None
         self._has_next = False  # a pipelined request waits in `rest`; reading on would let that grow without bound
         self._is_last = False  # the connection ends with this response
-        self.is_leaving = False  # it was told so, and what it sends is thrown away
+        self.is_leaving = False  # it got its last response; its further bytes are discarded
         self._is_over = False
         self.began_at = 0.0
-        """When the head of its request had come."""
-        self.since = self.active_at  # when the header that is incomplete began to come, or the client was told to go
+        """When the head of the current request arrived."""
+        self.since = self.active_at  # when an incomplete header began, or the last response was sent
 
     # Requests
 
@@ -162,7 +162,7 @@ class Client(Wire):
     def try_next(self, why: str = "") -> None:
         """Send the request to a backend that has not tried it yet, as soon as one has room.
 
-        :param why: the problem with the previous backend, if that is worth telling.
+        :param why: the problem with the previous backend, if the client should learn it.
         """
         self._why = why
         self._listener.find_backend(self)
@@ -211,7 +211,7 @@ class Client(Wire):
         """Note that the whole request was passed on."""
 
     def on_drained(self) -> None:
-        """Read on from the backend; or the next request."""
+        """Read on from the backend, or read the next request."""
         if self.is_leaving:
             self._leave()
         elif self.server is not None:
@@ -232,13 +232,13 @@ class Client(Wire):
         return status in (204, 304) or self.request.method == b"HEAD"
 
     def head_for(self, response: Response) -> bytes:
-        """Return the head of the response to its request, as it gets it."""
+        """Return the head of the response to the current request, as the client gets it."""
         request, server = self.request, self.server
         assert request is not None
         assert server is not None
         fields = response.fields
         if fields.length is None and (request.is_1_0 or not fields.is_chunked):
-            self._is_last |= not self.is_without_body(response.status)  # nothing else tells it where the body ends
+            self._is_last |= not self.is_without_body(response.status)  # only the close marks the body's end
         options = self._listener.options
         extra = b"" if options.cookie is None else options.cookie.field_for(request, server.target.key)
         if self._forwarding.request_id:
@@ -271,7 +271,7 @@ class Client(Wire):
             self.resume_later()
 
     def _next(self) -> None:
-        """Handle the request that came behind the one before."""
+        """Handle the next pipelined request."""
         if self.request is None and not self.is_closed and not self.unsent and not self.is_leaving:
             if self.rest:
                 data, self.rest, self._has_next = self.rest, b"", False
@@ -282,7 +282,7 @@ class Client(Wire):
             self.resume()
 
     def refuse(self, refusal: Refused) -> None:
-        """Answer the request here."""
+        """Answer the request with the proxy's own response."""
         request, listener, self.server = self.request, self._listener, None
         assert request is not None
         self._is_last = self._is_last or self.is_in_body or request.is_1_0
@@ -344,7 +344,7 @@ class Client(Wire):
         self.resume_later()
 
     def on_refused(self, error: Refused) -> None:
-        """Say what is wrong with the request, if no response has begun, and end the connection."""
+        """Answer a malformed request with its error, if no response has begun, and end the connection."""
         server = self.server
         if self.request is None:
             self.request, self.began_at = unread_request(self.rest), self._listener.now
@@ -398,7 +398,7 @@ class Client(Wire):
 
     @property
     def target(self) -> Target | None:
-        """The backend that has its request."""
+        """The backend that has the client's request."""
         if self._tunnel is not None:
             return self._tunnel.target
         return self.server.target if self.server is not None else None
@@ -419,7 +419,7 @@ class Client(Wire):
             self.encrypt(certificates.context)
 
     def on_no_encryption(self, reason: str) -> None:
-        """Leave a client that speaks no TLS, or shows no certificate that counts."""
+        """Close the connection of a client that speaks no TLS, or shows no valid certificate."""
         self.close()
 
     def check_time(self, now: float) -> None:

@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 MOST_IDLE = 256
 IDLE_SECONDS = 60.0
 
-#: A backend may end an idle connection in the moment in which a request is sent on it. One that cannot be repeated goes
-#: on a connection that was used this recently, which no server in use ends so soon, or on a new one.
+#: A backend may end an idle connection in the moment in which a request is sent on it. A request that cannot be
+#: repeated goes on a connection that was used this recently, which no server in use ends so soon, or on a new one.
 FRESH_SECONDS = 1.0
 
 #: A backend that leaves so many requests in a row without a response is probed, by a request that every server answers.
@@ -100,7 +100,7 @@ class HttpListener(BalancedListener[HttpSettings]):
     def note_unanswered(self, target: Target) -> None:
         """Note that `target` accepted a request and sent no response.
 
-        That may be the request's fault, so it takes no backend out: only a probe does, which no client has a part in.
+        That may be the request's fault, so it takes no backend out: only a probe does, which no client can influence.
         """
         target.unanswered += 1
         if target.unanswered < MOST_UNANSWERED or target in self._probes:
@@ -110,7 +110,7 @@ class HttpListener(BalancedListener[HttpSettings]):
             del self._probes[target]
             if probe.answer.startswith(b"HTTP/1."):
                 target.unanswered = 0
-            elif reason and target.unanswered and not probe.is_timed_out:  # a slow one may only be busy
+            elif reason and target.unanswered and not probe.is_timed_out:  # a slow backend may only be busy
                 self.failed(target, "it accepts connections but sends no response", is_silent=False)
 
         probe = self._probes[target] = Probe(self._loop, self._probe_settings, target, judge)
@@ -119,7 +119,7 @@ class HttpListener(BalancedListener[HttpSettings]):
     # Connections to backends
 
     def connection_to(self, target: Target, client: Client) -> Server | None:
-        """Return a connection to `target` for `client`, idle or new; None when it refused at once, which was noted."""
+        """Return an idle or new connection to `target` for `client`; None after an immediate, recorded refusal."""
         if client.own_servers and (own := client.own_servers.pop(target.key, None)) is not None:
             if own.target is target and not own.is_closed and not target.reason:
                 own.is_reused = True
@@ -175,12 +175,12 @@ class HttpListener(BalancedListener[HttpSettings]):
             idle.remove(server)
 
     def close_idle(self, target: Target) -> None:
-        """Close the connections to `target` that wait: one of them had ended."""
+        """Close the idle connections to `target`: one of them turned out to be closed."""
         for server in self._idle.pop(target, ()):
             server.close()
 
     def set_backends(self, targets: Sequence[Target], drain_seconds: float) -> None:
-        """Use `targets` for new requests; reset those to removed ones after `drain_seconds`."""
+        """Use `targets` for new requests; reset the requests to removed backends after `drain_seconds`."""
         super().set_backends(targets, drain_seconds)
         for target in tuple(self._idle):
             if target.key not in self.backends.keys:

@@ -19,15 +19,15 @@ if TYPE_CHECKING:
     from kubevip_proxy_http._relay.client import Client
     from kubevip_proxy_http._relay.listener import HttpListener
 
-#: As much is read at once of a response that is expected to be short, so that most come as a whole. Where the one
-#: before was longer, only the head is: the rest goes through a pipe, which is cheaper from here on.
+#: The bytes that are read at once of a response that is expected to be short, so that most come as a whole. If the
+#: previous response was longer, only the head is read: the rest goes through a pipe, which is cheaper from here on.
 WHOLE_BYTES = 36 << 10
 
 _FAILED = select.EPOLLERR | select.EPOLLHUP
 
 
 class Server(Wire):
-    """A connection to `target`. `client` is whose request it has; None: it waits for the next."""
+    """A connection to `target`. `client` is the client whose request it carries; None: the connection is idle."""
 
     __slots__ = (
         "_listener",
@@ -59,7 +59,7 @@ class Server(Wire):
         self.head_bytes = WHOLE_BYTES
         self._takes_no_more = False
         self.is_reused = False
-        """Whether it has carried a request before this one."""
+        """Whether the connection has carried a request before this one."""
         self.started_at = self.idle_since = self.active_at
         self.deadline = self.active_at + listener.options.connect_seconds
         """When the backend must have accepted."""
@@ -83,7 +83,7 @@ class Server(Wire):
             super().send(data)
 
     def release(self) -> None:
-        """Let go of the client, without a word to it."""
+        """Detach the client, without sending it anything."""
         if self.client is not None:
             self.client.counted_for = NOBODY
             self.client.other = self.client = self.other = None
@@ -117,10 +117,10 @@ class Server(Wire):
         self._give_up(why)
 
     def watch_client(self) -> None:
-        """The client is watched from the beginning."""
+        """Do nothing: the client is watched from the beginning."""
 
     def timed_out(self) -> None:
-        """Give the backend up, and have the client try the next."""
+        """Give the backend up, and let the client try the next."""
         seconds = self._listener.options.connect_seconds
         self._listener.failed(self.target, f"no answer within {seconds:g} s", is_silent=True)
         self._give_up()
@@ -147,7 +147,7 @@ class Server(Wire):
         while True:
             client = self.client
             if client is None:
-                self.close()  # it says something that nobody asked for
+                self.close()  # the backend sent bytes without a request
                 return
             response = self._reader.read(data) if data else None
             if response is None:
@@ -183,7 +183,7 @@ class Server(Wire):
             self.on_body_end()
 
     def on_body_end(self) -> None:
-        """Let go of the client, and wait for another one."""
+        """Detach the client, and keep the connection for the next request if it can be reused."""
         client, response = self.client, self.response
         assert client is not None
         assert response is not None
@@ -223,7 +223,7 @@ class Server(Wire):
         if client is not None and self.response is None and not self._takes_no_more:
             self._takes_no_more = self.has_hung_up = self.has_more = True
             self.unsent = b""
-            self.read()  # it may have said why, before it ended the connection
+            self.read()  # the backend may have answered before it closed
             return
         self._count_unanswered()
         if client is not None and self.response is None and not self.rest and client.may_repeat(self):
@@ -248,7 +248,7 @@ class Server(Wire):
             client.reset()  # a part must not pass for the whole
 
     def close(self) -> None:
-        """Close the connection, and let go of the client."""
+        """Close the connection, and detach the client."""
         if not self.is_closed:
             if not self.is_up:
                 self._listener.connecting.pop(self, None)

@@ -79,11 +79,11 @@ class HttpSettings(Settings):
         self.request_edits, self.response_edits = _edits(wire["requestHeaders"]), _edits(wire["responseHeaders"])
         self.latency_bounds = tuple(map(float, wire["latencyBounds"]))
         self.trusts = _members_of(wire["trustedProxies"])
-        """Says of an address whether a proxy is there that is believed."""
+        """Returns whether an address is that of a trusted proxy; None: no proxy is trusted."""
         self.tls: Message | None = wire["tls"]
-        """How clients are met; None: without TLS."""
+        """The TLS settings for clients; None: without TLS."""
         self.backend_tls: Message = wire["backendTls"]
-        """How backends of `https://` are met."""
+        """The TLS settings for backends of `https://`."""
 
 
 def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:

@@ -2,8 +2,8 @@
 
 Rules of this module
 
-* Sockets are watched edge-triggered and registered once. An edge is not repeated: `has_more` remembers that something
-  may be there to read, until a read finds nothing or fills less than the buffer (epoll(7), questions 9).
+* Sockets are watched edge-triggered and registered once. An edge is not repeated: `has_more` remembers that there may
+  be bytes to read, until a read finds nothing or fills less than the buffer (epoll(7), questions 9).
 * At most one buffer, or pipe, waits for a socket; while it does, nothing is read that would go there.
 * Small pieces are copied through one buffer that all connections share; long bodies go through a pipe (splice(2)),
   where neither side is encrypted. A pipe never outlasts its body, and the bytes in it count as `left`.
@@ -28,11 +28,12 @@ if TYPE_CHECKING:
     from kubevip_dataplane.tls import TlsSocket
     from kubevip_dataplane.worker import Pipe, Socket, Stream, Workshop
 
-#: Reads per turn; then the others have theirs.
+#: Reads per turn; then other connections are served.
 BUDGET = 8
 _TURN = (None,) * BUDGET  # cheaper to iterate than a range
 
-#: As much is read at a time where a head is due: few are longer, and a long body stays in the socket, for a pipe.
+#: The bytes that are read at a time where a head is due: few heads are longer, and a long body stays in the socket, for
+#: a pipe.
 HEAD_BYTES = 4 << 10
 
 #: Bytes that have to be left of a body for a pipe to be worth it.
@@ -74,17 +75,17 @@ class Wire:
     )
 
     head_bytes: int
-    """As much is read at a time where a head is due."""
+    """The bytes that are read at a time where a head is due."""
 
     def __init__(self, shop: Workshop, sock: Stream) -> None:
         self._shop, self.sock, self.fd = shop, sock, sock.fileno()
         self.other: Wire | None = None
         self.active_at = shop.loop.now
-        """When something was last heard of the socket."""
+        """The time of the socket's last event."""
         self.counted_for = NOBODY
-        """The backend for which the bytes count that are sent here."""
+        """The backend for which the bytes that are sent here are counted."""
         self.mask = 0
-        """The events that the loop watches it for; 0: not yet."""
+        """The events that the loop watches the socket for; 0: not yet."""
         self.has_more = self.has_hung_up = self.is_closed = False
         self.unsent: bytes | memoryview = b""
         """The bytes that the socket did not take yet."""
@@ -93,9 +94,9 @@ class Wire:
         self.left: int | None = 0
         """Bytes of the body still to come; None: all until the connection ends; `AS_CHUNKS_SAY`; 0: a head is due."""
         self.chunks: Chunks | None = None
-        """Where the body is, while it is `AS_CHUNKS_SAY`."""
+        """The position in the body, while `left` is `AS_CHUNKS_SAY`."""
         self.passed = 0
-        """Bytes of the body that went on; of one whose length is known, its length."""
+        """The bytes of the body that were passed on; for a body of known length, that length."""
         self.payload = False
         """Whether the other side gets the data of chunks alone."""
         self.tls: TlsSocket | None = None
@@ -159,7 +160,7 @@ class Wire:
         self.mask = WATCH_TLS
 
     def on_encrypted(self) -> None:
-        """Begin: bytes sent after the handshake may have been read with it."""
+        """Begin to use the connection: bytes sent after the handshake may have been read with it."""
         self._shop.loop.hand_over(self.fd, self)
         self.on_events(select.EPOLLIN | select.EPOLLOUT)
 
@@ -187,7 +188,7 @@ class Wire:
                 self.on_lost()
 
     def read(self) -> None:
-        """Read until there is nothing, or no place to go, or the budget of this turn is used up."""
+        """Read until the socket is empty, the bytes have no place to go, or the budget of this turn is used up."""
         sock, buffer = self.sock, self._shop.buffer
         data: bytes | memoryview
         for _ in _TURN:
@@ -229,7 +230,7 @@ class Wire:
             self.read()
 
     def resume_later(self) -> None:
-        """Read again once the others had their turn."""
+        """Read again after the other connections had their turn."""
         if not self._is_queued:
             self._is_queued = True
             self._shop.loop.call_soon(self._resume_queued)
@@ -351,7 +352,7 @@ class Wire:
             self.watch(self.mask | select.EPOLLOUT)
 
     def _flush(self) -> bool:
-        """Send the bytes that wait here, or in the pipe of the other side; return whether all of it went."""
+        """Send the bytes that wait here, or in the pipe of the other side; return whether all were sent."""
         other = self.other
         try:
             if self.unsent:
@@ -377,7 +378,7 @@ class Wire:
     # The end
 
     def detach(self) -> int:
-        """Leave the socket to a tunnel, which gets its events from now on; return what it is watched for."""
+        """Leave the socket to a tunnel, which gets its events from now on; return the mask of watched events."""
         self._drop_pipe()
         self.is_closed = True
         return self.mask
@@ -391,7 +392,7 @@ class Wire:
             self._shop.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
-        """Close the socket with a RST: undelivered bytes are lost, and its peer is told so."""
+        """Close the socket with a RST, so that the peer learns that undelivered bytes are lost."""
         self.send_reset()
         self.close()
 

@@ -116,7 +116,7 @@ class ConfigMapSource:
         kept = {key: self._requests[key] for key in entries.refused if key in self._requests}
         self._requests = {**entries.requests, **kept}
         self._publication.set_other_problems(entries.problems)
-        self._publication.touch(again=self._is_refused)  # so that the refusal is over, also if all is as before
+        self._publication.touch(again=self._is_refused)  # ends the refusal even if the entries are unchanged
         self._is_refused = False
         self._name_ports()
 

@@ -26,14 +26,14 @@ log = logging.getLogger("kubevip.k8s")
 
 REQUEST_SECONDS = 5.0
 
-#: After an attempt that failed the Lease is left alone for so long, unless it changes.
+#: After a lost race the Lease is left alone for this long, unless it changes.
 RETRY_SECONDS = 1.0
-#: The longest pause after one that the API did not answer, or refused.
+#: The longest pause after an attempt that the API did not answer, or refused.
 TROUBLE_SECONDS = 10.0
 
 
 class FormerLeases:
-    """The Lease `base`, and the Leases of single addresses if the nodes elected by such.
+    """Takes over the Lease `base`, and the Leases of single addresses if the nodes elected by such.
 
     :param with_local: whether there may be Leases of single addresses. Each is looked for when its address is wanted.
     :param on_taken: called with the address whose Lease has changed hands; None: the common one.
@@ -88,9 +88,9 @@ class FormerLeases:
         if address is None:
             return self._leases[self._base.name].is_taken
         if not self._leases[self._base.name].is_of_kubevip:
-            return False  # kube-vip holds those of the policy Local by the common Lease, too
+            return False  # kube-vip holds Local addresses by the common Lease, too
         if self._local is None:
-            return True  # without the right to such Leases nobody ever held by one
+            return True  # without the right to such Leases no Pod has used one
         name = lease_of_group(self._base, str(address)).name
         if name not in self._leases:
             self._leases[name], self._addresses[name] = FormerLease(), address
@@ -101,7 +101,7 @@ class FormerLeases:
     async def run(self, can_hold: Callable[[], Awaitable[None]], is_allowed: Callable[[], Awaitable[None]]) -> None:
         """Acquire each Lease as soon as it is free, and keep it, until cancelled.
 
-        :param can_hold: returns when this node could hold addresses: until then Pods of before do it better.
+        :param can_hold: returns when this node could hold addresses: until then the old Pods should keep them.
         :param is_allowed: returns while its Node may hold addresses; asked before each Lease.
         """
         async with create_task_group() as tg:
@@ -121,7 +121,7 @@ class FormerLeases:
         if not reflector.synced.value:
             return
         names = {change.key[1] for change in changes}
-        if reflector not in self._followed:  # a Lease that it lacks does not exist
+        if reflector not in self._followed:  # the first list: a Lease that it lacks does not exist
             self._followed.add(reflector)
             names |= self._leases.keys()
         for name in names & self._leases.keys():
@@ -160,7 +160,7 @@ class FormerLeases:
                 method, path, kind = "PUT", LEASES.path(namespace, name), "application/json"
             made = await self._api.request(method, path, body=body, content_type=kind, timeout_seconds=REQUEST_SECONDS)
         except (AlreadyExists, Conflict, Invalid, NotFound):
-            lease.postpone(current_time() + RETRY_SECONDS)  # somebody was faster, and the watch will show it
+            lease.postpone(current_time() + RETRY_SECONDS)  # another node was faster; the watch will show it
         except ApiError as error:
             if str(error) != self._trouble:
                 log.warning("cannot take over Lease %s/%s: %s", namespace, name, error)

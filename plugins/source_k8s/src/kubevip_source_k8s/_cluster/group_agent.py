@@ -1,9 +1,8 @@
 """The agent `k8s-group`: writes the file in which this node's election finds the other nodes of the cluster.
 
-The nodes share a key, which is in a Secret. The manifest brings it empty. A node that finds it so fills it, and
-founds the group; of several the API lets one do that. This knowledge is on the disk then, so a node that starts while
-the API is away goes on with it. Emptying the Secret ends the group: all nodes notice the next key within seconds, and
-form a new one.
+The nodes share a key, which is in a Secret. The manifest brings it empty. A node that finds it so fills it, and founds
+the group; the API lets only one node do that. Key and members are then on the disk, so a node can start while the API
+is away. Emptying the Secret ends the group: all nodes notice the next key within seconds, and form a new one.
 """
 
 from __future__ import annotations
@@ -163,8 +162,8 @@ class GroupAgent:
     def _write(self, founding: Founding, nodes: Sequence[JsonObject]) -> None:
         """Write the key and the group's file where they have changed.
 
-        The first key comes before the file that names it. A later one comes last: the election begins anew when it
-        sees that, and has to find the new founder in the file.
+        The first key is written before the file that names it. A later key is written last: the election begins anew
+        when it sees the key, and has to find the new founder in the file.
         """
         before = self._config.file.read_text() if self._config.file.exists() else ""
         file = group_file(founding, nodes, self._node, str(self._key_file), before)

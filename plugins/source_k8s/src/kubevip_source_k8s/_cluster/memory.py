@@ -1,4 +1,4 @@
-"""Saves the cluster's objects on the disk: a process that starts while the API is away goes on with them."""
+"""Saves the cluster's objects on the disk, for a process that starts while the API is away."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ log = logging.getLogger("kubevip.k8s")
 
 KeptT = TypeVar("KeptT")
 
-#: Its name in the state directory.
+#: The file's name in the state directory.
 MEMORY_FILE = "cluster.jsonl"
 
 #: Changes are written so often at most: a cluster in which something changes all the time has thousands of endpoints,
 #: and the disk may be an SD card.
 SAVE_SECONDS = 30.0
-#: The first time it is written soon: the process may end.
+#: The first save comes sooner: the process may end.
 FIRST_SAVE_SECONDS = 2.0
 
 
@@ -65,7 +65,7 @@ class Memory:
         self._copies = {copy.path: copy for copy in copies}
 
     def recall(self, path: str) -> tuple[str, Mapping[Key, Any]] | None:
-        """Return the copy of a collection, with its version; None when there is none, or it is of another cluster."""
+        """Return the saved copy of a collection, with its version; None if there is none for this cluster."""
         copy = self._copies.get(path)
         if copy is None or self._identity() not in ("", self._cluster):
             return None
@@ -82,7 +82,7 @@ class Memory:
             self._is_urgent, pause = Event(), SAVE_SECONDS
             cluster = self._identity() or self._cluster
             before = self._copies if cluster == self._cluster else {}
-            # A collection that is being listed keeps its copy of before: the API may be away before the list is whole.
+            # A collection that is being listed keeps its previous copy: the API may be away before the list is whole.
             copies = [copy for it in reflectors if (copy := _copy_of(it) or before.get(it.path)) is not None]
             self._cluster, self._copies = cluster, {copy.path: copy for copy in copies}
             lines = (f"{line}\n" for line in lines_of(cluster, copies))
@@ -116,7 +116,7 @@ def remembering_reflector(
     namespace: str | None = None,
     **selectors: Any,  # Any: `field_selector` and `label_selector` of the reflector
 ) -> Reflector[KeptT]:
-    """Return a reflector that begins with its copy in `memory` when the API gives none."""
+    """Return a reflector that begins with its copy in `memory` when the API gives no list."""
 
     def recall() -> tuple[str, Mapping[Key, KeptT]] | None:
         return memory.recall(made.path) if memory is not None else None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.k8s")
 
-#: The election has so long to move the addresses without a gap; then this node drops those that are left.
+#: The election has so long to move the addresses without a gap; then this node drops the remaining ones.
 MOVE_SECONDS = 3.0
 
 
@@ -36,7 +36,7 @@ def _kept(node: JsonObject) -> JsonObject:
 
 
 def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
-    """Keep the labels, too, and the annotations with the prefix, without it."""
+    """Return the kept fields of a Node, with its labels, and the annotations with `prefix`, which is removed."""
     annotations = inner(node, "metadata", "annotations") if prefix is not None else dict[str, object]()
     chosen = {key.partition("/")[2]: it for key, it in annotations.items() if key.partition("/")[0] == prefix}
     return {**_kept(node), "labels": dict(inner(node, "metadata", "labels")), "annotations": chosen}
@@ -47,8 +47,9 @@ class NodeDrain:
 
     `reason` is one of `states`, "deleted", or "".
 
-    :param is_last_resort: a drained node holds what no other can, so there is never a `ban`. The label then counts only
-        while some node lacks it: in a cluster of control-plane nodes alone it would drain them all.
+    :param is_last_resort: a drained node holds the addresses that no other node can, so there is never a `ban`. The
+        label then counts only while some node lacks it: in a cluster of control-plane nodes alone it would drain them
+        all.
     :param annotation_prefix: `own` has the annotations with this prefix.
     """
 

@@ -53,7 +53,8 @@ async def follow_subnets(
 class OwnNode:
     """Reads this node's Node now and then while the node leads a group.
 
-    `problem` says which virtual IP is in it, "" for none. Without the right to read it nothing is said.
+    `problem` names the virtual IP that the Node reports, "" for none. Without the right to read the Node it stays
+    empty.
     """
 
     def __init__(self, api: Api, node: str) -> None:
@@ -63,7 +64,7 @@ class OwnNode:
         """The number of requests for the Node."""
 
     async def follow(self, status: Latest[Snapshot]) -> None:
-        """Look until cancelled."""
+        """Check the Node now and then, until cancelled."""
         while True:
             await status.wait_until(lambda snapshot: any(group.is_leading for group in snapshot.groups))
             await sleep(FIRST_SECONDS)

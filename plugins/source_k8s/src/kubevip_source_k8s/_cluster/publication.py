@@ -22,30 +22,31 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.k8s")
 
-#: How Events name who reports them.
+#: The reporting controller of Events.
 CONTROLLER = "kubevip.io/source-k8s"
 
 #: Changes that come together are published together: a rollout changes the endpoints of a Service several times within
 #: a moment. One change costs a millisecond and less in all, so a cluster in which something changes all the time costs
 #: 2 % of a processor at most.
 PAUSE_SECONDS = 0.05
-#: So much is translated in one go, each in a tenth of a millisecond; then others have their turn.
+#: So many objects are translated in one go, each in a tenth of a millisecond; then other tasks run.
 SLICE = 20
-#: How often it is looked whether everything was listed; a list that is refused wakes nobody.
+#: How often the source checks whether everything was listed; a refused list wakes no task.
 LOOK_SECONDS = 1.0
-#: How long changes of what is held are gathered.
+#: How long changes of the held addresses are gathered.
 GATHER_SECONDS = 0.2
 
 _MOST_LINES = 20
-#: Advice has to hold for so long: a cloud provider gives a new Service its address within a second.
+#: Advice is sent only if it still holds after this time: a cloud provider gives a new Service its address within a
+#: second.
 ADVICE_SECONDS = 5.0
 
 
 class Publication:
     """Translates and publishes after each `touch`, and follows the outcome.
 
-    :param about: returns the object that is named as problems name it ("Service shop/web"), and its kind; events are
-        about it.
+    :param about: returns the object and its kind for an owner's name ("Service shop/web"); Events are about that
+        object.
     :param owner: returns that name for the key of a request.
     :param granted: called with the addresses that each object is granted.
     :param complete: returns the snapshot of a translation.
@@ -63,7 +64,7 @@ class Publication:
         complete: Callable[[Translation], Desired] = lambda translation: translation.desired,
     ) -> None:
         self.snapshots = 0
-        """How many were published."""
+        """The number of published snapshots."""
         self._translator, self._event_writer, self._node = translator, event_writer, node
         self._about, self._owner, self._on_granted, self._complete = about, owner, granted, complete
         self._found: tuple[tuple[Problem, ...], PersistentMap[Hashable, tuple[Problem, ...]]] = (), PersistentMap()
@@ -183,7 +184,7 @@ class Advice:
         self._wakeup = Event()
 
     def set_request(self, key: Key, request: AddressRequest | None) -> None:
-        """Set the current request of a Service; None: it has none."""
+        """Set the current request of a Service; None: the Service has none."""
         if request is None or not request.advice:
             self._waiting.pop(key, None)
         else:

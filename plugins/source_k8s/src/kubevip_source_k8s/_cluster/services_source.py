@@ -46,7 +46,7 @@ SETTLE_SECONDS = 3.0
 
 
 class Scope:
-    """A part of the cluster that is read by itself: where one may not be read, the others do not wait for it.
+    """A namespace, or the whole cluster, that is read by itself: a forbidden scope delays no other.
 
     :param namespace: None: all.
     """
@@ -65,7 +65,7 @@ class Scope:
         self.waiting: dict[Key, AddressRequest] = {}
         """Requests that wait for the first list of endpoints; until then their Services stay as they were."""
         self._where = f"in namespace {namespace}" if namespace is not None else "of the cluster"
-        self._kinds: dict[str, Reflector[Any]] = {  # Any: of whatever
+        self._kinds: dict[str, Reflector[Any]] = {  # Any: the kept form differs by kind
             SERVICES.kind: self.services,
             endpoints.kind: self.endpoints,
         }
@@ -283,7 +283,7 @@ class ServicesSource:
 
     def _on_services(self, scope: Scope, changes: Sequence[Change[JsonObject]]) -> None:
         self._remember()
-        has_changed = not self._publication.snapshots  # an empty first list is one, too
+        has_changed = not self._publication.snapshots  # an empty first list is a change, too
         for change in changes:
             is_gone = change.kind is ChangeKind.DELETED
             request = None if is_gone else request_of(change.object, self._rules)

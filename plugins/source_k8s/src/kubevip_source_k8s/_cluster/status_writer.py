@@ -47,16 +47,16 @@ REQUEST_SECONDS = 5.0
 #: Changes that come together are written together.
 GATHER_SECONDS = 0.2
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 1.0, 60.0
-#: Where every node holds, each waits up to so long more, and most then find the status written.
+#: Where every node holds an address, each waits up to this much longer, and most then find the status written.
 SPREAD_SECONDS = 1.0
 #: Without a leader here a node waits so long before it clears a status: a leader elsewhere does it first.
 UNLED_SECONDS = 10.0
-#: An address that another machine answers for is tried for so long: a node may be about to give it up.
+#: An address that another machine answers for is reported only after this time: a node may be about to give it up.
 IN_USE_SECONDS = 3.0
 
 
 class _Role(enum.Enum):
-    """The role of this node in the source's group. ALONE: nobody has stood for the group for a while."""
+    """The role of this node in the source's group. ALONE: the group has not existed on this node for a while."""
 
     LEADS = "leads"
     FOLLOWS = "follows"
@@ -64,7 +64,7 @@ class _Role(enum.Enum):
 
 
 class StatusWriter:
-    """Keeps the status of Services as it should be.
+    """Keeps the status of Services up to date.
 
     The node that holds the first address of a Service writes its status. When a Service has no address any more, the
     leader of the source's group clears the status that kubevip wrote, also after a restart. When nothing needs that
@@ -72,15 +72,16 @@ class StatusWriter:
     configuration might write it again for ever. Requests are sent one at a time. After a conflict the newer version is
     looked at. A Service that the server refuses is left to `retries`, and delays no other.
 
-    When another machine answers for an address that the cloud provider has just given, a condition tells it so.
+    When another machine answers for an address that the cloud provider has just given, a condition reports that to the
+    provider.
 
-    :param service: returns a Service that is there.
-    :param services: returns the names of all.
-    :param sharers: returns the names of those that have an address.
+    :param service: returns an existing Service, else None.
+    :param services: returns the names of all Services.
+    :param sharers: returns the names of the Services that have an address.
     :param ip_mode: "VIP" or "Proxy", written where the server knows the field.
     :param source: the source's name in the statuses that it writes: the same on all its nodes, unlike any other's.
-    :param group: the group that holds the addresses, but for those of the policy Local.
-    :param is_pending: says whether what a Service asks for now may be unknown yet to what is granted.
+    :param group: the group that holds the addresses, except those of the policy Local.
+    :param is_pending: returns whether a Service's current request may still be missing from the grants.
     :param may_patch: whether the credentials may patch; else each patch is carried out here, and sent as an update.
     """
 
@@ -104,7 +105,7 @@ class StatusWriter:
         self._granted: PersistentMap[Key, tuple[IPAddress, ...]] | None = None
         self._seen = Snapshot()
         self._held: dict[str, IPAddress] = {}
-        self._in_use: dict[IPAddress, float] = {}  # when each is to be reported
+        self._in_use: dict[IPAddress, float] = {}  # when each address is to be reported
         self._looked_at = -math.inf
         self._role: _Role = _Role.FOLLOWS
         self._alone_from = math.inf
@@ -112,9 +113,9 @@ class StatusWriter:
         self._dirty: dict[Key, None] = {}
         self._wakeup = Event()
         self.requests = 0
-        """How many patches were sent."""
+        """The number of patches sent."""
         self.problem = ""
-        """Why no status can be written at present; "" if they can."""
+        """Why no status can be written at present; "" if writing works."""
         self.retries = Retries(rng)
 
     def granted(self, granted: PersistentMap[Key, tuple[IPAddress, ...]]) -> None:
@@ -124,7 +125,7 @@ class StatusWriter:
             self.touch(self._services())
             return
         self.touch(granted.changed_since(before))
-        self._wakeup.set()  # the Services that waited for it are among the dirty ones
+        self._wakeup.set()  # the Services that waited for their grant are among the dirty ones
 
     async def follow(self, status: Latest[Snapshot]) -> None:
         """Follow the addresses that this node holds and the groups that it leads, until cancelled."""
@@ -137,12 +138,12 @@ class StatusWriter:
                 await status.wait_for_change(snapshot)
 
     def touch(self, services: Iterable[Key]) -> None:
-        """Look at these again: they have changed."""
+        """Mark changed Services to be checked again."""
         self._dirty.update(dict.fromkeys(services))
         self._wakeup.set()
 
     async def run(self) -> None:
-        """Write, until cancelled."""
+        """Write statuses, until cancelled."""
         async with create_task_group() as tg:
             tg.start_soon(self.retries.run, self._settle_again)
             await self._write_changes()
@@ -225,7 +226,7 @@ class StatusWriter:
     async def _settle_again(self, key: Key) -> None:
         if (service := self._service(key)) is not None and self._granted is not None and not self._is_pending(key):
             await self._settle(key, service, self._granted.get(key, ()))
-        self.touch((key,))  # it may have changed meanwhile
+        self.touch((key,))  # the Service may have changed meanwhile
 
     async def _settle(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
         shown, allocated = ingress_addresses(service), allocated_addresses(service).split(",")

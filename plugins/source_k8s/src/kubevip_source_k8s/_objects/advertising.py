@@ -30,8 +30,9 @@ ANYCAST = "services-anycast"
 class Announcement:
     """How this node announces one address; the default is the source's own way.
 
-    `is_here`: this node may hold it. `is_on_segment`: the source's announcers are used, on one of `interfaces` if there
-    are any. `routes` go to the peers. `needs_own_group`: nodes differ in whether, or where, they can hold it.
+    `is_here`: this node may hold the address. `is_on_segment`: the source's announcers are used, on one of `interfaces`
+    if there are any. `routes` go to the peers. `needs_own_group`: nodes differ in whether, or on which device, they can
+    hold the address.
     """
 
     is_here: bool = True
@@ -53,7 +54,7 @@ class Announcement:
     def apply(self, vip: VirtualIP, subnets: Subnets, *, is_alone: bool) -> VirtualIP:
         """Return the virtual IP with its announcers and its device.
 
-        :param is_alone: it has a group of its own, so it cannot be a part of an aggregate.
+        :param is_alone: the address has a group of its own, so it cannot be a part of an aggregate.
         """
         if self.is_silent:
             return evolve(vip, announcers=())
@@ -122,7 +123,7 @@ class Advertising:
         )
 
     def _routes(self, advertisements: Sequence[Advertisement]) -> tuple[Route, ...]:
-        """Return the routes of this node, each for those of its peers that are to get it."""
+        """Return the routes of this node, each limited to the peers that are to get it."""
         names = [it.name for it in self.peers]
         routes = (it.route for it in advertisements if it.route is not None and it.nodes.match(self.labels))
         chosen = (evolve(it, peers=tuple(name for name in names if name in (it.peers or names))) for it in routes)

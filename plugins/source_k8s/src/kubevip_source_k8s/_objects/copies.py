@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from kubevip_k8s import JsonObject
 
-#: The first line says this, and of which cluster the copies are.
+#: The first line has this number, and the identity of the cluster.
 FORMAT = 1
 
 
@@ -41,7 +41,7 @@ def lines_of(cluster: str, copies: Iterable[Copy]) -> Iterator[str]:
 def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
     """Return the cluster, and its copies.
 
-    :raises ValueError: when the lines are not what `lines_of` writes.
+    :raises ValueError: when the lines are not in the format of `lines_of`.
     """
     head, copies, objects = dict[str, Any](), list[Copy](), dict[Key, Any]()
     for line in lines:

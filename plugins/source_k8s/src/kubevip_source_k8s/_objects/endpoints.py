@@ -2,7 +2,7 @@
 
 Pure. A port of a Service is found among the ports of its endpoints by its name, which both bear, and its protocol; the
 numbers differ, because an endpoint's is the target port. Where the Service is not known, and with it the name, the only
-port of the protocol is taken, then the one of the same number.
+port of the protocol is taken, else the one of the same number.
 """
 
 from __future__ import annotations
@@ -38,8 +38,7 @@ class ServicePort:
 class Endpoint:
     """One address that may serve, and at which ports (name, protocol, number).
 
-    `is_serving` is whether it answers; `is_ready` whether it wants new connections, which one that is terminating does
-    not.
+    `is_serving`: the endpoint answers. `is_ready`: it wants new connections, which a terminating endpoint does not.
     """
 
     address: str
@@ -67,7 +66,7 @@ def endpoints_of_slice(value: JsonObject) -> tuple[Endpoint, ...]:
 
 
 def endpoints_of_endpoints(value: JsonObject) -> tuple[Endpoint, ...]:
-    """Return the endpoints of an Endpoints object, which says nothing of terminating ones."""
+    """Return the endpoints of an Endpoints object, which does not mark terminating endpoints."""
     found: list[Endpoint] = []
     for subset in objects(value, "subsets"):
         ports = tuple(_ports(objects(subset, "ports")))
@@ -86,7 +85,7 @@ def endpoints_of_endpoints(value: JsonObject) -> tuple[Endpoint, ...]:
 
 
 def all_of(parts: Sequence[tuple[Endpoint, ...]]) -> tuple[Endpoint, ...]:
-    """Return the endpoints that several objects say of one Service, in order of their addresses, each once."""
+    """Return the endpoints that several objects list for one Service, in order of their addresses, each once."""
     return parts[0] if len(parts) == 1 else _ordered(endpoint for part in parts for endpoint in part)
 
 
@@ -126,13 +125,13 @@ def _ordered(endpoints: Iterable[Endpoint]) -> tuple[Endpoint, ...]:
 def active(endpoints: Sequence[Endpoint]) -> tuple[Endpoint, ...]:
     """Return the endpoints that take new connections.
 
-    They are the ready ones; where none is, those that are terminating and still answer (KEP-1669), rather than nobody.
+    They are the ready ones; where none is ready, the terminating ones that still answer (KEP-1669).
     """
     return tuple(it for it in endpoints if it.is_ready) or tuple(it for it in endpoints if it.is_serving)
 
 
 def backends_of(endpoints: Sequence[Endpoint], port: ServicePort, version: int = 4) -> tuple[tuple[Backend, ...], str]:
-    """Return the backends of one port, and why there are none where its endpoints do not say which port that is.
+    """Return the backends of one port, and the problem if no endpoint has that port.
 
     :param version: of the virtual IP; addresses of the other family serve where there are none of this one.
     """

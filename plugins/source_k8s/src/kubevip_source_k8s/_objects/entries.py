@@ -1,7 +1,7 @@
 """Reads the entries that kube-vip's cloud provider writes into a ConfigMap, under the key `plndr-services`.
 
-Pure. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`; keys
-that are not known are passed over. Text that is no such list is refused whole; an entry that is not right, alone.
+Pure. `{"services": [{"vip": "192.168.0.80", "port": 80, "type": "TCP", "uid": "...", "serviceName": "web"}]}`; unknown
+keys are ignored. Text that is no such list is refused as a whole; an invalid entry is refused alone.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ MOST_ENTRIES = 5000
 class Entries:
     """The requests of a ConfigMap, by uid or, where that is missing, "NAME:PORT"; and the problems of the rest.
 
-    `refused` are the keys of entries that are not right, whose last good ones stay.
+    `refused` are the keys of invalid entries, whose last good versions stay.
     """
 
     requests: Mapping[str, AddressRequest]
@@ -51,8 +51,8 @@ class Entries:
 def read_entries(config_map: JsonObject, permitted: Sequence[Network] = (), *, with_udp: bool = False) -> Entries:
     """Return the requests of a ConfigMap; one without the key has none.
 
-    :param with_udp: whether there is a proxy for UDP; without one an address would be there and nobody listen on it.
-    :raises ConfigError: when the text under the key is not what it should be; the last good one stays then.
+    :param with_udp: whether there is a proxy for UDP; without one the address would have no listener.
+    :raises ConfigError: when the text under the key is no list of entries; the last good list stays then.
     """
     namespace, name = key_of(config_map)
     owner = f"ConfigMap {namespace}/{name}"

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 EGRESS = "egress"
 _PORTS, _ALLOWED, _DENIED = "egress-destination-ports", "egress-allowed-networks", "egress-denied-networks"
 _INTERNAL = "egress-no-internal-traffic"
-#: Those that are read, those that ask for what happens anyway, and one that kube-vip wrote.
+#: The annotations that are read, those that ask for the default behaviour, and one that kube-vip wrote.
 EGRESS_ANNOTATIONS = (
     *(EGRESS, _PORTS, _ALLOWED, _DENIED, _INTERNAL),
     *("egress-ipv6", "egress-internal", "egress-detect-api-server", "egress-nftables-table"),

@@ -1,8 +1,8 @@
 """Keeps of each object of a cluster only the fields that are read later.
 
-Pure. An object of the API is ten times what is read of it: managed fields, labels, what other programs annotate, what
-each endpoint refers to. With thousands of Services that is most of the memory of the process. The endpoints of a
-Service arrive piece by piece, and are kept together here.
+Pure. An object of the API is ten times the size of the fields that are read: it has managed fields, labels, annotations
+of other programs, and each endpoint's reference. With thousands of Services that is most of the memory of the process.
+The endpoints of a Service arrive piece by piece, and are kept together here.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ ENDPOINTS_BY: Mapping[EndpointsFrom, tuple[Resource, Callable[[JsonObject], Endp
 
 
 def _picked(value: JsonObject, names: Iterable[str]) -> dict[str, object]:
-    """Return these fields of `value`; texts that many objects have are there once."""
+    """Return these fields of `value`, with their texts interned: many objects have the same texts."""
     found = {name: value[name] for name in names if name in value}
     return {name: intern(it) if isinstance(it, str) else it for name, it in found.items()}
 
@@ -112,7 +112,7 @@ class EndpointIndex:
     def put(
         self, key: Key, part: EndpointList, *, before: EndpointList | None = None, is_gone: bool = False
     ) -> tuple[Key, ...]:
-        """Store an object, which was `before`; return the Services that it is or was about."""
+        """Store an object, whose previous version is `before`; return the Services of both versions."""
         moved = before is not None and before.service != part.service
         if before is not None and (is_gone or moved):
             parts = self._parts.get(before.service, {})

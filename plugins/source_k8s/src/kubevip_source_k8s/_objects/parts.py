@@ -1,7 +1,7 @@
 """Groups the addresses that depend on one another, because one object has both.
 
-Pure. Such a part of what is wanted depends on no other part, and is handed on by itself; nearly always it is one
-Service with its address. A change costs its part.
+Pure. Such a part of the desired state depends on no other part, and is published by itself; nearly always it is one
+Service with its address. A change rebuilds only its part.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
 class Parts:
     """The parts, by their first address, in `now`.
 
-    :param neighbours: returns the addresses that an address has an object in common with, perhaps itself among them.
-    :param desired: returns what is wanted of addresses that belong together; of those that nobody has, nothing.
+    :param neighbours: returns the addresses that share an object with an address, perhaps including that address.
+    :param desired: returns the desired state of addresses that belong together; it is empty for unclaimed addresses.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class Parts:
         for each in before | found:
             self._together.pop(each, None)
             self._loose.pop(each, None)
-        self.touch(_in_order(before - found))  # addresses that were together with them stand alone now
+        self.touch(_in_order(before - found))  # their former neighbours stand alone now
         addresses = tuple(_in_order(found))
         desired = self._desired(addresses)
         name = str(addresses[0])

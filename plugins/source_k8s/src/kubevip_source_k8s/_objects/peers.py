@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
 
 _KEY = re.compile(r"(?:bgp-peers-([0-9]{1,3})-)?(node-asn|src-ip|peer-asn|peer-ip|bgp-pass|peer-multi-hop)")
-_MULTIHOP = 50  # as kube-vip has it
+_MULTIHOP = 50  # kube-vip's value
 _MOST_PEERS, _MOST_FURTHER, _LONGEST_PASSWORD = 16, 48, 80  # the announcer takes 64 peers
 
 
@@ -37,7 +37,7 @@ def make_announcer(
     :param annotations: those with the prefix `peerAnnotations`, without it.
     :param further: this node's peers among MetalLB's objects.
     """
-    section: dict[str, Any] = {**(config.bgp or {}), "labels": dict(labels)}  # Any: the announcer judges it
+    section: dict[str, Any] = {**(config.bgp or {}), "labels": dict(labels)}  # Any: the announcer checks it
     problems: list[str] = []
     annotated: dict[str, Mapping[str, object]] = {}
     for number, values in _group_by_peer(annotations).items():

@@ -29,7 +29,7 @@ def balancers_of(
 ) -> tuple[list[LoadBalancer], list[Problem]]:
     """Return a load balancer for each port of `request` and each family of `addresses`, and why some have no backends.
 
-    :param proxy: "": that of each port's transport.
+    :param proxy: "": the default proxy of each port's protocol.
     """
     balancers: list[LoadBalancer] = []
     problems: list[Problem] = []
@@ -81,13 +81,13 @@ class Egress:
 class AddressRequest:
     """Addresses, and ports on them that lead to the endpoints of `service`.
 
-    `rank` orders those that ask for the same address: the smallest gets it. `owner` is how problems name the object,
-    "Service shop/web"; `path` is where in it this is asked for, and `ports_at` where below that the ports are named.
-    `only_local`: only a node that has an endpoint of its own may hold the addresses. `sources`: only clients of these
-    networks are let in, everybody where there are none. `has_affinity`: all connections of one client address go to one
-    endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank. `advice`: reason and note
-    of Events that tell its users of something that is no error. `lease`: the object's own Lease, which the holder of
-    its addresses needs. `is_unfiltered`: all ports of its addresses stay open.
+    `rank` orders the requests that ask for the same address: the smallest gets it. `owner` is how problems name the
+    object, "Service shop/web"; `path` is the request's place in the object, and `ports_at` where below that the ports
+    are named. `only_local`: only a node that has an endpoint of its own may hold the addresses. `sources`: only clients
+    of these networks are let in, all clients where there are none. `has_affinity`: all connections of one client
+    address go to one endpoint. `shown`: the addresses in the object's status, which it keeps whatever its rank.
+    `advice`: reason and note of Events about conditions that are no errors. `lease`: the object's own Lease, which the
+    holder of its addresses needs. `is_unfiltered`: all ports of its addresses stay open.
     """
 
     owner: str
@@ -104,7 +104,7 @@ class AddressRequest:
     shown: tuple[IPAddress, ...] = ()
     advice: tuple[tuple[str, str], ...] = ()
     sharing_key: str = ""
-    """Objects of different namespaces may share an address if they have the same."""
+    """Objects of different namespaces may share an address if they have the same key."""
     labels: Mapping[str, str] = field(factory=dict[str, str], hash=False)
     lease: LeaseName | None = None
     egress: Egress | None = None
@@ -118,7 +118,7 @@ class AddressRequest:
 
     @property
     def label(self) -> str:
-        """The name; with where it is, when it is one of several in an object: "services[0] (shop/web)"."""
+        """The name, with the entry's place if the object has several requests: "services[0] (shop/web)"."""
         return f"{self.path[-2]}[{self.path[-1]}] ({self.name})" if self.path else self.name
 
     @property
@@ -154,8 +154,9 @@ def places_of(owner: str, path: tuple[str | int, ...] = ()) -> Places:
 def read_address(text: str, permitted: Sequence[Network] = ()) -> IPAddress:
     """Return the virtual IP that `text` asks for.
 
-    :param permitted: the networks that it may be of; none: all.
-    :raises ValueError: when it is no address that one machine can hold, or not permitted; the message is for people.
+    :param permitted: the networks that the address may be in; none: all.
+    :raises ValueError: when the text is no address that one machine can hold, or not permitted; the message is for
+        people.
     """
     text = text.strip()
     try:

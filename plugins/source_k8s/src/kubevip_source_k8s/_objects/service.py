@@ -55,14 +55,14 @@ LEASE, UNFILTERED = "leaseName", "ignore-service-security"
 SOURCES_ANNOTATION = "service.beta.kubernetes.io/load-balancer-source-ranges"
 
 #: Annotations that need no warning: those that are understood; those that kube-vip wrote itself; and those that ask for
-#: what happens anyway, or for less than that.
+#: the default behaviour, or for less.
 EXPECTED = (
     *(ADDRESSES, INTERFACE, IGNORE),
     *("vipHost", "active-endpoint", "active-endpoint-ipv6"),
     *("allow-reconcile-without-endpoints", UNFILTERED, LEASE),
     *EGRESS_ANNOTATIONS,
 )
-#: Of more of them than any Service has the first are named.
+#: The most unknown annotations of one Service that get a warning.
 MOST_WARNINGS = 16
 
 #: More addresses than a dual-stack Service can use are a mistake.
@@ -94,11 +94,11 @@ class Rules:
     """The rules for Services: which are ours, which addresses they may have, and which program balances.
 
     `only_class`: a Service without a class is not ours. `only_allocated`: it has only the addresses that the cloud
-    provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can be
-    told which clients to let in, and to keep each at one endpoint; kube-proxy does both by itself.
-    `hides_clients`: it opens TCP connections of its own. `one_per_family`: a Service gets a second address of a family
-    only if its status has that already. `has_leases`: each Service has a Lease. `has_egress`: the annotations of
-    egress count. Without `has_events`, only the log can name a Service that another load balancer served.
+    provider gave it, which its status says and users cannot write. `knows_clients`: the proxy that balances can filter
+    clients, and keep each at one endpoint; kube-proxy does both by itself. `hides_clients`: the proxy opens TCP
+    connections of its own. `one_per_family`: a Service gets a second address of a family only if its status has that
+    already. `has_leases`: each Service has a Lease. `has_egress`: the annotations of egress count. Without
+    `has_events`, only the log can name a Service that another load balancer served.
     """
 
     load_balancer_class: str = KUBE_VIP_CLASS
@@ -136,7 +136,7 @@ def request_of(service: JsonObject, rules: Rules) -> AddressRequest | None:
     ports = tuple(reader.ports(rules))
     sources = reader.sources(rules) if rules.balances else ()
     if sources is None:
-        ports = ()  # nobody is let in rather than everybody
+        ports = ()  # fail closed: no client is let in
     interface = reader.interface()
     lease = reader.lease() if rules.has_leases else None
     egress = reader.egress(rules)
@@ -241,7 +241,7 @@ class _Reader:
                 yield ServicePort(number=value, protocol=protocol, name=text(port, "name"))
 
     def advice(self, rules: Rules) -> Iterator[tuple[str, str]]:
-        """Yield reason and note of the Events that its users should see."""
+        """Yield reason and note of the Events that the Service's users should see."""
         service = self._service
         if asks_for_dhcp(service):
             if not leased_address(service):

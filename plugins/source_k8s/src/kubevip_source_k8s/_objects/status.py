@@ -1,9 +1,9 @@
 """Makes the patches for the status of a Service.
 
-Pure. The patch names the version of the object that it was made from: if anybody has changed it since, the server
+Pure. The patch names the version of the object that it was made from: if the object has changed since, the server
 refuses with 409, and the next version is looked at. With the addresses it writes an annotation that says which source
-wrote them: so they can be told from those of another load balancer when the Service is not ours any more, by another
-node and after a restart, too. (The right to write the status permits that; no other one is needed.)
+wrote them: so they can be distinguished from those of another load balancer when the Service is not ours any more, by
+another node and after a restart, too. (The right to write the status permits that; no other one is needed.)
 """
 
 from __future__ import annotations
@@ -38,9 +38,9 @@ def wanted_ingress(addresses: Sequence[IPAddress], ip_mode: str) -> list[JsonObj
 
 
 def status_patch(service: JsonObject, addresses: Sequence[IPAddress], ip_mode: str, source: str) -> JsonObject | None:
-    """Return the merge patch that makes the status say `addresses`; None when it says so already.
+    """Return the merge patch that writes `addresses` into the status; None when the status has them already.
 
-    :param source: which one writes it, unlike any other source of the cluster; the same on all nodes.
+    :param source: the name of the writing source: unique in the cluster, and the same on all its nodes.
     """
     ingress = wanted_ingress(addresses, ip_mode)
     now = [
@@ -56,7 +56,7 @@ def status_patch(service: JsonObject, addresses: Sequence[IPAddress], ip_mode: s
 
 
 def mode_patch(service: JsonObject, ip_mode: str) -> JsonObject | None:
-    """Return the merge patch that sets `ipMode` in a status that another load balancer left; None if it is so.
+    """Return the merge patch that sets `ipMode` in a status that another load balancer left; None if it is set.
 
     It adds no annotation, so kubevip never clears that status.
     """
@@ -79,7 +79,7 @@ def in_use_patch(service: JsonObject, addresses: Sequence[IPAddress], now: str) 
 
 
 def apply_patch(value: JsonObject, patch: JsonObject) -> JsonObject:
-    """Return an object as the server would make it of one of these patches (RFC 7386; conditions merge by type)."""
+    """Return an object with one of these patches applied, as by the server (RFC 7386; conditions merge by type)."""
     merged = dict(value)
     for key, change in patch.items():
         if change is None:
@@ -101,7 +101,7 @@ def is_marked(service: JsonObject) -> bool:
 def clearing_patch(service: JsonObject, source: str) -> JsonObject | None:
     """Return the merge patch that removes the status that `source` wrote; None where it wrote none.
 
-    Addresses that somebody else has written since are left alone.
+    Addresses that another writer has set since are left alone.
     """
     written, _, writer = _mark_of(service).partition(" ")
     if writer != source:

@@ -10,7 +10,7 @@ from kubevip_source_k8s._objects.translation import SourceSettings
 if TYPE_CHECKING:
     from kubevip_source_k8s._config import K8sSourceConfig
 
-#: Where things are that no object of the cluster asks for; the lines of its section are not the source's to know.
+#: The place of items that no object of the cluster asks for; the source does not know the lines of its section.
 PLACES = Places(root=Place(file="source k8s"))
 
 #: The source's own group and election, and the election of groups of one address each.
@@ -51,7 +51,7 @@ def source_name(config: K8sSourceConfig) -> str:
     if config.group is None and config.election is None:
         return config.own_lease
     if config.former_lease is not None:
-        return config.former_lease  # statuses that are written already stay theirs
+        return config.former_lease  # statuses that were written before the change stay ours
     return f"group {config.group or OWN}"
 
 

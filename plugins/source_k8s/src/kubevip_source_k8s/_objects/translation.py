@@ -1,8 +1,7 @@
 """Turns the address requests of all objects into the addresses and listeners of this node.
 
-Pure. Each object is a unit of its own: a problem leaves out only that object, and is reported for it. A change costs
-what depends on the object that changed, its addresses and whoever shares them; all other values are used again as they
-are.
+Pure. Each object is a unit of its own: a problem leaves out only that object, and is reported for it. A change
+recomputes only the changed object, its addresses and the objects that share them; all other values are reused.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ if TYPE_CHECKING:
     from kubevip_source_k8s._objects.request import AddressRequest
 
 
-#: Where the group of all addresses is written, which no object of the cluster is to blame for.
+#: The place of the common group: its problems belong to the source, not to an object of the cluster.
 GROUP = Place(file="source k8s", path=("group",))
 
 
@@ -40,10 +39,10 @@ GROUP = Place(file="source k8s", path=("group",))
 class SourceSettings:
     """The settings that all objects share.
 
-    `group` holds the addresses; those that only nodes with an endpoint of their own may hold have each a group of its
-    name on the election `local_election` ("": the only one that is configured). `instances` are the elections that are
-    the source's own, `groups` the groups. With `has_device_groups` the addresses of objects that name a device have a
-    group for each device, so that a device that some nodes lack moves no other address.
+    `group` holds the addresses; each address of the policy Local has a group of its own name in the election
+    `local_election` ("": the only one that is configured). `instances` are the elections that are the source's own,
+    `groups` the groups. With `has_device_groups` the addresses of objects that name a device have a group for each
+    device, so that a device that some nodes lack moves no other address.
     """
 
     node: str
@@ -110,9 +109,10 @@ class Translator:
     def __init__(
         self, terms: SourceSettings, may_hold: Callable[[IPAddress | None], bool] = lambda address: True
     ) -> None:
-        """Prepare.
+        """Make a translator without requests.
 
-        :param may_hold: says whether an address may be held here that only some nodes may hold; None: all the others.
+        :param may_hold: returns whether this node may hold an address with a group of its own; for None: all other
+            addresses.
         """
         self._terms, self._may_hold = terms, may_hold
         self.announcers: tuple[Instance, ...] = ()
@@ -135,7 +135,7 @@ class Translator:
         self._problems: PersistentMap[Hashable, tuple[Problem, ...]] = PersistentMap()
         self._granted: PersistentMap[Hashable, tuple[IPAddress, ...]] = PersistentMap()
         self._together = Parts(self._neighbours, self._desired)
-        self._dirty_addresses: dict[IPAddress, None] = {}  # ordered, so that all nodes and all runs say the same
+        self._dirty_addresses: dict[IPAddress, None] = {}  # ordered, so that all nodes and runs agree
         self._dirty: dict[Hashable, None] = {}
 
     def __len__(self) -> int:
@@ -170,12 +170,12 @@ class Translator:
         return True
 
     def _linked(self, request: AddressRequest) -> dict[IPAddress, None]:
-        """Return the addresses that need the Lease of `request`, if it has one: all that objects link with its own.
+        """Return the addresses that need the Lease of `request`, if it has one: all that objects link to its addresses.
 
         With fewer Leases for some of them, two nodes could each keep a part of the Leases that one address needs.
         """
         found = list(request.addresses if request.lease is not None else ())
-        for address in found:  # it grows meanwhile
+        for address in found:  # the list grows meanwhile
             others = {it for key in self._claims.get(address, ()) for it in self._requests[key].addresses}
             found += sorted(others.difference(found), key=str)
         return dict.fromkeys(found)
@@ -250,7 +250,7 @@ class Translator:
 
     @property
     def now(self) -> Translation:
-        """The result, when there is nothing left to do."""
+        """The result; valid when `work` has nothing left to do."""
         terms = self._terms
         return Translation(
             desired=Desired(
@@ -405,7 +405,7 @@ class Translator:
                     yield request.lease
 
     def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
-        """Return whether another node has a ready endpoint of the same Services as this node, and of one more."""
+        """Return whether another node has ready endpoints of the same Services as this node, and of one more."""
         ready: dict[str, set[Hashable]] = {}
         for request in requests:
             for it in self.endpoints(request.service):

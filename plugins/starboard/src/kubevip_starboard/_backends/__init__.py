@@ -1,1 +1,1 @@
-"""Puts ranges into the packet filter: by nf_tables, by iptables, or by whichever is right."""
+"""Puts ranges into the packet filter: by nf_tables, by iptables, or by the one that suits the machine."""

@@ -24,26 +24,26 @@ class Backend(Protocol):
 
     @property
     def look_seconds(self) -> float:
-        """How often to look whether the rules are still there."""
+        """How often to check that the rules are still there."""
         ...
 
     def keep(self, ranges: Ranges) -> bool:
         """Make the rules accept `ranges`, in one transaction; return whether they had to change.
 
-        Nobody else's rules are touched.
+        No other program's rules are touched.
 
-        :raises NotSupported: when this machine cannot.
-        :raises AgentError: when it did not work this time.
+        :raises NotSupported: when this machine cannot use the backend.
+        :raises AgentError: when this attempt failed.
         """
         ...
 
     def remove(self) -> bool:
         """Remove all rules; return whether there were any.
 
-        :raises AgentError: when it did not work this time.
+        :raises AgentError: when this attempt failed.
         """
         ...
 
     def close(self) -> None:
-        """Let go of the kernel; the rules stay."""
+        """Close the connection to the kernel; the rules stay."""
         ...

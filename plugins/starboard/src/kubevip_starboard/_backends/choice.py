@@ -1,4 +1,4 @@
-"""Finds out which backend is right on this machine, again at every look."""
+"""Chooses the backend that suits this machine, anew at every check."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ IPVS_DEVICE = "kube-ipvs0"
 
 
 class RightBackend:
-    """nftables, iptables where the kernel cannot, and none beside a kube-proxy in IPVS mode.
+    """Uses nftables, or iptables where the kernel lacks it, or nothing beside a kube-proxy in IPVS mode.
 
     The rules of nf_tables come before kube-proxy's in its iptables mode, too. In IPVS mode the node itself has the
     address, and IPVS balances; kube-proxy's rules mark the packets for that, so they must not be passed by.

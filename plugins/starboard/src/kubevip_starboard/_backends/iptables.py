@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 #: The rules of one variant mean nothing to the other. Debian's `iptables` is one of the two, not always kube-proxy's.
 _VARIANTS = ("", "-nft", "-legacy")
 _PROGRAMS = {4: "iptables", 6: "ip6tables"}
-#: How long others may have the lock of the rules, and how long a tool may take altogether.
+#: How long another program may hold the lock of the rules, and how long a tool may take altogether.
 _LOCK_SECONDS, _TOOL_SECONDS = 5, 10
 _LOCK_IS_BUSY = 4  # exit status RESOURCE_PROBLEM
 
@@ -54,7 +54,7 @@ class IptablesBackend:
 
     def _remove(self, program: str) -> bool:
         try:
-            saved = _run(program + self._find_variant() + "-save")  # all tables: to ask for one would make it
+            saved = _run(program + self._find_variant() + "-save")  # all tables: asking for one would create it
         except NotSupported:
             return False
         return self._restore(program, rules.removal_text(saved, self._chain))
@@ -72,7 +72,7 @@ class IptablesBackend:
             if not there:
                 raise NotSupported("there is no iptables-save: install iptables")
             for variant in there:
-                if rules.KUBE_PROXY in _run(f"iptables{variant}-save"):  # lists what is there, and makes nothing
+                if rules.KUBE_PROXY in _run(f"iptables{variant}-save"):  # lists the rules, and creates no table
                     self._variant = variant
                     return variant
             return there[0]
@@ -82,8 +82,8 @@ class IptablesBackend:
 def _run(tool: str, *arguments: str, given: str = "") -> str:
     """Run a tool and return its output.
 
-    :raises NotSupported: where it is missing, or the kernel lacks what it is for.
-    :raises AgentError: when it fails; the message is its own, in one line.
+    :raises NotSupported: when the tool is missing, or the kernel lacks its feature.
+    :raises AgentError: when the tool fails; the message is the tool's own, in one line.
     """
     try:
         done = subprocess.run(

@@ -40,7 +40,7 @@ class NftablesBackend:
         self._listed: list[list[bytes]] = []
 
     def keep(self, ranges: Ranges) -> bool:
-        """See `Backend.keep`. Costs one question to the kernel while nobody has changed any rule."""
+        """See `Backend.keep`. Costs one request to the kernel while no other program has changed a rule."""
         try:
             netlink = self._open()
             generation = netlink.generation() - netlink.commits
@@ -51,7 +51,7 @@ class NftablesBackend:
         except OSError as error:
             self.close()
             raise _explain(error) from error
-        # the generation of before, so that no change since then is overlooked
+        # the generation from before the change, so that no later change is overlooked
         self._ranges, self._kept, self._generation = ranges, wanted, generation
         return has_changed
 
@@ -83,9 +83,9 @@ class NftablesBackend:
         return self._netlink
 
     def _keep(self, netlink: NftablesSocket, wanted: rules.Intervals, *, is_untouched: bool) -> bool:
-        """Make the table as wanted; return whether it was not.
+        """Bring the table to the wanted state; return whether it had to change.
 
-        :param is_untouched: nobody else has changed any rule since the last time.
+        :param is_untouched: no other program has changed a rule since the last call.
         """
         before = self._kept if self._kept is not None else wanted
         if (is_untouched and self._kept is not None) or self._has(netlink, before):
@@ -93,7 +93,7 @@ class NftablesBackend:
                 return False
             try:
                 netlink.commit(rules.change(self._table, before, wanted))
-            except (FileNotFoundError, FileExistsError):  # changed by somebody right now
+            except (FileNotFoundError, FileExistsError):  # another program has just changed the table
                 netlink.commit(rules.install(self._table, wanted))
         else:
             netlink.commit(rules.install(self._table, wanted))
@@ -108,7 +108,7 @@ class NftablesBackend:
             listed = [netlink.elements(INET, self._table, pools) for pools, *_ in rules.SETS.values()]
         except FileNotFoundError:
             return False
-        if listed == self._listed:  # as at the last look, which found it whole
+        if listed == self._listed:  # as at the last check, which found the table complete
             return True
         is_whole = all(
             set(rules.read_ends(of_family)) == set(rules.ends_of(expected[version], version))

@@ -50,7 +50,7 @@ def removal_text(saved: str, chain: str) -> str:
 
 
 def _restore(chain: str, lines: Sequence[str]) -> str:
-    # to name the chain makes it, or empties it
+    # naming the chain creates it, or empties it
     return "\n".join(["*nat", f":{chain} - [0:0]", *lines, "COMMIT", ""])
 
 

@@ -86,7 +86,7 @@ def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
 
 
 def remove(table: str) -> list[Change]:
-    """Remove the table, whether it is there or not."""
+    """Return the changes that remove the table, whether it exists or not."""
     name = nft.text(1, table)
     return [Change(INET, nft.NEWTABLE, nft.CREATE, name), Change(INET, nft.DELTABLE, 0, name)]
 

@@ -56,7 +56,7 @@ def without_own(ranges: Ranges, machine: Machine) -> Ranges:
 
 def _without(networks: Iterable[Network], address: IPAddress) -> Iterator[Network]:
     for network in networks:
-        if address in network:  # so both are of one family, whichever that is
+        if address in network:  # so both are of the same family
             yield from sorted(cast("IPv4Network", network).address_exclude(cast("IPv4Network", ip_network(address))))
         else:
             yield network

@@ -24,11 +24,11 @@ MOST_UNSENT_BYTES = 16 << 20
 
 
 class LinkError(Exception):
-    """The worker speaks nonsense: it has to be replaced."""
+    """The worker sent invalid messages, and has to be replaced."""
 
 
 class Link:
-    """Sends messages at once where the socket takes them, else when it does; owns `channel`.
+    """Sends messages at once if the socket takes them, else later; owns `channel`.
 
     :param rest: the start of an incomplete message that another process has read.
     """
@@ -70,7 +70,7 @@ class Link:
         self._unsent_bytes += len(data)
         self._wake.set()
         if self._unsent_bytes > MOST_UNSENT_BYTES:
-            self.shut()  # it does not read: `receive` ends, and it is replaced
+            self.shut()  # the worker does not read: `receive` ends, and it is replaced
 
     def _try(self, data: memoryview, fds: tuple[int, ...]) -> int:
         """Send as much of `data` as the socket takes, with `fds` if it takes any; return how much that was."""
@@ -102,7 +102,7 @@ class Link:
     async def receive(self, on_message: Callable[[Message], None]) -> None:
         """Give each message to `on_message`; return when the worker closed its end.
 
-        :raises LinkError: when what comes is not messages.
+        :raises LinkError: when the received bytes are no messages.
         """
         while True:
             await wait_readable(self._channel)
@@ -122,12 +122,12 @@ class Link:
                 on_message(message)
 
     def shut(self) -> None:
-        """End `receive`, here and there."""
+        """Shut the connection down, which ends the reading on both sides."""
         with contextlib.suppress(OSError):
             self._channel.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
-        """Close the connection: the worker resets what it relays and ends."""
+        """Close the connection: the worker resets its clients and ends."""
         if not self._is_closed:
             self._is_closed = True
             for _data, fds in self._unsent:

@@ -33,10 +33,10 @@ FEW_LISTENERS = 10
 #: How long a worker may take to end after its connection was closed, before it is killed.
 END_SECONDS = 1.0
 
-#: Pause before a worker that ended is replaced: none at first, then from the first of these, doubling up to the last.
+#: The pause before an ended worker is replaced: none at first, then doubling from the first value up to the second.
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
 
-#: A worker that lived this long did not end because of how it began: the next pause starts anew.
+#: A worker that lived this long did not fail at its start: the pauses begin anew.
 GOOD_LIFE_SECONDS = 60.0
 
 #: After so many short lives in a row the pool counts as broken, until a worker has lived for `STEADY_SECONDS`.
@@ -47,33 +47,33 @@ class HostedListener(Protocol):
     """A listener that lives in the workers."""
 
     name: str
-    """Its id in messages."""
+    """The listener's id in messages."""
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | tuple[Message] | None:
-        """Return the message that opens it in worker `index`, and its socket, if it has one; None: it stays closed."""
+        """Return the message that opens the listener in worker `index`, with any socket; None: it stays closed."""
         raise NotImplementedError
 
     def handle_message(self, index: int, message: Message) -> None:
         """Handle `message` from worker `index`."""
 
     def lost(self, index: int, reason: str) -> None:
-        """Note that worker `index` ended, and every connection in it."""
+        """Note that worker `index` ended, with all its connections."""
 
     def describe(self) -> Message | None:
         """Return the state that `Predecessors` needs of this listener; None if there is nothing to go on with."""
 
 
 class Worker:
-    """One place of the pool: a process at a time."""
+    """One slot of the pool, which has one process at a time."""
 
     def __init__(self, pool: WorkerPool, index: int) -> None:
         self._pool, self._index = pool, index
-        self._scope = CancelScope(shield=True)  # outlives a cancellation, until listeners have left: `stop` ends it
+        self._scope = CancelScope(shield=True)  # outlives a cancellation, until `stop` ends it
         self._process: WorkerProcess | None = None
         self.link: Link | None = None
         """The connection to the process, while there is one."""
         self._liveness = Liveness()
-        self._has_sent = Event()  # something, since it was asked last
+        self._has_sent = Event()  # a message, since the last ping
         self._why_killed = ""
         self._first_end: Latest[str | None] = Latest(None)  # "" when the first process answered before it ended
 
@@ -83,7 +83,7 @@ class Worker:
         return self._process.pid if self._process is not None else None
 
     def send(self, message: Message, sockets: Sequence[socket.socket] = ()) -> None:
-        """Send `message`, if there is a process that can take it; one that cannot is about to be `lost`."""
+        """Send `message` if there is a process; otherwise the listeners are about to get `lost`."""
         self._has_sent.set()
         if self.link is not None:
             self.link.send(message, sockets)
@@ -95,19 +95,19 @@ class Worker:
             self._process.kill()
 
     def stop(self) -> None:
-        """End the process, and let no other take its place."""
+        """End the process, and start no other."""
         self._scope.cancel()
 
     async def wait_until_working(self) -> None:
         """Return when the first process has answered.
 
-        :raises ProxyError: when it ended before that.
+        :raises ProxyError: when the process ended before that.
         """
         if reason := await self._first_end.wait_until(lambda reason: reason is not None):
             raise ProxyError(f"a worker of this version does not start: {reason}")
 
     async def run(self, *, task_status: TaskStatus[None]) -> None:
-        """Keep a process running until `stop` is called; started = there is one, or there cannot be one now."""
+        """Keep a process running until `stop` is called; reports the start after the first attempt to start one."""
         backoff, pause = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS), 0.0
         ends = 0
         reason = self._begin()
@@ -131,7 +131,7 @@ class Worker:
                 reason = self._begin()
 
     def _begin(self) -> str:
-        """Start a process; return why that failed, if it did."""
+        """Start a process; return the reason of a failure, else ""."""
         try:
             self._process = WorkerProcess(self._pool.command)
         except OSError as error:
@@ -145,7 +145,7 @@ class Worker:
         return ""
 
     async def _live(self, process: WorkerProcess, link: Link) -> str:
-        """Stay with a process until it ended; return why it did."""
+        """Serve a process until it has ended; return the reason."""
         reason = ""
         try:
             async with create_task_group() as tg:
@@ -175,7 +175,7 @@ class Worker:
         self._pool.set_failure(self._index, "")
 
     async def _watch(self, process: WorkerProcess, link: Link) -> None:
-        """Ask the process whether it is well, until it gives no answer: it hangs, or somebody stopped it."""
+        """Ping the process, and kill it when it stops answering: it hangs, or was stopped."""
         while self._liveness.ask(process.waited_seconds()):
             link.send({"do": "ping"})
             self._has_sent = Event()
@@ -273,10 +273,10 @@ def usable_cpus() -> int:
 
 @asynccontextmanager
 async def open_pool(module: str, count: int, rng: Random, before: Handover | None = None) -> AsyncGenerator[WorkerPool]:
-    """Keep `count` workers running; entered = they were started, left = they have ended.
+    """Keep `count` workers running inside the block; on leaving, wait until they have ended.
 
-    Left only when no listener is served any more. A cancellation from outside ends no worker by itself: listeners that
-    leave still reach theirs.
+    Leave the block only when no listener is served any more. A cancellation from outside ends no worker by itself:
+    listeners that leave still reach their workers.
 
     :param module: the module that a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.

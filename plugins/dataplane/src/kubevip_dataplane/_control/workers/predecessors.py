@@ -1,7 +1,7 @@
-"""The workers of the version of kubevip before this one: their listeners come over, their connections end there.
+"""The workers of the previous version of kubevip: their listeners are adopted, their connections drain.
 
-Old and new workers accept from the same sockets for a moment, so nobody is refused. When a new one is at work, the old
-one stops accepting and lets its connections drain. Its messages are those of `_messages`, of which only `close` and
+Old and new workers accept from the same sockets for a moment, so no client is refused. When a new one is at work, the
+old one stops accepting and lets its connections drain. Its messages are those of `_messages`, of which only `close` and
 `closed` are used: these stay as they are.
 """
 
@@ -28,7 +28,8 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.dataplane")
 
-#: After so long whatever nobody went on with is closed; and how long a worker that has done may take to end.
+#: After the first time, listeners that were not adopted are closed. The second is how long a finished worker may take
+#: to end.
 ADOPTION_SECONDS, END_SECONDS = 30.0, 1.0
 
 Endpoint = tuple[str | None, int]
@@ -36,7 +37,7 @@ Endpoint = tuple[str | None, int]
 
 @define(eq=False)
 class _Listener:
-    """A listener in the old workers. `open_in`: those that have connections of it, or accept them."""
+    """A listener in the old workers. `open_in`: the workers that have or accept its connections."""
 
     name: str
     drain_seconds: float
@@ -99,7 +100,7 @@ class Predecessors:
         return [(it.pid, it.link) for it in self._workers.values()], listeners
 
     def adopt_sockets(self, listener: Listener, count: int) -> tuple[socket.socket, ...]:
-        """Return the listening sockets of `listener`, if there are `count`; then nobody notices that others accept.
+        """Return the old listening sockets of `listener`, if there are `count`; then clients notice no change.
 
         With another number of workers the old ones stop listening, and the port is free.
         """
@@ -124,7 +125,7 @@ class Predecessors:
             self._close(old, drain_seconds)
 
     async def wait_until_closed(self, listener: Listener, seconds: float) -> None:
-        """Return when no old worker has a connection of `listener` any more; kill those that are `seconds` late."""
+        """Return when no old worker has a connection of `listener` any more; kill workers that are `seconds` late."""
         for old in self._of(listener):
             while old.open_in and current_time() < old.drained_at + seconds:  # `close` may cut the drain short
                 with move_on_after(seconds):
@@ -134,7 +135,7 @@ class Predecessors:
             await old.closed.wait()
 
     async def run(self) -> None:
-        """Stay until every old worker has ended."""
+        """Run until every old worker has ended."""
         if not self._workers and not self._listeners:
             return
         logger.info("%d workers of the version before end their connections", len(self._workers))
@@ -152,7 +153,7 @@ class Predecessors:
                     self._close(old, old.drain_seconds, index)
 
     async def _live(self, index: int, worker: _Worker) -> None:
-        """Hear a worker until it has nothing more to do, then let it end."""
+        """Receive a worker's messages until it has no listener left, then let it end."""
 
         def handle(message: Message) -> None:
             if message["do"] == "closed":
@@ -166,7 +167,7 @@ class Predecessors:
                     await worker.link.receive(handle)
                 tg.cancel_scope.cancel()
         finally:
-            worker.link.close()  # it resets what it still relays, and ends
+            worker.link.close()  # the worker resets its remaining clients, and ends
             del self._workers[index]
             for _, old in tuple(self._listeners):
                 self._note_closed(old.name, index)
@@ -201,7 +202,7 @@ class Predecessors:
 
 
 def _has_ended(pid: int) -> bool:
-    """Reap a child of this process, as it is also one of the version before; return whether it has ended."""
+    """Reap a worker, which is still a child of this process after the upgrade; return whether it has ended."""
     try:
         return os.waitpid(pid, os.WNOHANG)[0] != 0
     except ChildProcessError:

@@ -3,8 +3,9 @@
 Not `anyio.open_process`: on one of its backends that starts children from a pool thread, and the kernel's notice of a
 parent's death (PR_SET_PDEATHSIG) is about the thread that made the child.
 
-Counted in questions, not in time: when this process or the whole machine was frozen, one question has no answer yet. On
-a machine that is overloaded a worker may be well and not have its turn; the kernel says how long it has waited for one.
+A worker's silence is counted in pings, not in time: after this process or the whole machine was frozen, only one ping
+is unanswered. On an overloaded machine a healthy worker may not get a processor; the kernel reports how long it has
+waited for one.
 """
 
 from __future__ import annotations
@@ -24,24 +25,24 @@ from kubevip_dataplane.worker import IGNORED_SIGNALS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-#: How often a process is asked for where the kernel has no pidfd (before 5.3).
+#: How often a process is polled where the kernel has no pidfd (before 5.3).
 _POLL_SECONDS = 0.05
 
 
-#: Pause between two questions, and a longer one while no client can miss the worker, as on a node that stands by.
+#: The pause between two pings, and a longer one while no client can miss the worker, as on a node that stands by.
 ASK_SECONDS, REST_SECONDS = 0.25, 5.0
 
-#: So many questions in a row may have no answer. A worker at full load answers within milliseconds.
+#: So many pings in a row may have no answer. A worker at full load answers within milliseconds.
 MOST_UNANSWERED = 2
 
-#: The same while it waits for a processor, and for one that has not answered yet: on an SD card an interpreter takes
-#: its time to start.
+#: The same while the worker waits for a processor, and for a worker that has not answered yet: on an SD card an
+#: interpreter takes its time to start.
 MOST_WHILE_WAITING = 20
 MOST_AT_FIRST = 120
 
 
 class WorkerProcess:
-    """A running worker and this process's end of the connection to it. Started by making one.
+    """A running worker and this process's end of the connection to it. The constructor starts the process.
 
     :param command: arguments of the interpreter before the descriptor and the parent's process id.
     :raises OSError: when no process can be started.
@@ -51,7 +52,7 @@ class WorkerProcess:
         self.channel, theirs = socket.socketpair()
         self.channel.setblocking(False)
         with theirs:
-            # The worker has to ignore these, and cannot before its interpreter runs: block them, it inherits that.
+            # The worker has to ignore these signals, and cannot before its interpreter runs: it inherits them blocked.
             before = signal.pthread_sigmask(signal.SIG_BLOCK, IGNORED_SIGNALS)
             try:
                 self._process = subprocess.Popen(
@@ -71,11 +72,11 @@ class WorkerProcess:
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process id."""
         return self._process.pid
 
     def waited_seconds(self) -> float | None:
-        """Return how long it has waited for a processor since it began; None where the kernel does not say."""
+        """Return how long the process has waited for a processor so far; None where the kernel does not report it."""
         try:
             with open(f"/proc/{self._process.pid}/schedstat", encoding="ascii") as file:
                 return int(file.read().split()[1]) / 1e9  # Documentation/scheduler/sched-stats.rst
@@ -84,10 +85,10 @@ class WorkerProcess:
 
     def kill(self) -> None:
         """End the process at once; harmless when it has ended."""
-        self._process.kill()  # asks first whether it was reaped, so the id is still its own
+        self._process.kill()  # Popen checks first that it was not reaped, so the id is still its own
 
     async def wait(self) -> int:
-        """Return its exit status once it has ended; minus the number of the signal that ended it."""
+        """Return the exit status once the process has ended; for a signal, minus its number."""
         while (status := self._process.poll()) is None:
             if self._pidfd is not None:
                 await wait_readable(self._pidfd)
@@ -100,7 +101,7 @@ class WorkerProcess:
 
 
 def show_status(status: int) -> str:
-    """Say how a process ended: "exit status 1", "SIGKILL"."""
+    """Describe how a process ended: "exit status 1", "SIGKILL"."""
     if status >= 0:
         return f"exit status {status}"
     with contextlib.suppress(ValueError):
@@ -109,7 +110,7 @@ def show_status(status: int) -> str:
 
 
 class Liveness:
-    """The questions to one worker process and its answers."""
+    """Counts the unanswered pings to one worker process."""
 
     def __init__(self) -> None:
         self._unanswered = self._unanswered_waiting = 0
@@ -117,9 +118,9 @@ class Liveness:
         self._waited_seconds = 0.0
 
     def ask(self, waited_seconds: float | None) -> bool:
-        """Count a question that is about to be asked; return False when it is no use to ask any more.
+        """Count a ping that is about to be sent; return False when too many are unanswered.
 
-        :param waited_seconds: how long the worker has waited for a processor since it began; None: nobody knows.
+        :param waited_seconds: how long the worker has waited for a processor since it began; None: unknown.
         """
         if self._unanswered >= self._most or self._unanswered_waiting >= max(self._most, MOST_WHILE_WAITING):
             return False

@@ -1,1 +1,1 @@
-"""Before a client is relayed: where it comes from, whether it may come in, and where it waits."""
+"""Admits clients before they are relayed: their origin, the source ranges, and the queue for backends."""

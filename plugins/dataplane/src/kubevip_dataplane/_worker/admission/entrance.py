@@ -69,7 +69,7 @@ class Admission:
 
 
 class HeaderReader:
-    """Reads the header, and nothing behind it; then `done` gets it, or None for a wrong header."""
+    """Reads the header, and no byte behind it; then `done` gets the header, or None for a wrong one."""
 
     def __init__(
         self, loop: Loop, sock: Socket, host: str, done: Callable[[HeaderReader, Origin | None], None]
@@ -81,7 +81,7 @@ class HeaderReader:
         loop.call_at(loop.now + HEADER_SECONDS, lambda: self._end(None))
 
     def on_events(self, events: int) -> None:
-        """Read on."""
+        """Read the header, if it is complete."""
         try:
             data = self.sock.recv(MOST_BYTES, socket.MSG_PEEK)
             origin = decode_header(data) if data else None

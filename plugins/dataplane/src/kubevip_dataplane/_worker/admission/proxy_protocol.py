@@ -1,4 +1,4 @@
-"""The PROXY protocol, versions 1 and 2: how one proxy tells the next from where a connection comes. Pure.
+"""The PROXY protocol, versions 1 and 2, by which a proxy passes the client's address to the next hop. Pure.
 
 HAProxy's proxy-protocol.txt, 2.1 and 2.2. A version 1 line is at most 107 bytes long.
 """
@@ -16,7 +16,7 @@ _PORTS = struct.Struct("!HH")
 _LOCAL, _PROXY = 0x20, 0x21  # version 2, and the command
 _TCP4, _TCP6 = 0x11, 0x21
 
-#: Longest header that is read: of version 1 as above, of version 2 what its addresses and some extensions take.
+#: Longest header that is read: of version 1 as above, of version 2 with its addresses and some extensions.
 MOST_BYTES = 1024
 _MOST_LINE_BYTES = 107
 
@@ -38,7 +38,8 @@ class Origin(NamedTuple):
     def pass_on(self, version: Literal["v1", "v2"]) -> bytes:
         """Return the header for the next hop.
 
-        It is unchanged in its own version, so with all extensions. Empty: it has no client.
+        In its own version the header is unchanged, with all extensions. The result is empty if the header names no
+        client.
         """
         if self.source is None or self.target is None:
             return b""
@@ -61,9 +62,9 @@ def encode_header(version: Literal["v1", "v2"], source: tuple[str, int], target:
 
 
 def decode_header(data: bytes) -> Origin | None:
-    """Read the header that `data` begins with; None when more of it is to come.
+    """Read the header that `data` begins with; None while it is incomplete.
 
-    :raises ValueError: when that is no header.
+    :raises ValueError: when `data` begins with no header.
     """
     if data.startswith(_SIGNATURE[: len(data)]):
         return _decode_binary(data)
@@ -105,7 +106,7 @@ def _decode_binary(data: bytes) -> Origin | None:
 def _packed(host: str) -> bytes:
     """Return the bytes of an address; four of an IPv4 address that is written as IPv6.
 
-    :raises ValueError: when it is none.
+    :raises ValueError: when `host` is no address.
     """
     try:
         if ":" not in host:

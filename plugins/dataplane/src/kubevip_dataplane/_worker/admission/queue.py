@@ -13,26 +13,26 @@ if TYPE_CHECKING:
 
 
 class Seeker(Protocol):
-    """Something that needs a backend."""
+    """A connection or a request that needs a backend."""
 
     @property
     def line(self) -> Hashable:
-        """The line that it waits in: one for each set of usable backends, so that a busy set delays no other."""
+        """The queue to wait in: one for each set of usable backends, so that a busy set delays no other."""
         raise NotImplementedError
 
     def seek(self) -> bool:
-        """Begin with a backend, or give up because there is none; False, and nothing happens: all of them are busy."""
+        """Begin with a backend, or give up if there is none; return False, and do nothing, if all backends are busy."""
         raise NotImplementedError
 
     def turn_away(self, reason: str) -> None:
-        """Give up; `reason` is for people."""
+        """Refuse the client; `reason` is for people."""
 
 
 class BackendQueue:
-    """Lets clients wait while all backends that could serve them have as many as they may.
+    """Lets clients wait while all backends that could serve them are at their limit.
 
     :param wire: `waiting`, how many may wait, and `seconds`, for how long, as `BackendLimit.wire` has them.
-    :param changed: called when the number of those that wait has changed.
+    :param changed: called when the number of waiting clients has changed.
     """
 
     def __init__(self, loop: Loop, wire: Message, changed: Callable[[], None]) -> None:
@@ -60,7 +60,7 @@ class BackendQueue:
             self._loop.call_at(line[seeker], self._expire)
 
     def discard(self, seeker: Seeker) -> None:
-        """Forget `seeker`, if it waits: it has left."""
+        """Remove `seeker`, which has left, from its queue."""
         for line in self._lines.values():
             if line.pop(seeker, None) is not None:
                 self._changed()
@@ -75,7 +75,7 @@ class BackendQueue:
         self._is_awake = False
         for line in tuple(self._lines.values()):
             while line:
-                seeker, deadline = line.popitem(last=False)  # before it looks: it may fail at once, and wait again
+                seeker, deadline = line.popitem(last=False)  # first: it may fail at once, and queue again
                 if not seeker.seek():
                     line[seeker] = deadline
                     line.move_to_end(seeker, last=False)

@@ -1,4 +1,4 @@
-"""Which clients a listener lets in, by the networks that they are from."""
+"""Decides by their networks which clients a listener lets in."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ if TYPE_CHECKING:
 
 
 class SourceRanges:
-    """Networks such as "192.168.0.0/24" and "2001:db8::/64"; without any everybody is let in."""
+    """Networks such as "192.168.0.0/24" and "2001:db8::/64"; without any, all clients are let in."""
 
     __slots__ = ("_networks",)
 
     def __init__(self, networks: Iterable[str]) -> None:
-        self._networks: list[tuple[int, int, int]] = []  # length of an address in bytes, what is not compared, the rest
+        self._networks: list[tuple[int, int, int]] = []  # address length in bytes, host bits, network bits
         for network in networks:
             address, _, prefix = network.partition("/")
             size, number = _number(address)
@@ -26,7 +26,7 @@ class SourceRanges:
         return bool(self._networks)
 
     def has(self, host: str) -> bool:
-        """Return whether a client of the address `host`, as accept(2) says it, is let in; False for other text."""
+        """Return whether a client is let in whose address, as accept(2) gives it, is `host`; False for other text."""
         if not self._networks:
             return True
         try:

@@ -47,7 +47,7 @@ class Founding:
 def new_secret(name: str, founder: str, seed: bytes) -> JsonObject:
     """Return the Secret of a new group.
 
-    :param seed: 32 bytes by chance, of which its key consists.
+    :param seed: 32 random bytes, the private key.
     """
     key = base64.b64encode(_BEFORE_SEED + seed).decode()
     pem = f"-----BEGIN PRIVATE KEY-----\n{key}\n-----END PRIVATE KEY-----\n"
@@ -68,7 +68,7 @@ def is_empty(secret: JsonObject) -> bool:
 def founding_of(secret: JsonObject) -> Founding:
     """Return the key and the founder in a Secret.
 
-    :raises GroupError: when something is missing.
+    :raises GroupError: when a field is missing.
     """
     found: dict[str, str] = {}
     for name in (KEY, FOUNDER):
@@ -84,7 +84,7 @@ def founding_of(secret: JsonObject) -> Founding:
 def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_file: str, before: str = "") -> str:
     """Return the file by which the election of `node` finds its group.
 
-    It calls a Node deleted only if it has known it: an old list lacks the newest Nodes, too.
+    The file calls a Node deleted only if an earlier file listed it: an outdated list lacks the newest Nodes, too.
 
     :param before: the file until now.
     :raises GroupError: when the cluster does not know the address of this node.
@@ -94,7 +94,7 @@ def group_file(founding: Founding, nodes: Iterable[JsonObject], node: str, key_f
     known = _parse_file(before)
     deleted = [name for name in (*texts(known, "deleted"), *texts(known, "nodes")) if name not in by_name]
     own = addresses.pop(node, "")
-    if node in deleted:  # it may lead, and has to give its vote away
+    if node in deleted:  # the node may lead, and has to give up its vote
         own = text(known, "address")
     try:
         version = ip_address(own).version

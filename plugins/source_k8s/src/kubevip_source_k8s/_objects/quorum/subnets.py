@@ -19,7 +19,7 @@ class Subnets:
 
     own: frozenset[IPv4Interface | IPv6Interface] = frozenset()
     devices: frozenset[tuple[str, IPv4Interface | IPv6Interface]] = frozenset()
-    """The same, each with the name of its device."""
+    """The same addresses, each with the name of its device."""
 
     @classmethod
     def of(cls, machine: Machine) -> Subnets:
