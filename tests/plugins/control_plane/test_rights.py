@@ -40,7 +40,7 @@ _METHODS = {"get": "GET", "list": "GET", "create": "POST", "update": "PUT", "pat
 
 
 @frozen(kw_only=True)
-class Deed:
+class Call:
     """One request that the election or a source makes."""
 
     verb: str
@@ -68,17 +68,17 @@ class Deed:
             pass
 
 
-def following(resource: Resource, namespace: str | None, name: str = "") -> list[Deed]:
+def following(resource: Resource, namespace: str | None, name: str = "") -> list[Call]:
     return [
-        Deed(verb=verb, resource=resource, namespace=namespace, name=name, selects=bool(name))
+        Call(verb=verb, resource=resource, namespace=namespace, name=name, selects=bool(name))
         for verb in ("list", "watch")
     ]
 
 
-def standing(namespace: str, lease: str) -> list[Deed]:
+def standing(namespace: str, lease: str) -> list[Call]:
     """Return the requests of the Lease election: `_elector`, `_watching`, and the last will."""
-    named = [Deed(verb=verb, resource=LEASES, namespace=namespace, name=lease) for verb in ("get", "update", "patch")]
-    made = Deed(verb="create", resource=LEASES, namespace=namespace)
+    named = [Call(verb=verb, resource=LEASES, namespace=namespace, name=lease) for verb in ("get", "update", "patch")]
+    made = Call(verb="create", resource=LEASES, namespace=namespace)
     return [*named, made, *following(LEASES, namespace, lease)]
 
 
@@ -88,30 +88,30 @@ DEPLOYMENT = [
     *following(SERVICES, "shop"),
     *following(ENDPOINT_SLICES, "shop"),
     *following(ENDPOINTS, "shop"),  # in their place, where a cluster has no slices
-    Deed(verb="create", resource=EVENTS, namespace="shop"),
+    Call(verb="create", resource=EVENTS, namespace="shop"),
 ]
 SERVING = [
     *standing("shop", "plndr-svcs-lock"),
     *following(SERVICES, None),
     *following(ENDPOINT_SLICES, None),
-    Deed(verb="patch", resource=SERVICES, namespace="elsewhere", name="web", subresource="status"),
-    Deed(verb="create", resource=EVENTS, namespace="elsewhere"),
-    Deed(verb="get", resource=NODES, name="n1"),
+    Call(verb="patch", resource=SERVICES, namespace="elsewhere", name="web", subresource="status"),
+    Call(verb="create", resource=EVENTS, namespace="elsewhere"),
+    Call(verb="get", resource=NODES, name="n1"),
 ]
 #: The nodes elect among themselves: they take the Lease over from old Pods, which have the same account.
 FINDING = [
-    Deed(verb="create", resource=LEASES, namespace="shop", name="plndr-svcs-lock"),
-    *(deed for deed in SERVING if (deed.verb, deed.resource) != ("create", LEASES)),
-    Deed(verb="get", resource=SECRETS, namespace="shop", name="kubevip-services"),
-    Deed(verb="patch", resource=SECRETS, namespace="shop", name="kubevip-services"),
+    Call(verb="create", resource=LEASES, namespace="shop", name="plndr-svcs-lock"),
+    *(call for call in SERVING if (call.verb, call.resource) != ("create", LEASES)),
+    Call(verb="get", resource=SECRETS, namespace="shop", name="kubevip-services"),
+    Call(verb="patch", resource=SECRETS, namespace="shop", name="kubevip-services"),
     *following(NODES, None),
 ]
-RBAC = [*(deed for deed in standing("shop", "plndr-cp-lock") if deed.verb != "create"), *SERVING]
+RBAC = [*(call for call in standing("shop", "plndr-cp-lock") if call.verb != "create"), *SERVING]
 RBAC_LOCAL = [
     *RBAC,
     *standing("shop", "plndr-svcs-lock-192.168.0.80"),
     *following(LEASES, "shop"),  # one watch for the Leases of all addresses
-    Deed(verb="delete", resource=LEASES, namespace="shop", name="plndr-svcs-lock-192.168.0.80"),  # of one that is gone
+    Call(verb="delete", resource=LEASES, namespace="shop", name="plndr-svcs-lock-192.168.0.80"),  # of one that is gone
 ]
 WANTED = ManifestOptions(namespace="shop", image="kubevip")
 BY_LEASE = evolve(WANTED, election=ElectionKind.K8S)
@@ -125,7 +125,7 @@ PRINTED = {
     "daemonset for Services beside virtual IPs": (_objects.daemonset(BESIDE_VIPS), RBAC),
     "rbac": (_objects.rbac(BY_LEASE), RBAC),
     "rbac of the policy Local": (_objects.rbac(evolve(BY_LEASE, is_local_policy=True)), RBAC_LOCAL),
-    "rbac beside raft": (_objects.rbac(WANTED), [deed for deed in SERVING if deed.resource is not LEASES]),
+    "rbac beside raft": (_objects.rbac(WANTED), [call for call in SERVING if call.resource is not LEASES]),
 }
 
 
@@ -155,22 +155,22 @@ def without_one(objects: list[dict[str, Any]]) -> Iterator[tuple[str, list[dict[
 
 @pytest.mark.parametrize("kind", list(PRINTED))
 async def test_manifest_grants_all_that_kubevip_does(kind: str) -> None:
-    objects, deeds = PRINTED[kind]
+    objects, calls = PRINTED[kind]
     api = cluster_with(objects)
-    for deed in deeds:
-        await deed.by(api)
+    for call in calls:
+        await call.by(api)
 
 
 @pytest.mark.parametrize("kind", list(PRINTED))
 async def test_manifest_grants_no_right_that_is_not_used(kind: str) -> None:
-    objects, deeds = PRINTED[kind]
+    objects, calls = PRINTED[kind]
     unused: list[str] = []
     for right, less in without_one(objects):
         api = cluster_with(less)
         refused = 0
-        for deed in deeds:
+        for call in calls:
             try:
-                await deed.by(api)
+                await call.by(api)
             except Forbidden:
                 refused += 1
         if not refused:
@@ -179,18 +179,18 @@ async def test_manifest_grants_no_right_that_is_not_used(kind: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "deed",
+    "call",
     [
-        Deed(verb="update", resource=LEASES, namespace="shop", name="somebody-elses"),
-        Deed(verb="patch", resource=LEASES, namespace="kube-system", name="plunder-lock"),
-        Deed(verb="list", resource=CONFIG_MAPS, namespace="shop"),
-        Deed(verb="update", resource=CONFIG_MAPS, namespace="shop", name="plndr"),
-        Deed(verb="list", resource=SERVICES),
-        Deed(verb="patch", resource=SERVICES, namespace="shop", name="web"),
-        Deed(verb="patch", resource=SERVICES, namespace="shop", name="web", subresource="status"),
+        Call(verb="update", resource=LEASES, namespace="shop", name="somebody-elses"),
+        Call(verb="patch", resource=LEASES, namespace="kube-system", name="plunder-lock"),
+        Call(verb="list", resource=CONFIG_MAPS, namespace="shop"),
+        Call(verb="update", resource=CONFIG_MAPS, namespace="shop", name="plndr"),
+        Call(verb="list", resource=SERVICES),
+        Call(verb="patch", resource=SERVICES, namespace="shop", name="web"),
+        Call(verb="patch", resource=SERVICES, namespace="shop", name="web", subresource="status"),
     ],
     ids=str,
 )
-async def test_manifest_grants_nothing_on_other_objects(deed: Deed) -> None:
+async def test_manifest_grants_nothing_on_other_objects(call: Call) -> None:
     with pytest.raises(Forbidden):
-        await deed.by(cluster_with(_objects.deployment(WANTED)))
+        await call.by(cluster_with(_objects.deployment(WANTED)))

@@ -8,7 +8,7 @@ from urllib.error import HTTPError
 
 import pytest
 from anyio import fail_after, move_on_after, sleep
-from tests.plugins.control_plane.test_rights import KINDS, PRINTED, Deed, account_of, without_one
+from tests.plugins.control_plane.test_rights import KINDS, PRINTED, Call, account_of, without_one
 
 from kubevip_k8s import CONFIG_MAPS, LEASES, NAMESPACES, NODES, SERVICES, Api, open_api
 from kubevip_k8s.testing import ROLES, SECRETS, SERVICE_ACCOUNTS
@@ -26,17 +26,17 @@ NAMESPACE = "shop"
 SECONDS = 20.0
 
 NOT_GRANTED = (
-    Deed(verb="get", resource=SECRETS, namespace=NAMESPACE, name="any"),
-    Deed(verb="list", resource=SECRETS),
-    Deed(verb="create", resource=SECRETS, namespace=NAMESPACE),
-    Deed(verb="create", resource=CONFIG_MAPS, namespace=NAMESPACE),
-    Deed(verb="patch", resource=SERVICES, namespace=NAMESPACE, name="web"),
-    Deed(verb="list", resource=NODES),
-    Deed(verb="create", resource=SERVICES, namespace=NAMESPACE),
-    Deed(verb="update", resource=SERVICES, namespace=NAMESPACE, name="web"),
-    Deed(verb="update", resource=CONFIG_MAPS, namespace=NAMESPACE, name="plndr"),
-    Deed(verb="update", resource=LEASES, namespace="kube-system", name="kube-controller-manager"),
-    Deed(verb="create", resource=ROLES, namespace=NAMESPACE),
+    Call(verb="get", resource=SECRETS, namespace=NAMESPACE, name="any"),
+    Call(verb="list", resource=SECRETS),
+    Call(verb="create", resource=SECRETS, namespace=NAMESPACE),
+    Call(verb="create", resource=CONFIG_MAPS, namespace=NAMESPACE),
+    Call(verb="patch", resource=SERVICES, namespace=NAMESPACE, name="web"),
+    Call(verb="list", resource=NODES),
+    Call(verb="create", resource=SERVICES, namespace=NAMESPACE),
+    Call(verb="update", resource=SERVICES, namespace=NAMESPACE, name="web"),
+    Call(verb="update", resource=CONFIG_MAPS, namespace=NAMESPACE, name="plndr"),
+    Call(verb="update", resource=LEASES, namespace="kube-system", name="kube-controller-manager"),
+    Call(verb="create", resource=ROLES, namespace=NAMESPACE),
 )
 
 
@@ -77,19 +77,19 @@ def granted(server: ApiServer, objects: Sequence[dict[str, Any]]) -> Generator[N
                 server.ask("DELETE", path_of(it, named=True))
 
 
-async def refused(api: Api, deeds: Sequence[Deed]) -> list[Deed]:
+async def refused(api: Api, calls: Sequence[Call]) -> list[Call]:
     """Return the requests that the server's authorizer would refuse."""
-    return [deed for deed in deeds if not await is_permitted(api, deed)]
+    return [call for call in calls if not await is_permitted(api, call)]
 
 
-async def is_permitted(api: Api, deed: Deed) -> bool:
+async def is_permitted(api: Api, call: Call) -> bool:
     asked = {
-        "verb": deed.verb,
-        "group": deed.resource.group,
-        "resource": deed.resource.plural,
-        "subresource": deed.subresource,
-        "namespace": deed.namespace or "",
-        "name": deed.name,
+        "verb": call.verb,
+        "group": call.resource.group,
+        "resource": call.resource.plural,
+        "subresource": call.subresource,
+        "namespace": call.namespace or "",
+        "name": call.name,
     }
     answer: Any = await api.request(
         "POST",
@@ -102,30 +102,30 @@ async def is_permitted(api: Api, deed: Deed) -> bool:
 
 @pytest.mark.parametrize("kind", list(PRINTED))
 async def test_real_server_needs_each_right_of_a_manifest(kind: str, api_server: ApiServer, tmp_path: Path) -> None:
-    objects, deeds = PRINTED[kind]
+    objects, calls = PRINTED[kind]
     with granted(api_server, objects):
         token = api_server.token(NAMESPACE, account_of(objects))
         async with open_api(api_server.access_of(token, tmp_path)) as api:
-            await until_all_are_permitted(api, deeds)
-            for deed in deeds:
-                if deed.verb != "watch":  # a quiet server answers a watch only with an event
-                    await deed.by(api)  # raises when it is forbidden
-            forbidden = [deed for deed in NOT_GRANTED if deed not in deeds]
+            await until_all_are_permitted(api, calls)
+            for call in calls:
+                if call.verb != "watch":  # a quiet server answers a watch only with an event
+                    await call.by(api)  # raises when it is forbidden
+            forbidden = [call for call in NOT_GRANTED if call not in calls]
             assert await refused(api, forbidden) == forbidden
             unused: list[str] = []
             for right, less in without_one(objects):
                 put(api_server, next(it for it, whole in zip(less, objects, strict=True) if it != whole))
                 with move_on_after(SECONDS) as late:
-                    while not await refused(api, deeds):
+                    while not await refused(api, calls):
                         await sleep(0.05)
                 if late.cancelled_caught:
                     unused.append(right)
                 put(api_server, next(it for it, other in zip(objects, less, strict=True) if it != other))
-                await until_all_are_permitted(api, deeds)
+                await until_all_are_permitted(api, calls)
             assert unused == []
 
 
-async def until_all_are_permitted(api: Api, deeds: Sequence[Deed]) -> None:
+async def until_all_are_permitted(api: Api, calls: Sequence[Call]) -> None:
     with fail_after(SECONDS):
-        while await refused(api, deeds):
+        while await refused(api, calls):
             await sleep(0.05)

@@ -10,7 +10,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any
 
-from kubevip_dataplane.worker import BalancedListener, Loop, Message, Target, Workshop
+from kubevip_dataplane.worker import BalancedListener, Loop, Message, Target, WorkerResources
 
 #: The longest wait for real sockets; it never decides a test.
 PATIENCE_SECONDS = 10.0
@@ -72,7 +72,7 @@ class Bench:
     def __init__(self, servers: Sequence[Server] = (), **options: Any) -> None:
         self.time = 1000.0
         self.loop = Loop(lambda: self.time)
-        self.shop = Workshop(self.loop)
+        self.resources = WorkerResources(self.loop)
         self.is_closed = False
         self._servers: list[Server] = list(servers)
         self._socks: list[socket.socket] = []
@@ -194,7 +194,7 @@ class Bench:
             sock.close()
         for server in self._servers:
             server.close()
-        self.shop.spend_reserve()
+        self.resources.spend_reserve()
 
 
 def is_readable(sock: socket.socket) -> bool:

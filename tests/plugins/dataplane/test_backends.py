@@ -174,7 +174,7 @@ def test_backup_is_chosen_while_no_other_is_up() -> None:
 
 
 def test_drained_backend_keeps_its_counts() -> None:
-    """Its operator waits for its last connection to end."""
+    """An operator waits for the backend's last connection to end."""
     backends = Backends(_targets("a"))
     target = backends.choose(0.0)
     backends.answered(target)

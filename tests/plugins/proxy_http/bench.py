@@ -25,7 +25,7 @@ class HttpBench(Bench):
         return wire_options(HttpOptions(**options), 1)
 
     def open_listener(self, listening: socket.socket, targets: Sequence[Target], wire: Message) -> HttpListener:
-        return HttpListener(self.shop, listening, targets, HttpSettings(wire), self)
+        return HttpListener(self.resources, listening, targets, HttpSettings(wire), self)
 
     def receive(self, sock: socket.socket, end: bytes) -> bytes:
         """Return the bytes received on `sock`, once they end with `end`."""

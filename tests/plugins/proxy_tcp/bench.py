@@ -38,4 +38,4 @@ class TcpBench(Bench):
         return {**wire, **options}
 
     def open_listener(self, listening: socket.socket, targets: Sequence[Target], wire: Message) -> TcpListener:
-        return TcpListener(self.shop, listening, targets, TcpSettings(wire), self)
+        return TcpListener(self.resources, listening, targets, TcpSettings(wire), self)

@@ -271,7 +271,7 @@ def test_listener_loses_no_client_when_descriptors_run_out(make_bench: Make, mon
     is_out = [True]
 
     def scarce(family: int) -> object:
-        if is_out[0] and bench.shop._reserve is not None:
+        if is_out[0] and bench.resources._reserve is not None:
             raise OSError(errno.EMFILE, "Too many open files")
         return new_socket(family)
 

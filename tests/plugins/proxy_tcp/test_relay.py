@@ -117,7 +117,7 @@ def test_relay_copies_bulk_when_there_are_no_pipes(make_bench: Make, monkeypatch
     """No descriptors are left for a pipe: bytes are copied."""
     server = Server()
     bench = make_bench([server])
-    monkeypatch.setattr(bench.shop.pipes, "take", lambda: None)
+    monkeypatch.setattr(bench.resources.pipes, "take", lambda: None)
     client, taken = bench.pair(server)
     _exchange(bench, client, taken, (2 << 20, 2 << 20), seed=3)
 

@@ -143,7 +143,7 @@ class Certificate:
     cert_file: Path
     """The certificate, followed by its intermediate certificates."""
     key_file: Path | None = None
-    """Its key, not encrypted; left out: it is in `certFile`, too."""
+    """The key, not encrypted; left out: it is in `certFile`, too."""
 
 
 @frozen(kw_only=True)
@@ -177,7 +177,7 @@ class BackendTls:
     cert_file: Path | None = None
     """The certificate (PEM) that backends are shown, if they ask for one."""
     key_file: Path | None = None
-    """Its key; left out: it is in `certFile`, too."""
+    """The certificate's key; left out: it is in `certFile`, too."""
 
     def __attrs_post_init__(self) -> None:
         if self.ca_file is not None and not self.verify:

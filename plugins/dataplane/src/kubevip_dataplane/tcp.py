@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kubevip_dataplane._tcp.connection import Connection
 from kubevip_dataplane._tcp.routed import RoutedConnection
 from kubevip_dataplane._tcp.settings import TcpSettings
-from kubevip_dataplane.worker import BalancedListener, Workshop, run
+from kubevip_dataplane.worker import BalancedListener, WorkerResources, run
 
 if TYPE_CHECKING:
     import socket
@@ -43,13 +43,13 @@ class TcpRelay:
     """Opens TCP listeners that share the worker's resources. A `kubevip_dataplane.worker.Relay`."""
 
     def __init__(self, loop: Loop) -> None:
-        self._shop = Workshop(loop)
+        self._resources = WorkerResources(loop)
 
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
     ) -> TcpListener:
         """Relay the connections that come in on `listening`."""
-        return TcpListener(self._shop, listening, targets, TcpSettings(options), notices)
+        return TcpListener(self._resources, listening, targets, TcpSettings(options), notices)
 
 
 if __name__ == "__main__":

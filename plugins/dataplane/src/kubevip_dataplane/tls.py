@@ -141,10 +141,10 @@ class Shaking(Protocol):
 class Handshake:
     """Gets the events of a socket until its handshake is done."""
 
-    __slots__ = ("_sock", "_whose")
+    __slots__ = ("_owner", "_sock")
 
     def __init__(self, sock: TlsSocket, whose: Shaking) -> None:
-        self._sock, self._whose = sock, whose
+        self._sock, self._owner = sock, whose
 
     def on_events(self, events: int) -> None:
         """Go on with the handshake."""
@@ -154,11 +154,11 @@ class Handshake:
             return
         except ssl.SSLCertVerificationError as error:
             self._sock.is_unverified = True
-            self._whose.on_no_encryption(f"its certificate cannot be verified ({error.verify_message})")
+            self._owner.on_no_encryption(f"its certificate cannot be verified ({error.verify_message})")
         except OSError as error:
-            self._whose.on_no_encryption(f"no TLS with it: {error.strerror or error}")
+            self._owner.on_no_encryption(f"no TLS with it: {error.strerror or error}")
         else:
-            self._whose.on_encrypted()
+            self._owner.on_encrypted()
 
 
 def start_handshake(

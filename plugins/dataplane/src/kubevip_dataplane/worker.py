@@ -27,7 +27,7 @@ from kubevip_dataplane._worker.listener import BalancedListener
 from kubevip_dataplane._worker.loop import Loop, Source
 from kubevip_dataplane._worker.probe import Probe, ProbeSettings
 from kubevip_dataplane._worker.relayed import Settings
-from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, SPLICE_FLAGS, Pipe, Workshop
+from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, SPLICE_FLAGS, Pipe, WorkerResources
 from kubevip_dataplane._worker.session import Notices, Relay, RelayListener, Session
 from kubevip_dataplane._worker.sockets import LINGER_ZERO, Socket, Stream, own_place, reset_on_close
 
@@ -67,6 +67,7 @@ __all__ = [
     "Stream",
     "Tally",
     "Target",
+    "WorkerResources",
     "Workshop",
     "encode_header",
     "own_place",
@@ -74,6 +75,9 @@ __all__ = [
     "run",
     "settle",
 ]
+
+#: The released name of `WorkerResources`.
+Workshop = WorkerResources
 
 #: Signals that are meant for the control process when a whole group gets them.
 IGNORED_SIGNALS = (
@@ -114,7 +118,7 @@ def settle(parent: int) -> None:
     """Prepare this process for relaying: it ends with its parent, may open many files, and has normal priority."""
     _die_with(parent)
     _raise_descriptor_limit()
-    _step_back()
+    _drop_priority()
 
 
 def _die_with(parent: int) -> None:
@@ -133,7 +137,7 @@ def _raise_descriptor_limit() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
 
 
-def _step_back() -> None:
+def _drop_priority() -> None:
     """Give up a priority that the control process has for its heartbeats and that was inherited."""
     with contextlib.suppress(OSError):
         if os.sched_getscheduler(0) != os.SCHED_OTHER:

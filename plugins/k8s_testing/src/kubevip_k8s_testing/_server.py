@@ -123,7 +123,7 @@ class _Connection:
         is_broken = False
         async with create_task_group() as group:
 
-            async def notice_the_end() -> None:
+            async def watch_client() -> None:
                 try:
                     while data := await self._stream.receive():
                         self._wire.receive_data(data)
@@ -135,17 +135,17 @@ class _Connection:
                 if isinstance(request, Refusal):
                     await self._refuse(request)
                 else:
-                    await self._serve(request, lambda: group.start_soon(notice_the_end))
+                    await self._serve(request, lambda: group.start_soon(watch_client))
             except (Unreachable, *_GONE):  # raised outside the group, which would wrap it
                 is_broken = True
             group.cancel_scope.cancel()
         if is_broken:
             raise Unreachable("the connection was reset")
 
-    async def _serve(self, request: Request, notice_the_end: Callable[[], object]) -> None:
+    async def _serve(self, request: Request, watch_client: Callable[[], object]) -> None:
         fault = self._cluster.fault_of(request)
         if request.is_watch or fault is not None or self._cluster.is_frozen:
-            notice_the_end()
+            watch_client()
         match fault := await delay_or_drop(self._cluster, fault, request):
             case Fail(retry_after_seconds=seconds):
                 more = [] if seconds is None else [("Retry-After", str(seconds))]

@@ -31,7 +31,7 @@ START_SECONDS, STOP_SECONDS = 60.0, 10.0
 _LOOK_SECONDS = 0.1
 _ANY, _LOOPBACK = "0.0.0.0", "127.0.0.1"
 _ADMIN_TOKEN = "admin-of-a-test"
-_LAST_WORDS = 2000
+_LOG_CHARACTERS = 2000
 
 
 @frozen(kw_only=True)
@@ -171,8 +171,8 @@ def _await_ready(url: str, process: subprocess.Popen[bytes], log: Path, context:
     deadline = time.monotonic() + START_SECONDS
     while not _is_ready(url, context):
         if process.poll() is not None or time.monotonic() > deadline:
-            words = log.read_text(errors="replace")[-_LAST_WORDS:]
-            raise RuntimeError(f"{url} was not ready within {START_SECONDS:g} s: {words}")
+            tail = log.read_text(errors="replace")[-_LOG_CHARACTERS:]
+            raise RuntimeError(f"{url} was not ready within {START_SECONDS:g} s: {tail}")
         time.sleep(_LOOK_SECONDS)  # noqa: TID251 -- a process outside says nothing when it is ready
 
 

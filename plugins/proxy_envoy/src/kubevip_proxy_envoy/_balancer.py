@@ -158,7 +158,7 @@ class Balancer:
         """The one backend of the workers: Envoy, if it ever was ready."""
         return () if self._port is None else (Backend(address="127.0.0.1", port=self._port),)
 
-    def hear_envoy(self, port: int | None, down: Collection[str], problem: str) -> None:
+    def set_envoy_state(self, port: int | None, down: Collection[str], problem: str) -> None:
         """Record Envoy's report on this load balancer, or Envoy's end; `port`: where it serves, if it does."""
         if port is not None and port != self._port:
             self._port = port
@@ -171,7 +171,7 @@ class Balancer:
         self._down, self._problem = frozenset(down), problem
         self._report_health()
 
-    def hear_front(self, health: ListenerHealth) -> None:
+    def set_front_health(self, health: ListenerHealth) -> None:
         """Record the workers' report: their one backend is Envoy."""
         self._front = health
         self._report_health()

@@ -79,16 +79,18 @@ class Engine:
         """Keep Envoy running until cancelled; Envoy has ended when this returns."""
         backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         while True:
-            reason, has_served = await self._live()
+            reason, has_served = await self._run_once()
             for balancer in self._balancers.values():
-                balancer.hear_envoy(None, (), f"Envoy ended ({reason}) and is started again: clients are turned away")
+                balancer.set_envoy_state(
+                    None, (), f"Envoy ended ({reason}) and is started again: clients are turned away"
+                )
             if has_served:
                 backoff.reset()
             pause = backoff.next(self._rng.random())
             logger.warning("envoy ended reason=%r next_in=%.1fs", reason, pause)
             await sleep(pause)
 
-    async def _live(self) -> tuple[str, bool]:
+    async def _run_once(self) -> tuple[str, bool]:
         """Start Envoy and watch it until it ends; return the reason, and whether it ever answered."""
         try:
             process = WorkerProcess(("-P", "-m", "kubevip_proxy_envoy._launch", *self._command, *_ARGUMENTS))
@@ -129,7 +131,7 @@ class Engine:
             self._has_answered = True
             for balancer in [one for one in balancers if one.name in self._balancers]:  # some may have left meanwhile
                 problem = self._files.problems.get(balancer.name) or balancer.find_refusal(refusals)
-                balancer.hear_envoy(ports.get(balancer.name), down.get(balancer.name, ()), problem)
+                balancer.set_envoy_state(ports.get(balancer.name), down.get(balancer.name, ()), problem)
             await self._end_connections(pid)
             is_complete = all(name in ports for name in self._balancers if name not in refusals)
             with move_on_after(ASK_SECONDS if is_complete else ASK_SOON_SECONDS):

@@ -39,7 +39,7 @@ class EnvoyProxy:
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
         """Listen and relay while the body runs; see `kubevip.abc.Proxy`."""
         async with self._balanced(listener, report) as (balancer, front, options):
-            async with serve(self._pool, front, options, balancer.hear_front) as serving:
+            async with serve(self._pool, front, options, balancer.set_front_health) as serving:
                 balancer.front = serving
                 yield _Serving(balancer, serving)
 
@@ -47,7 +47,7 @@ class EnvoyProxy:
     async def stand_by(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Standby]:
         """Be ready to listen and relay while the body runs; see `kubevip.abc.SupportsStandby`."""
         async with self._balanced(listener, report) as (balancer, front, options):
-            async with stand_by(self._pool, front, options, balancer.hear_front) as standby:
+            async with stand_by(self._pool, front, options, balancer.set_front_health) as standby:
                 balancer.front = standby
                 yield _Standby(balancer, standby)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kubevip_dataplane import worker
-from kubevip_dataplane.worker import Workshop
+from kubevip_dataplane.worker import WorkerResources
 from kubevip_proxy_http._relay.listener import HttpListener
 from kubevip_proxy_http._relay.settings import HttpSettings
 
@@ -20,13 +20,13 @@ class HttpRelay:
     """Opens HTTP listeners that share the worker's resources. A `kubevip_dataplane.worker.Relay`."""
 
     def __init__(self, loop: Loop) -> None:
-        self._shop = Workshop(loop)
+        self._resources = WorkerResources(loop)
 
     def open_listener(
         self, listening: socket.socket, targets: Sequence[Target], options: Message, notices: Notices
     ) -> HttpListener:
         """Relay the connections that come in on `listening`."""
-        return HttpListener(self._shop, listening, targets, HttpSettings(options), notices)
+        return HttpListener(self._resources, listening, targets, HttpSettings(options), notices)
 
 
 if __name__ == "__main__":

@@ -35,7 +35,7 @@ MOST_REQUESTS = 10
 #: Changes that come together are decided on together.
 GATHER_SECONDS = 0.02
 #: The interval of work that can wait: lists of namespaces, and Services that had changed when they were written to.
-TEND_SECONDS = 1.0
+CATCH_UP_SECONDS = 1.0
 FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.5, 30.0
 HEALTH_SECONDS = 1.0
 
@@ -181,7 +181,7 @@ class CloudProvider:
     async def _catch_up(self, view: View, lists: Lists, allocator: Allocator) -> None:
         """Look again at Services that had changed when they were written to, and write lists that are out of date."""
         while True:
-            await sleep(TEND_SECONDS)
+            await sleep(CATCH_UP_SECONDS)
             if allocator.retry_skipped(current_time()):
                 view.changed.set()
             while self._outdated:

@@ -45,14 +45,14 @@ class Connection:
         self._listener, self._host = listener, host
         self.origin: Origin | None = None
         """The PROXY header that the client sent."""
-        self._client = End(self, sock, listener.shop)
+        self._client = End(self, sock, listener.resources)
         self._server: End | None = None
         self._tried: tuple[Target, ...] = ()
         self._first = b""
         self._is_kept_alive = False
         self.target: Target | None = None
         """The backend that is tried, or that accepted."""
-        self.started_at = self.active_at = listener.shop.loop.now
+        self.started_at = self.active_at = listener.resources.loop.now
         """`active_at`: the time of the last event of either end."""
         self.deadline = 0.0
         """When the backend that is tried must have accepted."""
@@ -98,7 +98,7 @@ class Connection:
 
     def _choose(self, client: str) -> Target | None:
         listener = self._listener
-        return listener.backends.choose(listener.shop.loop.now, self._tried, client)
+        return listener.backends.choose(listener.resources.loop.now, self._tried, client)
 
     def turn_away(self, reason: str) -> None:
         """Reset the client: no backend has room for it."""
@@ -110,9 +110,9 @@ class Connection:
         sock = listener.connect(target, has_data=self._first != b"")
         if sock is None:
             return False
-        self.target, self.deadline = target, listener.shop.loop.now + listener.options.connect_seconds
+        self.target, self.deadline = target, listener.resources.loop.now + listener.options.connect_seconds
         target.connections += 1
-        self._server = End(self, sock, listener.shop)
+        self._server = End(self, sock, listener.resources)
         self._server.watch(WATCH_ALL)
         listener.connecting[self] = None
         return True
@@ -162,7 +162,7 @@ class Connection:
         listener.connecting.pop(self, None)
         listener.answered(self.target)
         self._tried = ()
-        self.is_up, self.active_at = True, listener.shop.loop.now
+        self.is_up, self.active_at = True, listener.resources.loop.now
         client.other, server.other = server, client
         client.target = server.target = self.target
         first, self._first = self._first, b""

@@ -84,7 +84,7 @@ class RoutedConnection(Connection):
     def start(self) -> None:
         """Wait for the ClientHello."""
         self._hello: HelloReader | None = HelloReader()
-        loop = self._listener.shop.loop
+        loop = self._listener.resources.loop
         self.watch_client()
         self._read_hello()
         if self.target is None and not self.is_over:

@@ -27,7 +27,7 @@ from kubevip_dataplane._worker.resources import BUFFER_BYTES, PIPE_BYTES, SPLICE
 from kubevip_dataplane._worker.sockets import reset_on_close
 
 if TYPE_CHECKING:
-    from kubevip_dataplane._worker.resources import Pipe, Workshop
+    from kubevip_dataplane._worker.resources import Pipe, WorkerResources
     from kubevip_dataplane._worker.sockets import Socket, Stream
 
 #: Full buffers in a row after which a direction is spliced; and bytes in a turn below which it is copied again.
@@ -104,7 +104,7 @@ class End:
         "_is_shut",
         "_pending",
         "_pipe",
-        "_shop",
+        "_resources",
         "connection",
         "delays_acks",
         "fd",
@@ -114,9 +114,9 @@ class End:
         "target",
     )
 
-    def __init__(self, connection: Pair, sock: Stream, shop: Workshop, can_splice: bool = True) -> None:
+    def __init__(self, connection: Pair, sock: Stream, resources: WorkerResources, can_splice: bool = True) -> None:
         self.connection: Pair = connection
-        self.sock, self.fd, self._shop = sock, sock.fileno(), shop
+        self.sock, self.fd, self._resources = sock, sock.fileno(), resources
         self.other: End | None = None
         self.target = NOBODY
         """The backend for which the bytes that are sent on from here are counted."""
@@ -139,14 +139,14 @@ class End:
     def watch(self, mask: int) -> None:
         """Let the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
-            self._shop.loop.modify(self.fd, mask)
+            self._resources.loop.modify(self.fd, mask)
         else:
-            self._shop.loop.add(self.fd, self, mask)
+            self._resources.loop.add(self.fd, self, mask)
         self.mask = mask
 
     def take_over(self, mask: int, received: bytes) -> None:
         """Get the events of a socket that the loop watches for `mask` already, and of which `received` was read."""
-        self._shop.loop.hand_over(self.fd, self)
+        self._resources.loop.hand_over(self.fd, self)
         self.mask = mask
         if received:
             self._hold(received)
@@ -174,7 +174,7 @@ class End:
         if not connection.is_up:
             connection.on_connecting(self, events)
             return
-        connection.active_at = self._shop.loop.now
+        connection.active_at = self._resources.loop.now
         other = self.other
         if other is None:
             return
@@ -215,7 +215,7 @@ class End:
             self.connection.reset()
 
     def _copy(self, other: End) -> None:
-        buffer = self._shop.buffer
+        buffer = self._resources.buffer
         for _ in _TURN:
             try:
                 size = self.sock.recv_into(buffer)
@@ -253,7 +253,7 @@ class End:
         self._queue()
 
     def _splice(self, other: End) -> None:
-        pipe = self._pipe = self._pipe or self._shop.pipes.take()
+        pipe = self._pipe = self._pipe or self._resources.pipes.take()
         if pipe is None:  # no descriptors left: copying needs none
             self._full_reads = 0
             self._copy(other)
@@ -317,7 +317,7 @@ class End:
     def _queue(self) -> None:
         if not self._is_queued:
             self._is_queued = True
-            self._shop.loop.call_soon(self._resume)
+            self._resources.loop.call_soon(self._resume)
 
     def _resume(self) -> None:
         self._is_queued = False
@@ -327,7 +327,7 @@ class End:
     def _drop_pipe(self) -> None:
         """Give the pipe back if it is empty, else close it."""
         if self._pipe is not None:
-            self._shop.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
+            self._resources.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
             self._pipe, self._in_pipe = None, 0
 
     def close(self) -> None:
@@ -338,7 +338,7 @@ class End:
             self._drop_pipe()
         self._pending, self._is_holding = None, False
         self.other, self.connection = None, _OVER
-        self._shop.loop.discard(self.fd, self.sock)
+        self._resources.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
         """Close the socket with a RST, so that the peer learns that undelivered bytes are lost."""

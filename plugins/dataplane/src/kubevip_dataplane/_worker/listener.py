@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from kubevip_dataplane._worker.admission.proxy_protocol import Origin
     from kubevip_dataplane._worker.admission.queue import Seeker
     from kubevip_dataplane._worker.relayed import Attempt, Relayed
-    from kubevip_dataplane._worker.resources import Workshop
+    from kubevip_dataplane._worker.resources import WorkerResources
     from kubevip_dataplane._worker.session import Notices
     from kubevip_dataplane._worker.sockets import Socket
 
@@ -63,13 +63,14 @@ class BalancedListener(Generic[SettingsT]):
 
     def __init__(
         self,
-        shop: Workshop,
+        resources: WorkerResources,
         listening: socket.socket,
         targets: Sequence[Target],
         settings: SettingsT,
         notices: Notices,
     ) -> None:
-        self.shop, self.options = shop, settings
+        self.resources, self.options = resources, settings
+        self.shop = resources  # the released name, for proxies outside of kubevip
         limit = settings.backend_limit
         self.backends = Backends(
             targets,
@@ -78,17 +79,17 @@ class BalancedListener(Generic[SettingsT]):
             slow_seconds=settings.slow_start_seconds,
             routed=settings.routed,
         )
-        self._queue = None if limit is None else BackendQueue(shop.loop, limit, notices.changed)
+        self._queue = None if limit is None else BackendQueue(resources.loop, limit, notices.changed)
         self.connecting: dict[Attempt, None] = {}
         """The attempts that wait for a backend, ordered by how long each has waited for its own, longest first."""
-        self._loop, self._notices = shop.loop, notices
+        self._loop, self._notices = resources.loop, notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
-        self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
+        self._admission = Admission(resources.loop, settings.source_ranges, settings.greeted_by, self._admit)
         self._header_readers = self._admission.readers
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
         self._seen_changes = self.backends.changes
-        self._complaint = ""
+        self._pause_reason = ""
         self._accepted = self._connect_errors = 0
         self._is_paused = self._is_resuming = self._is_ticking = self._is_closed = False
         self.is_closing = False
@@ -211,7 +212,7 @@ class BalancedListener(Generic[SettingsT]):
 
     def _last_socket(self, target: Target) -> Socket | None:
         """Return a socket for `target` though no more files may be opened, if there is a descriptor in reserve."""
-        if self.shop.spend_reserve():
+        if self.resources.spend_reserve():
             try:
                 return new_socket(target.family)
             except OSError:
@@ -259,15 +260,15 @@ class BalancedListener(Generic[SettingsT]):
         if self._listening is not None and not self._is_paused:
             self._is_paused = True
             self._loop.modify(self._listening.fileno(), 0)
-        self._complaint = reason
+        self._pause_reason = reason
         self._notices.changed()
 
     def _resume(self) -> None:
         if self._is_paused and self._listening is not None:
-            if not self.shop.restock():
+            if not self.resources.restock():
                 self._resume_later()
                 return
-            self._is_paused, self._complaint = False, ""
+            self._is_paused, self._pause_reason = False, ""
             self._loop.modify(self._listening.fileno(), select.EPOLLIN)
             self._notices.changed()
 
@@ -330,14 +331,14 @@ class BalancedListener(Generic[SettingsT]):
             self._leaving.pop(key, None)
         for key in before - self.backends.keys:
             self._leaving[key] = now + drain_seconds
-        self._loop.call_at(now + drain_seconds, self._reset_strangers)
+        self._loop.call_at(now + drain_seconds, self._reset_removed)
         if self.options.closes_when_down and (ill := {target.key for target in targets if target.illness}):
             self._reset_connections_to(ill)
         if self._queue is not None:
             self._queue.wake()
         self._notices.changed()
 
-    def _reset_strangers(self) -> None:
+    def _reset_removed(self) -> None:
         """Reset connections to removed backends whose drain is over, unless a backend came back meanwhile."""
         over = {key for key, when in self._leaving.items() if when <= self.now}
         self._reset_connections_to(over)
@@ -408,7 +409,7 @@ class BalancedListener(Generic[SettingsT]):
             "connections": len(self._connections),
             "waiting": len(self._queue or ()),
             "down": self.backends.down(),
-            "problem": self._complaint,
+            "problem": self._pause_reason,
             "accepted": self._accepted,
             "connectErrors": self._connect_errors,
             "traffic": self.backends.traffic(),

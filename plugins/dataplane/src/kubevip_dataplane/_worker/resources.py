@@ -69,7 +69,7 @@ class Pipes:
             self._idle.pop().close()
 
 
-class Workshop:
+class WorkerResources:
     """The loop, one buffer, the pipes, and a descriptor in reserve.
 
     With the reserve a client that was accepted as the last one that fits still gets its backend; after that no client

@@ -126,7 +126,7 @@ class _Reader:
         spec = Spec(value, self._places[key], ("data", key), self._problems)
         pool = read_named_pool(key.removeprefix("pool-"), spec, self._labels_of_namespaces)
         pool = evolve(pool, advertisements=(read_nodes_and_interfaces(spec),))
-        spec.refuse_unread()  # a mistyped restriction would open the pool to everybody
+        spec.refuse_unread()  # a mistyped restriction would open the pool to all Services
         return pool
 
     def _by_name(self, pools: Sequence[tuple[Pool, Places]]) -> dict[str, Pool]:

@@ -122,7 +122,7 @@ def _protocol(options: EnvoyOptions) -> Resource:
 
 def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
     """Return the check. Unless it is given a transport, it takes that of the requests to each backend."""
-    said: Resource = {
+    common: Resource = {
         "interval": span(check.interval),
         "no_traffic_interval": span(check.interval),
         "timeout": span(check.timeout),
@@ -133,7 +133,7 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
     expected = [{"text": check.expected_bytes.hex()}] if check.expected_bytes else []
     if check.type in ("tcp", "tls"):
         sent = {"send": {"text": check.sent_bytes.hex()}} if check.sent_bytes else {}
-        return {**said, "tcp_health_check": {**sent, "receive": expected}}
+        return {**common, "tcp_health_check": {**sent, "receive": expected}}
     first, end = (200, 400) if check.status is None else (check.status, check.status + 1)
     request = {
         "path": check.path,
@@ -143,7 +143,7 @@ def _health_check(check: BackendCheck, *, is_h2: bool) -> Resource:
         "response_buffer_size": _ANSWER_BYTES,
         "codec_client_type": "HTTP2" if is_h2 else "HTTP1",
     }
-    return {**said, "http_health_check": request}
+    return {**common, "http_health_check": request}
 
 
 def _tls_for_requests(

@@ -61,8 +61,8 @@ def listener(name: str, port: int, options: EnvoyOptions, files: Mapping[Path, b
         if options.tls is not None:
             made["transport_socket"] = {"name": "tls", "typed_config": _context(options.tls, files, "h2", "http/1.1")}
         if options.http3:
-            tells = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_KNOWN_SECONDS}'}}
-            manager["typed_config"]["route_config"]["response_headers_to_add"] = [tells]
+            alt_svc = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_KNOWN_SECONDS}'}}
+            manager["typed_config"]["route_config"]["response_headers_to_add"] = [alt_svc]
         return made
 
     chains = [chain(is_trusted=False)]

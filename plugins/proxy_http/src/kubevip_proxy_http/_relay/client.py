@@ -65,7 +65,7 @@ class Client(Wire):
     head_bytes = HEAD_BYTES
 
     def __init__(self, listener: HttpListener, sock: Socket, host: str) -> None:
-        super().__init__(listener.shop, sock)
+        super().__init__(listener.resources, sock)
         self._listener, options = listener, listener.options
         self._reader = RequestReader(options.most_header_bytes)
         scheme = b"http" if listener.certificates is None else b"https"
@@ -115,7 +115,7 @@ class Client(Wire):
             self._wait_for_head(data)
             return
         self.request, fields, listener = request, request.fields, self._listener
-        self.began_at, forwarding, options = self._shop.loop.now, self._forwarding, listener.options
+        self.began_at, forwarding, options = self._resources.loop.now, self._forwarding, listener.options
         if fields is not forwarding.fields:
             self._set_fields(fields)
         if options.has_ids:
@@ -258,7 +258,7 @@ class Client(Wire):
     def on_answered(self, status: int, size: int, target: Target | None) -> None:
         """Note that a response of that status and size, by `target`, was passed on as a whole."""
         if self._listener.log is not None:
-            self._write_down(status, size, target)
+            self._log_request(status, size, target)
         self.server = self.request = None
         if self.is_closed:
             return
@@ -266,7 +266,7 @@ class Client(Wire):
             self._leave()
         elif self.rest:
             self._has_next = True
-            self._shop.loop.call_soon(self._next)
+            self._resources.loop.call_soon(self._next)
         elif self.has_more:
             self.resume_later()
 
@@ -294,7 +294,7 @@ class Client(Wire):
         if not self.is_closed:
             self.on_answered(refusal.status, len(body), None)
 
-    def _write_down(self, status: int, size: int, target: Target | None) -> None:
+    def _log_request(self, status: int, size: int, target: Target | None) -> None:
         """Write the request into the access log."""
         log, request = self._listener.log, self.request
         if log is not None and request is not None:
@@ -316,7 +316,7 @@ class Client(Wire):
         if self.is_1_0 or self.is_in_body or not response.fields.upgrade or not upgrade_of(request.fields):
             server.on_refused(Refused(502, "the backend changed to a protocol that nobody asked for"))
             return
-        self._write_down(response.status, 0, server.target)
+        self._log_request(response.status, 0, server.target)
         self.request = None
         server.tally.count(response.status, self._listener.now - self.began_at)
         self._close_own_servers()
@@ -382,7 +382,7 @@ class Client(Wire):
             return
         self._is_over = True
         if self.request is not None:
-            self._write_down(ABORTED, 0, self.target)
+            self._log_request(ABORTED, 0, self.target)
         server, self.server, self.request = self.server, None, None
         if server is not None:
             server.close()

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Sequence
     from ssl import SSLContext
 
-    from kubevip_dataplane.worker import Message, Notices, Socket, Target, Workshop
+    from kubevip_dataplane.worker import Message, Notices, Socket, Target, WorkerResources
     from kubevip_proxy_http._relay.access_log import AccessLog
     from kubevip_proxy_http._relay.certificates import Certificates
 
@@ -36,7 +36,7 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def __init__(
         self,
-        shop: Workshop,
+        resources: WorkerResources,
         listening: socket.socket,
         targets: Sequence[Target],
         settings: HttpSettings,
@@ -59,8 +59,8 @@ class HttpListener(BalancedListener[HttpSettings]):
         if settings.access_log is not None:
             from kubevip_proxy_http._relay.access_log import AccessLog
 
-            self.log = AccessLog(shop.loop, *settings.access_log)
-        super().__init__(shop, listening, targets, settings, notices)
+            self.log = AccessLog(resources.loop, *settings.access_log)
+        super().__init__(resources, listening, targets, settings, notices)
 
     def new_connection(self, client: Socket, host: str) -> Client:
         """Return the connection of a client that was accepted."""

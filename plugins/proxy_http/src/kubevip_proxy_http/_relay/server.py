@@ -46,7 +46,7 @@ class Server(Wire):
     )
 
     def __init__(self, listener: HttpListener, sock: Socket, target: Target) -> None:
-        super().__init__(listener.shop, sock)
+        super().__init__(listener.resources, sock)
         self._listener = listener
         self.target = self.counted_for = target
         self.tally = listener.tally_of(target)
@@ -163,7 +163,7 @@ class Server(Wire):
         self.response, fields, status = response, response.fields, response.status
         self.head_bytes = HEAD_BYTES if (fields.length or 0) > WHOLE_BYTES else WHOLE_BYTES
         self.passed = self.target.unanswered = 0
-        self.tally.count(status, self._shop.loop.now - client.began_at)
+        self.tally.count(status, self._resources.loop.now - client.began_at)
         head = client.head_for(response)
         if client.is_without_body(status):
             self.rest = data

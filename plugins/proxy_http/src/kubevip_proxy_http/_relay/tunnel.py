@@ -41,8 +41,8 @@ class Tunnel:
         self.active_at = listener.now
         self.is_up, self.is_over = True, False  # both ends are connected from the beginning
         can_splice = client.tls is None and server.tls is None
-        self._client = End(self, client.sock, listener.shop, can_splice=can_splice)
-        self._server = End(self, server.sock, listener.shop, can_splice=can_splice)
+        self._client = End(self, client.sock, listener.resources, can_splice=can_splice)
+        self._server = End(self, server.sock, listener.resources, can_splice=can_splice)
         self._client.other, self._server.other = self._server, self._client
         self._client.target = self._server.target = self.target
         to_client = bytes(client.unsent) + to_client

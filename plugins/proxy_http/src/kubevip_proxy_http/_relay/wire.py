@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from ssl import SSLContext
 
     from kubevip_dataplane.tls import TlsSocket
-    from kubevip_dataplane.worker import Pipe, Socket, Stream, Workshop
+    from kubevip_dataplane.worker import Pipe, Socket, Stream, WorkerResources
 
 #: Reads per turn; then other connections are served.
 BUDGET = 8
@@ -55,7 +55,7 @@ class Wire:
         "_in_pipe",
         "_is_queued",
         "_pipe",
-        "_shop",
+        "_resources",
         "active_at",
         "chunks",
         "counted_for",
@@ -77,10 +77,10 @@ class Wire:
     head_bytes: int
     """The bytes that are read at a time where a head is due."""
 
-    def __init__(self, shop: Workshop, sock: Stream) -> None:
-        self._shop, self.sock, self.fd = shop, sock, sock.fileno()
+    def __init__(self, resources: WorkerResources, sock: Stream) -> None:
+        self._resources, self.sock, self.fd = resources, sock, sock.fileno()
         self.other: Wire | None = None
-        self.active_at = shop.loop.now
+        self.active_at = resources.loop.now
         """The time of the socket's last event."""
         self.counted_for = NOBODY
         """The backend for which the bytes that are sent here are counted."""
@@ -143,9 +143,9 @@ class Wire:
     def watch(self, mask: int) -> None:
         """Let the loop watch the socket for `mask`; pending events are reported, too."""
         if self.mask:
-            self._shop.loop.modify(self.fd, mask)
+            self._resources.loop.modify(self.fd, mask)
         else:
-            self._shop.loop.add(self.fd, self, mask)
+            self._resources.loop.add(self.fd, self, mask)
         self.mask = mask
 
     def encrypt(self, context: SSLContext, name: str | None = None) -> None:
@@ -156,12 +156,14 @@ class Wire:
         from kubevip_dataplane.tls import WATCH_TLS, start_handshake
 
         sock = cast("Socket", self.sock)
-        self.sock = self.tls = start_handshake(self._shop.loop, sock, context, self, name, is_watched=self.mask != 0)
+        self.sock = self.tls = start_handshake(
+            self._resources.loop, sock, context, self, name, is_watched=self.mask != 0
+        )
         self.mask = WATCH_TLS
 
     def on_encrypted(self) -> None:
         """Begin to use the connection: bytes sent after the handshake may have been read with it."""
-        self._shop.loop.hand_over(self.fd, self)
+        self._resources.loop.hand_over(self.fd, self)
         self.on_events(select.EPOLLIN | select.EPOLLOUT)
 
     def on_no_encryption(self, reason: str) -> None:
@@ -170,7 +172,7 @@ class Wire:
 
     def on_events(self, events: int) -> None:
         """Handle the events of the socket."""
-        self.active_at = self._shop.loop.now
+        self.active_at = self._resources.loop.now
         if events & select.EPOLLOUT:
             other = self.other
             if self.unsent or (other is not None and other._in_pipe):
@@ -189,7 +191,7 @@ class Wire:
 
     def read(self) -> None:
         """Read until the socket is empty, the bytes have no place to go, or the budget of this turn is used up."""
-        sock, buffer = self.sock, self._shop.buffer
+        sock, buffer = self.sock, self._resources.buffer
         data: bytes | memoryview
         for _ in _TURN:
             left = self.left
@@ -233,7 +235,7 @@ class Wire:
         """Read again after the other connections had their turn."""
         if not self._is_queued:
             self._is_queued = True
-            self._shop.loop.call_soon(self._resume_queued)
+            self._resources.loop.call_soon(self._resume_queued)
 
     def _resume_queued(self) -> None:
         self._is_queued = False
@@ -285,7 +287,7 @@ class Wire:
         """Return the pipe that the body can go through; None: the buffer has to do."""
         if self.tls is not None or self.other is None or self.other.tls is not None or self.rest:
             return None
-        self._pipe = self._pipe or self._shop.pipes.take()
+        self._pipe = self._pipe or self._resources.pipes.take()
         return self._pipe
 
     def _splice(self, pipe: Pipe, left: int) -> bool:
@@ -324,7 +326,7 @@ class Wire:
     def _drop_pipe(self) -> None:
         """Give the pipe back if it is empty, else close it."""
         if self._pipe is not None:
-            self._shop.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
+            self._resources.pipes.give_back(self._pipe, is_empty=not self._in_pipe)
             self._pipe, self._in_pipe = None, 0
 
     # Sending
@@ -389,7 +391,7 @@ class Wire:
             self.is_closed = True
             self._drop_pipe()
             self.unsent = self.rest = b""
-            self._shop.loop.discard(self.fd, self.sock)
+            self._resources.loop.discard(self.fd, self.sock)
 
     def reset(self) -> None:
         """Close the socket with a RST, so that the peer learns that undelivered bytes are lost."""

@@ -109,7 +109,7 @@ class StatusWriter:
         self._looked_at = -math.inf
         self._role: _Role = _Role.FOLLOWS
         self._alone_from = math.inf
-        self._taken_back: set[Key] = set()
+        self._cleared: set[Key] = set()
         self._dirty: dict[Key, None] = {}
         self._wakeup = Event()
         self.requests = 0
@@ -209,7 +209,7 @@ class StatusWriter:
         for key in list(self._dirty):
             if (service := self._service(key)) is None:
                 self._dirty.pop(key, None)
-                self._taken_back.discard(key)
+                self._cleared.discard(key)
             elif self._granted is None or (key not in self._granted and self._is_pending(key)):
                 continue  # the grant will be reported later
             elif key not in self.retries:
@@ -235,18 +235,18 @@ class StatusWriter:
                 now = datetime.now(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")  # shown to people
                 await self._send(key, in_use_patch(service, in_use, now), STRATEGIC_MERGE_PATCH)
         elif addresses and str(addresses[0]) in self._held:
-            self._taken_back.discard(key)
+            self._cleared.discard(key)
             await self._show(key, service, addresses)
         elif addresses and set(shown) <= set(addresses):
-            self._taken_back.discard(key)
-        elif self._role is _Role.LEADS or (self._role is _Role.ALONE and key not in self._taken_back):
+            self._cleared.discard(key)
+        elif self._role is _Role.LEADS or (self._role is _Role.ALONE and key not in self._cleared):
             # also while the next address is not held yet: the status would let the Service claim the old one again
             await self._clear(key, service)
 
     async def _clear(self, key: Key, service: JsonObject) -> None:
         if await self._send(key, clearing_patch(service, self._source)) is not None:
             log.info("status of Service %s/%s: no addresses", *key)
-            self._taken_back.add(key)
+            self._cleared.add(key)
 
     async def _show(self, key: Key, service: JsonObject, addresses: tuple[IPAddress, ...]) -> None:
         if names_address(service):

@@ -45,10 +45,10 @@ def read_copies(lines: Iterable[str]) -> tuple[str, tuple[Copy, ...]]:
     """
     head, copies, objects = dict[str, Any](), list[Copy](), dict[Key, Any]()
     for line in lines:
-        said: Any = json.loads(line)
-        match said:
+        value: Any = json.loads(line)
+        match value:
             case {"format": int(version)} if not head and version == FORMAT:
-                head = said
+                head = value
             case {"path": str(path), "version": str(version)} if head:
                 objects = dict[Key, Any]()
                 copies.append(Copy(path=path, version=version, objects=objects))

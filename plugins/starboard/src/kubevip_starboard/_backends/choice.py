@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 IPVS_DEVICE = "kube-ipvs0"
 
 
-class RightBackend:
+class AutoBackend:
     """Uses nftables, or iptables where the kernel lacks it, or nothing beside a kube-proxy in IPVS mode.
 
     The rules of nf_tables come before kube-proxy's in its iptables mode, too. In IPVS mode the node itself has the
@@ -91,4 +91,4 @@ def make_backend(kind: BackendKind, instance: str) -> Backend:
         case BackendKind.IPTABLES:
             return IptablesBackend(instance)
         case BackendKind.AUTO:
-            return RightBackend(instance)
+            return AutoBackend(instance)

@@ -116,7 +116,7 @@ class Worker:
             while True:
                 began = current_time()
                 if self._process is not None and self.link is not None:
-                    reason = await self._live(self._process, self.link)
+                    reason = await self._serve_process(self._process, self.link)
                 if current_time() - began >= GOOD_LIFE_SECONDS:
                     backoff.reset()
                     pause, ends = 0.0, 0
@@ -144,7 +144,7 @@ class Worker:
                 self.link.send(opening[0], opening[1:])
         return ""
 
-    async def _live(self, process: WorkerProcess, link: Link) -> str:
+    async def _serve_process(self, process: WorkerProcess, link: Link) -> str:
         """Serve a process until it has ended; return the reason."""
         reason = ""
         try:

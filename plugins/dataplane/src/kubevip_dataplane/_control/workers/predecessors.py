@@ -43,7 +43,7 @@ class _Listener:
     drain_seconds: float
     sockets: tuple[socket.socket, ...]
     open_in: set[int]
-    relieved: set[int] = field(factory=set[int])
+    draining: set[int] = field(factory=set[int])
     drained_at: float = 0.0
     closed: Event = field(factory=Event)
 
@@ -76,7 +76,7 @@ class Predecessors:
             for opened in sockets:
                 opened.setblocking(False)
             listener = _Listener(it["id"], it["drain"], sockets, {*it["workers"]} & self._workers.keys())
-            listener.relieved = listener.open_in.intersection(it.get("relieved", ()))
+            listener.draining = listener.open_in.intersection(it.get("relieved", ()))
             if not listener.open_in:
                 listener.closed.set()
             self._listeners.append(((it["address"], it["port"]), listener))
@@ -92,7 +92,7 @@ class Predecessors:
                 "drain": old.drain_seconds,
                 "sockets": [opened.fileno() for opened in old.sockets],
                 "workers": [numbers[index] for index in old.open_in],
-                "relieved": [numbers[index] for index in old.open_in & old.relieved],
+                "relieved": [numbers[index] for index in old.open_in & old.draining],
             }
             for (address, port), old in self._listeners
             if old.open_in
@@ -116,7 +116,7 @@ class Predecessors:
     def stop_accepting(self, listener: Listener, index: int) -> None:
         """Let old worker `index` accept no more clients: a new one does. Its connections drain."""
         for old in self._of(listener):
-            if index not in old.relieved:
+            if index not in old.draining:
                 self._close(old, old.drain_seconds, index)
 
     def close(self, listener: Listener, drain_seconds: float) -> None:
@@ -141,7 +141,7 @@ class Predecessors:
         logger.info("%d workers of the version before end their connections", len(self._workers))
         async with create_task_group() as tg:
             for index, worker in tuple(self._workers.items()):
-                tg.start_soon(self._live, index, worker)
+                tg.start_soon(self._follow_worker, index, worker)
             with move_on_after(ADOPTION_SECONDS):
                 while self._listeners:
                     await sleep(END_SECONDS)
@@ -149,10 +149,10 @@ class Predecessors:
                 for opened in old.sockets:
                     opened.close()
                 old.sockets = ()
-                for index in old.open_in - old.relieved:
+                for index in old.open_in - old.draining:
                     self._close(old, old.drain_seconds, index)
 
-    async def _live(self, index: int, worker: _Worker) -> None:
+    async def _follow_worker(self, index: int, worker: _Worker) -> None:
         """Receive a worker's messages until it has no listener left, then let it end."""
 
         def handle(message: Message) -> None:
@@ -189,7 +189,7 @@ class Predecessors:
     def _close(self, old: _Listener, drain_seconds: float, only: int | None = None) -> None:
         old.drained_at = current_time() + drain_seconds
         for index in tuple(old.open_in) if only is None else old.open_in & {only}:
-            old.relieved.add(index)
+            old.draining.add(index)
             self._workers[index].link.send({"do": "close", "id": old.name, "drain": drain_seconds})
 
     def _note_closed(self, name: str, index: int) -> None:
