@@ -16,8 +16,8 @@ from report import Row, arguments, enter_network_namespace, measure, publish, ro
 from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._fence.keys import TICK_SECONDS
 from kubevip_announce_arp._fence.tables import FenceTables, table_name
-from kubevip_announce_arp._netlink.route_socket import AddressSocket
-from kubevip_announce_arp._upkeep.kernel import Kernel, Place, Work
+from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
+from kubevip_announce_arp._upkeep.kernel import Kernel, Work
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 

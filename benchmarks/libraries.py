@@ -27,7 +27,7 @@ from kubevip_announce_arp._arp.frames import announcement
 from kubevip_announce_arp._netlink import local_sockets, route
 from kubevip_netfilter.devices import events
 from kubevip_netfilter.netlink import numbered
-from kubevip_netfilter.netlink_socket import open_socket
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_proxy_nft._rules import connections
 
 COUNT = 1000
@@ -127,7 +127,7 @@ def sockets_case(stack: ExitStack) -> Case:
     server = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=COUNT))
     for _ in range(COUNT // 2):
         stack.enter_context(socket.create_connection(server.getsockname()))
-    own, theirs = stack.enter_context(open_socket(local_sockets.NETLINK_SOCK_DIAG)), stack.enter_context(DiagSocket())
+    own, theirs = stack.enter_context(NetlinkSocket(local_sockets.NETLINK_SOCK_DIAG)), stack.enter_context(DiagSocket())
     return (
         "search sockets",
         "pyroute2",

@@ -15,21 +15,22 @@ from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
-from kubevip_announce_arp._netlink.devices import Device
 from kubevip_announce_arp._upkeep.kernel import SHUT, Outcome, Work
+from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._netlink.route import AddressEvent
-    from kubevip_announce_arp._upkeep.kernel import Kernel, Place
+    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_announce_arp._upkeep.kernel import Kernel
+    from kubevip_netfilter.devices import AddressEvent
 
 pytestmark = pytest.mark.anyio
 
 API = VirtualIP(name="api", address=IPv4Address("192.0.2.1"), group="api", interface="e0")
-E0 = Device(index=2, name="e0", flags=0x10041)  # up and running
+E0 = Device(ifindex=2, name="e0", flags=0x10041)  # up and running
 
 
 class OneDevice:

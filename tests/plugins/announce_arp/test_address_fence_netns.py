@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
     from pathlib import Path
 
-    from kubevip_announce_arp._netlink.route_socket import OnDevice
+    from kubevip_announce_arp._upkeep.addresses import Place
 
 pytestmark = [pytest.mark.netns, pytest.mark.anyio, on_asyncio]
 
@@ -71,8 +71,7 @@ async def test_fence_returns_after_a_flush_while_nothing_is_held(wire: Wire, she
 
 
 async def test_opening_removes_only_leftovers_of_this_instance(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    from kubevip_announce_arp._netlink.route_socket import AddressSocket
-    from kubevip_announce_arp._upkeep.kernel import Place
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
     from kubevip_announce_arp._upkeep.records import write_owned
 
     sockets = AddressSocket()
@@ -236,11 +235,11 @@ async def test_follower_that_is_a_client_learns_the_new_holder(wire: Wire, shell
 async def test_withdrawal_is_retried_after_a_pause_when_refused(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kubevip_announce_arp._netlink.route_socket import AddressSocket
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket
 
     delete, tries, left = AddressSocket.delete, list[float](), list[float]()
 
-    def busy(addresses: AddressSocket, items: Sequence[OnDevice]) -> list[int]:
+    def busy(addresses: AddressSocket, items: Sequence[Place]) -> list[int]:
         if not items:
             return []
         tries.append(time.monotonic())
@@ -258,7 +257,7 @@ async def test_withdrawal_is_retried_after_a_pause_when_refused(
 async def test_refused_withdrawal_ends_soon_behind_a_fence(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from kubevip_announce_arp._netlink.route_socket import AddressSocket
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket
 
     async with ADDRESS.open(QUIET, Recorded(tmp_path).host) as announcer:
         async with announcer.announce(VIP4, make_tenure(group="api"), lambda health: None):
@@ -273,7 +272,7 @@ async def test_refused_withdrawal_ends_soon_behind_a_fence(
 async def test_unfenced_withdrawal_waits_for_the_end_of_the_lifetime(
     wire: Wire, shell: Shell, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, vip: VirtualIP
 ) -> None:
-    from kubevip_announce_arp._netlink.route_socket import AddressSocket
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket
 
     recorded = Recorded(tmp_path)
     async with ADDRESS.open(AddressConfig(probes=0, fence=FencePolicy.OFF), recorded.host) as announcer:

@@ -20,10 +20,10 @@ from kubevip.testing import ManualTenure, make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
 from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._netlink import devices
-from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
 from kubevip_announce_arp._upkeep import records
 from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_announce_arp.plugin import ADDRESS, ARP
+from kubevip_netfilter.devices import AddressEvent, Device
 
 pytestmark = [pytest.mark.anyio, pytest.mark.netns]
 
@@ -163,7 +163,7 @@ async def test_news_of_a_link_ends_the_patience_with_addresses(wire: Any, shell:
     down = anyio.Event()
     with closing(devices.Devices()) as known, fail_after(10):
         await known.open()
-        known.listen(lambda event: isinstance(event, LinkEvent) and not event.flags & 1 and down.set())
+        known.listen(lambda event: isinstance(event, Device) and not event.flags & 1 and down.set())
         shell(ADD_MANY)
         async with anyio.create_task_group() as tg:
             tg.start_soon(known.run)

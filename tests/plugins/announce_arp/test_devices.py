@@ -9,17 +9,22 @@ from anyio import Event, create_task_group, fail_after
 
 from kubevip_announce_arp._netlink import devices
 from kubevip_announce_arp._netlink.devices import Devices
-from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_netfilter.devices import AddressEvent
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_netfilter.devices import Device
 
 pytestmark = pytest.mark.anyio
 
 INDEX, BASE = 2, IPv4Address("192.0.2.0")
 GONE = 128
+
+
+class EventSocket(socket.socket):
+    discard_waiting = NetlinkSocket.discard_waiting
 
 
 @pytest.fixture
@@ -38,9 +43,9 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Generator[socket.socket]:
             )
         ]
 
-    speaks, hears = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
+    speaks, hears = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     rings, bell = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    hears.setblocking(False)
+    hears, bell = (EventSocket(fileno=it.detach()) for it in (hears, bell))
     monkeypatch.setattr(devices, "open_event_socket", lambda links=0: bell if links else hears)
     monkeypatch.setattr(devices, "read_devices", lambda: ((), ()))
     monkeypatch.setattr(devices, "events", events)
@@ -52,7 +57,7 @@ async def test_devices_take_in_all_events_before_they_tell_any(kernel: socket.so
     devices, heard = Devices(), list[tuple[bool, bool]]()
     done = Event()
 
-    def hear(event: AddressEvent | LinkEvent | None) -> None:
+    def hear(event: AddressEvent | Device | None) -> None:
         assert isinstance(event, AddressEvent)
         heard.append((event.is_gone, devices.has(INDEX, event.address)))
         if len(heard) == 3:

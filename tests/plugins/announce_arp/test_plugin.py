@@ -11,10 +11,10 @@ from kubevip.testing import check_plugin
 from kubevip_announce_arp import plugin
 from kubevip_announce_arp._config import AddressConfig, ArpConfig, FencePolicy
 from kubevip_announce_arp._describe import describe_address, describe_arp
-from kubevip_announce_arp._netlink.devices import Device, Devices
-from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
+from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._upkeep import records
 from kubevip_announce_arp._upkeep.records import Ownership
+from kubevip_netfilter.devices import AddressEvent, Device
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -160,13 +160,13 @@ def test_damaged_record_is_empty(tmp_path: Path, content: str) -> None:
 @pytest.mark.parametrize(
     ("device", "trouble", "unfit"),
     [
-        (Device(index=1, name="e0", hardware_address=bytes(6)), "", ""),
-        (Device(index=1, name="e0", hardware_address=bytes(6), flags=0x1), "link e0 has no carrier", ""),
-        (Device(index=1, name="e0", hardware_address=bytes(6), flags=0), "link e0 is down", ""),
-        (Device(index=1, name="lo", flags=0x10009), "", "a loopback device"),
-        (Device(index=1, name="wg0", flags=0x10011), "", "a point-to-point device"),
-        (Device(index=1, name="d0", flags=0x10081), "", "a NOARP device"),
-        (Device(index=1, name="ib0", hardware_type=32), "", "not an Ethernet device"),
+        (Device(ifindex=1, name="e0", hardware_address=bytes(6)), "", ""),
+        (Device(ifindex=1, name="e0", hardware_address=bytes(6), flags=0x1), "link e0 has no carrier", ""),
+        (Device(ifindex=1, name="e0", hardware_address=bytes(6), flags=0), "link e0 is down", ""),
+        (Device(ifindex=1, name="lo", flags=0x10009), "", "a loopback device"),
+        (Device(ifindex=1, name="wg0", flags=0x10011), "", "a point-to-point device"),
+        (Device(ifindex=1, name="d0", flags=0x10081), "", "a NOARP device"),
+        (Device(ifindex=1, name="ib0", hardware_type=32), "", "not an Ethernet device"),
     ],
 )
 def test_device_says_what_it_is_good_for(device: Device, trouble: str, unfit: str) -> None:
@@ -178,7 +178,7 @@ def test_device_says_what_it_is_good_for(device: Device, trouble: str, unfit: st
 def test_devices_follow_what_the_kernel_tells() -> None:
     devices = Devices()
     own, vip = ip_address("10.9.0.1"), ip_address("10.9.0.100")
-    devices.apply_event(LinkEvent(4, "e0", 0x11043, 1, bytes(6), 0, "veth", False))
+    devices.apply_event(Device(4, "e0", 0x11043, 1, bytes(6), 0, "veth", False))
     devices.apply_event(AddressEvent(4, own, 24, False, True, 0))
     devices.apply_event(AddressEvent(4, vip, 32, False, False, 107))
     assert devices.machine().device_for(vip) == "e0"
@@ -187,5 +187,5 @@ def test_devices_follow_what_the_kernel_tells() -> None:
     assert devices.where(vip) == ()
     devices.apply_event(AddressEvent(4, own, 24, True, True, 0))
     assert devices.machine().device_for(vip) == ""
-    devices.apply_event(LinkEvent(4, "e0", 0, 1, bytes(6), 0, "veth", True))
+    devices.apply_event(Device(4, "e0", 0, 1, bytes(6), 0, "veth", True))
     assert devices.device(4) is None

@@ -15,17 +15,17 @@ from kubevip.errors import AnnounceError
 from kubevip.testing import make_host
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.local_conflicts import OtherInstances
-from kubevip_announce_arp._netlink.devices import Device
 from kubevip_announce_arp._upkeep import owned
 from kubevip_announce_arp._upkeep.records import Ownership, read_owned, write_owned
+from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable
     from pathlib import Path
 
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._netlink.route import AddressEvent
     from kubevip_announce_arp._upkeep.kernel import Kernel
+    from kubevip_netfilter.devices import AddressEvent
 
 pytestmark = pytest.mark.anyio
 
@@ -34,10 +34,10 @@ COUNT = 20
 
 class OneDevice:
     async def find(self, vip: VirtualIP) -> Device:
-        return Device(index=2, name="e0")
+        return Device(ifindex=2, name="e0")
 
     def device(self, index: int) -> Device:
-        return Device(index=2, name="e0")
+        return Device(ifindex=2, name="e0")
 
     def where(self, address: object) -> tuple[AddressEvent, ...]:
         return ()

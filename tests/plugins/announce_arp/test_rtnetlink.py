@@ -9,9 +9,8 @@ from hypothesis import strategies as st
 from pyroute2.netlink.rtnl.ifaddrmsg import ifaddrmsg
 
 from kubevip_announce_arp._netlink import route as rt
-from kubevip_announce_arp._netlink.route import AddressEvent, LinkEvent
 from kubevip_netfilter import netlink
-from kubevip_netfilter.devices import DefaultRoute, default_routes, events
+from kubevip_netfilter.devices import AddressEvent, DefaultRoute, Device, default_routes, events
 from kubevip_netfilter.netlink import messages, numbered
 
 
@@ -82,14 +81,14 @@ def link(family: int = 0, kind: bytes = b"", more: bytes = b"") -> bytes:
 
 
 def test_link_is_read_with_its_master_and_kind() -> None:
-    expected = LinkEvent(4, "e0", 0x11043, 1, bytes.fromhex("020000000001"), 9, "bond", False)
+    expected = Device(4, "e0", 0x11043, 1, bytes.fromhex("020000000001"), 9, "bond", False)
     assert list(events(link(kind=b"bond\0"))) == [expected]
 
 
 def test_link_is_read_with_its_other_names() -> None:
     names = netlink.attribute(53, b"enp3s0\0") + netlink.attribute(53, b"lan\0")
     (event,) = events(link(more=netlink.attribute(52 | 0x8000, names)))
-    assert isinstance(event, LinkEvent)
+    assert isinstance(event, Device)
     assert event.other_names == ("enp3s0", "lan")
 
 
@@ -127,7 +126,7 @@ def test_reader_never_raises_for_noise(data: bytes) -> None:
     list(events(data))
     list(default_routes(messages(data)))
     list(default_routes(messages(route()[:16] + data)))
-    list(rt.acknowledgements(data))
+    [answer.error for answer in messages(data)]
 
 
 @given(st.data())

@@ -10,7 +10,7 @@ from anyio import create_task_group, fail_after, sleep
 from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP
 from kubevip_announce_arp._arp.packet_socket import claims_filter, every_claim_filter
 from kubevip_announce_arp._arp.segment import Segment
-from kubevip_announce_arp._netlink.devices import Device
+from kubevip_netfilter.devices import Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
@@ -62,7 +62,7 @@ async def segment(kernel: Kernel) -> AsyncIterator[Segment]:
     def keep_open(fd: int) -> Callable[[], None]:
         return lambda: None
 
-    segment = Segment(Device(index=2, name="e0"), 100.0, lambda claim: None, keep_open)
+    segment = Segment(Device(ifindex=2, name="e0"), 100.0, lambda claim: None, keep_open)
     segment.open()
     async with create_task_group() as tg:
         tg.start_soon(segment.run)

@@ -9,6 +9,7 @@ import pytest
 
 from kubevip_netfilter import devices, netlink
 from kubevip_netfilter.devices import NEWADDR
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 ADDRESS = struct.pack("=BBBBi", socket.AF_INET, 24, 0, 0, 4) + netlink.attribute(2, bytes((192, 0, 2, 1)))
 INTERRUPTED = netlink.INTERRUPTED
@@ -18,10 +19,11 @@ def answer(kind: int, sequence: int, body: bytes, flags: int = 0) -> bytes:
     return netlink.message(kind, 0x2 | flags, sequence, body)
 
 
-class Kernel:
+class Kernel(NetlinkSocket):
     """A socket at whose other end a script answers."""
 
     def __init__(self, *answers: bytes) -> None:
+        super().__init__(devices.NETLINK_ROUTE)
         self.asked: list[bytes] = []
         self._answers = deque(answers)
 
@@ -31,12 +33,9 @@ class Kernel:
     def recv(self, size: int) -> bytes:
         return self._answers.popleft()
 
-    def close(self) -> None:
-        pass
-
 
 def read(monkeypatch: pytest.MonkeyPatch, kernel: Kernel) -> list[str]:
-    monkeypatch.setattr(devices, "open_socket", lambda _: kernel)
+    monkeypatch.setattr(devices, "NetlinkSocket", lambda _: kernel)
     return [str(entry.address) for entry in devices.read_devices()[1]]
 
 
@@ -48,16 +47,16 @@ def test_list_is_read_again_when_it_changed_meanwhile(monkeypatch: pytest.Monkey
     other = ADDRESS[:-1] + bytes((9,))
     kernel = Kernel(
         done(1),  # no links
-        answer(NEWADDR, 1, ADDRESS, INTERRUPTED) + done(1),
-        answer(NEWADDR, 2, ADDRESS),
-        answer(NEWADDR, 2, other) + done(2),
+        answer(NEWADDR, 2, ADDRESS, INTERRUPTED) + done(2),
+        answer(NEWADDR, 3, ADDRESS),
+        answer(NEWADDR, 3, other) + done(3),
     )
     assert read(monkeypatch, kernel) == ["192.0.2.1", "192.0.2.9"]
     assert len(kernel.asked) == 3
 
 
 def test_list_that_keeps_changing_is_taken_as_it_was_last(monkeypatch: pytest.MonkeyPatch) -> None:
-    kernel = Kernel(done(1), *(answer(NEWADDR, tried, ADDRESS, INTERRUPTED) + done(tried) for tried in range(1, 6)))
+    kernel = Kernel(done(1), *(answer(NEWADDR, tried, ADDRESS, INTERRUPTED) + done(tried) for tried in range(2, 7)))
     assert read(monkeypatch, kernel) == ["192.0.2.1"]
 
 
@@ -71,3 +70,13 @@ def test_refusal_raises_an_error_with_its_number(monkeypatch: pytest.MonkeyPatch
 def test_answer_that_is_no_message_raises_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(OSError, match="Bad message"):
         read(monkeypatch, Kernel(b"?"))
+
+
+def test_socket_returns_the_error_of_each_change() -> None:
+    def acknowledgement(sequence: int, error: int) -> bytes:
+        return answer(netlink.ERROR, sequence, struct.pack("=i", -error))
+
+    change = netlink.message(NEWADDR, netlink.REQUEST, 0, ADDRESS)
+    with Kernel(acknowledgement(1, errno.EEXIST), acknowledgement(3, 0), acknowledgement(4, errno.EPERM)) as kernel:
+        assert kernel.apply([change] * 4, at_once=3) == [errno.EEXIST, 0, 0, errno.EPERM]
+    assert len(kernel.asked) == 2

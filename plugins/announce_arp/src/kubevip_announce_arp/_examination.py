@@ -15,7 +15,6 @@ from kubevip_announce_arp._arp.frames import question, read_claim, show
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, require
 from kubevip_announce_arp._config import FencePolicy
-from kubevip_announce_arp._netlink.devices import Device
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
@@ -87,10 +86,7 @@ def _fence() -> Finding:
 
 def _links(outlook: Outlook) -> Iterator[Finding]:
     links, _ = read_devices()
-    devices = {
-        link.name: Device(index=link.ifindex, name=link.name, flags=link.flags, hardware_type=link.hardware_type)
-        for link in links
-    }
+    devices = {link.name: link for link in links}
     for name in dict.fromkeys(outlook.devices.get(vip.name, "") for vip in outlook.vips):
         if (device := devices.get(name)) is None:
             continue  # `check` says that it is missing

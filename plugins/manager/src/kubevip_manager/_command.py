@@ -13,7 +13,7 @@ from typing import NoReturn
 
 import yaml
 
-from kubevip import Machine, __version__
+from kubevip import Machine, __version__, save_file
 from kubevip.cli import options_from, read_machine
 from kubevip.errors import NotPermittedError
 from kubevip_manager._translation import manifests
@@ -118,11 +118,8 @@ def _write_configuration(folders: tuple[Path, ...], name: str, text: str) -> Pat
     for folder in folders:
         with suppress(OSError):
             folder.mkdir(0o700, parents=True, exist_ok=True)
-            fresh = folder / f".{name}.new"
-            fresh.unlink(missing_ok=True)
-            with open(os.open(fresh, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-                file.write(text)
-            return fresh.replace(folder / name)
+            save_file(folder / name, text.encode(), sync=False)
+            return folder / name
     raise NotPermittedError(f"cannot write to {' or '.join(map(str, folders))}; name a folder with --state-dir")
 
 

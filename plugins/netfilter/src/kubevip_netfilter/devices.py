@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import socket
 import struct
-from contextlib import closing
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -23,13 +22,14 @@ from kubevip_netfilter.netlink import (
     message,
     messages,
 )
-from kubevip_netfilter.netlink_socket import answers, open_socket
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 NETLINK_ROUTE = 0
-NEWLINK, DELLINK, GETLINK, NEWADDR, DELADDR, GETADDR, NEWROUTE, GETROUTE = 16, 17, 18, 20, 21, 22, 24, 26
+NEWLINK, DELLINK, GETLINK, NEWADDR, DELADDR, GETADDR = 16, 17, 18, 20, 21, 22
+NEWROUTE, DELROUTE, GETROUTE = 24, 25, 26
 
 _ADDRESS, _LOCAL, _FLAGS, _PROTO, _PERMANENT = 1, 2, 8, 11, 0x80
 _LINK_ADDRESS, _LINK_NAME, _LINK_MASTER, _LINK_INFO, _INFO_KIND = 1, 3, 10, 18, 1
@@ -38,6 +38,8 @@ _LINK_FILTER, _SKIP_STATISTICS = 29, 0x8
 
 _ROUTE_DEVICE, _ROUTE_PRIORITY, _ROUTE_PATHS, _ROUTE_TABLE = 4, 6, 9, 15
 _MAIN_TABLE, _UNICAST = 254, 1
+_UP, _LOOPBACK, _POINT_TO_POINT, _NOARP, _LOWER_UP = 0x1, 0x8, 0x10, 0x80, 0x10000  # IFF_*
+_ETHERNET = 1  # ARPHRD_ETHER
 _TRIES = 5  # of a list that changed while it was read
 
 
@@ -51,22 +53,55 @@ class AddressEvent(NamedTuple):
     is_permanent: bool
     protocol: int
 
+    @property
+    def is_host_address(self) -> bool:
+        """Whether the address has no subnet, as virtual IPs on a device never have."""
+        return self.prefix_length == self.address.max_prefixlen
 
-class LinkEvent(NamedTuple):
-    """A device that came, changed or went. `flags` are IFF_*, `hardware_type` is ARPHRD_*, `kind` is "bridge"...
 
-    `other_names` are those that udev gives it (ip-link(8), altname).
+class Device(NamedTuple):
+    """A network device that is there, came, changed or went.
+
+    `flags` are IFF_*, `hardware_type` is ARPHRD_*, `master` is an index or 0, and `kind` is "bridge", "bond" and so on.
+    `other_names` are udev's: "enp3s0" for "eth0" (ip-link(8), altname).
     """
 
     ifindex: int
     name: str
-    flags: int
-    hardware_type: int
-    hardware_address: bytes
-    master: int
-    kind: str
-    is_gone: bool
+    flags: int = _UP | _LOWER_UP
+    hardware_type: int = _ETHERNET
+    hardware_address: bytes = b""
+    master: int = 0
+    kind: str = ""
+    is_gone: bool = False
     other_names: tuple[str, ...] = ()
+
+    @property
+    def is_up(self) -> bool:
+        """Whether the device is switched on."""
+        return bool(self.flags & _UP)
+
+    @property
+    def is_loopback(self) -> bool:
+        """Whether the device is `lo`, behind which there is no network."""
+        return bool(self.flags & _LOOPBACK)
+
+    @property
+    def trouble(self) -> str:
+        """Why nothing gets through it at the moment; "" when it works."""
+        if not self.is_up:
+            return f"link {self.name} is down"
+        return "" if self.flags & _LOWER_UP else f"link {self.name} has no carrier"
+
+    @property
+    def unfit_for_arp(self) -> str:
+        """Why neither ARP nor NDP can announce an address on it; "" when they can."""
+        for flag, what in ((_LOOPBACK, "a loopback"), (_POINT_TO_POINT, "a point-to-point"), (_NOARP, "a NOARP")):
+            if self.flags & flag:
+                return f"{self.name} is {what} device, on which nobody asks for an address by ARP or NDP"
+        if self.hardware_type != _ETHERNET or len(self.hardware_address) != 6:
+            return f"{self.name} is not an Ethernet device (hardware type {self.hardware_type})"
+        return ""
 
 
 class DefaultRoute(NamedTuple):
@@ -76,16 +111,16 @@ class DefaultRoute(NamedTuple):
     ifindex: int
 
 
-def read_devices() -> tuple[tuple[LinkEvent, ...], tuple[AddressEvent, ...]]:
+def read_devices() -> tuple[tuple[Device, ...], tuple[AddressEvent, ...]]:
     """Read all devices and addresses; blocks for some milliseconds.
 
     :raises OSError: where netlink does not work.
     """
-    with closing(open_socket(NETLINK_ROUTE)) as opened:
+    with NetlinkSocket(NETLINK_ROUTE) as opened:
         links = _dump(opened, GETLINK, bytes(16) + attribute(_LINK_FILTER, struct.pack("=I", _SKIP_STATISTICS)))
         addresses = _dump(opened, GETADDR, bytes(8))
     return (
-        tuple(event for event in _events(links) if isinstance(event, LinkEvent)),
+        tuple(event for event in _events(links) if isinstance(event, Device)),
         tuple(event for event in _events(addresses) if isinstance(event, AddressEvent)),
     )
 
@@ -96,7 +131,7 @@ def read_default_devices() -> tuple[str, str]:
     :raises OSError: where netlink does not work.
     """
     names: list[str] = []
-    with closing(open_socket(NETLINK_ROUTE)) as opened:
+    with NetlinkSocket(NETLINK_ROUTE) as opened:
         for family in (socket.AF_INET, socket.AF_INET6):
             listed = _dump(opened, GETROUTE, bytes((family,)) + bytes(11))
             # A kernel without IPv6 lists the routes of all its families instead.
@@ -108,12 +143,11 @@ def read_default_devices() -> tuple[str, str]:
     return names[0], names[1]
 
 
-def _dump(opened: socket.socket, kind: int, body: bytes) -> list[Message]:
+def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:
     """Ask for a list, and ask again when the list changed meanwhile."""
     listed: list[Message] = []
-    for sequence in range(1, _TRIES + 1):
-        opened.send(message(kind, REQUEST | DUMP, sequence, body))
-        listed = list(answers(opened, sequence))
+    for _ in range(_TRIES):
+        listed = list(opened.ask(message(kind, REQUEST | DUMP, 0, body)))
         if not any(answer.flags & INTERRUPTED for answer in listed):
             break
     return listed  # at worst with a gap: each change has an event as well
@@ -130,14 +164,14 @@ def on_link(address: IPv4Address | IPv6Address, index: int) -> IPv4Address | IPv
     return IPv6Address(f"{IPv6Address(packed)}%{index}")
 
 
-def events(data: bytes) -> Iterator[AddressEvent | LinkEvent]:
+def events(data: bytes) -> Iterator[AddressEvent | Device]:
     """Decode the kernel's events of links and addresses; skip truncated messages and other kinds."""
     return _events(messages(data))
 
 
-def _events(received: Iterable[Message]) -> Iterator[AddressEvent | LinkEvent]:
+def _events(received: Iterable[Message]) -> Iterator[AddressEvent | Device]:
     for kind, _, body, _ in received:
-        event: AddressEvent | LinkEvent | None = None
+        event: AddressEvent | Device | None = None
         if kind in (NEWADDR, DELADDR):
             event = _address_event(body, is_gone=kind == DELADDR)
         elif kind in (NEWLINK, DELLINK):
@@ -187,7 +221,7 @@ def _address_event(body: bytes, *, is_gone: bool) -> AddressEvent | None:
     )
 
 
-def _link_event(body: bytes, *, is_gone: bool) -> LinkEvent | None:
+def _link_event(body: bytes, *, is_gone: bool) -> Device | None:
     if len(body) < 16:
         return None
     family, _, hardware_type, index, flags, _ = struct.unpack_from("=BBHiII", body)
@@ -199,7 +233,7 @@ def _link_event(body: bytes, *, is_gone: bool) -> LinkEvent | None:
     master = _number(found.get(_LINK_MASTER)) or 0
     listed = each_attribute(found.get(_LINK_PROPERTIES, b""), 0)
     others = tuple(_text(data) for number, data in listed if number == _OTHER_NAME)
-    return LinkEvent(index, name, flags, hardware_type, found.get(_LINK_ADDRESS, b""), master, kind, is_gone, others)
+    return Device(index, name, flags, hardware_type, found.get(_LINK_ADDRESS, b""), master, kind, is_gone, others)
 
 
 def _text(data: bytes) -> str:

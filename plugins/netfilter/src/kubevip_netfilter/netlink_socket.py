@@ -1,4 +1,4 @@
-"""Opens a netlink socket, and reads the answers to a request. Standard library only."""
+"""The netlink socket: numbers requests, and reads the kernel's answers to them. Standard library only."""
 
 from __future__ import annotations
 
@@ -7,36 +7,90 @@ import os
 import socket
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.netlink import DONE, ERROR, Message, messages
+from kubevip_netfilter.netlink import DONE, ERROR, Message, messages, numbered, with_numbers
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
 
 _AF_NETLINK = 16  # the socket module names it on Linux only
+SOL_NETLINK, _CAP_ACK = 270, 10
+_FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}  # SO_SNDBUFFORCE, SO_RCVBUFFORCE
 _ANSWER_BYTES = 1 << 18
+_MOST_WAITING = 50_000  # messages: more than a socket holds
 
 
-def open_socket(protocol: int, timeout_seconds: float = 5.0) -> socket.socket:
-    """Open a netlink socket. The kernel answers at once; the timeout is for an answer that it could not keep."""
-    opened = socket.socket(_AF_NETLINK, socket.SOCK_RAW, protocol)
-    opened.settimeout(timeout_seconds)
-    return opened
+class NetlinkSocket(socket.socket):
+    """A socket for one protocol of netlink. Used by one thread at a time.
 
-
-def answers(opened: socket.socket, sequence: int) -> Iterator[Message]:
-    """Yield the kernel's answers to one request, up to the end of the list or the acknowledgement.
-
-    :raises OSError: when the kernel refuses.
+    :param groups: the multicast groups whose events it receives.
+    :param timeout_seconds: the kernel answers at once; this is for an answer that it had no room for. 0: never block.
+    :raises OSError: where the kernel lacks the protocol.
     """
-    while True:
-        received = tuple(messages(opened.recv(_ANSWER_BYTES)))
-        if not received:
-            raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
-        for answer in received:
-            if answer.sequence != sequence:
-                continue
-            if answer.error:
-                raise OSError(answer.error, os.strerror(answer.error))
-            if answer.kind in (DONE, ERROR):
-                return
-            yield answer
+
+    def __init__(self, protocol: int, *, groups: int = 0, timeout_seconds: float = 5.0) -> None:
+        super().__init__(_AF_NETLINK, socket.SOCK_RAW, protocol)
+        self._sequence = 0
+        try:
+            self.settimeout(timeout_seconds)
+            self.bind((0, groups))
+            self.setsockopt(SOL_NETLINK, _CAP_ACK, 1)  # errors do not echo the request
+        except OSError:
+            self.close()
+            raise
+
+    def enlarge_buffer(self, option: int, size_bytes: int) -> None:
+        """Set SO_SNDBUF or SO_RCVBUF; in a user namespace only up to the machine's limit."""
+        try:
+            self.setsockopt(socket.SOL_SOCKET, _FORCED[option], size_bytes)
+        except PermissionError:
+            self.setsockopt(socket.SOL_SOCKET, option, size_bytes)
+
+    def ask(self, request: bytes) -> Iterator[Message]:
+        """Send one request, and yield its answers up to the end of the list or the acknowledgement.
+
+        :raises OSError: when the kernel refuses.
+        """
+        self._sequence += 1
+        self.send(with_numbers(request, (0,), self._sequence))
+        while received := tuple(messages(self.recv(_ANSWER_BYTES))):
+            for answer in received:
+                if answer.sequence != self._sequence:
+                    continue
+                if answer.error:
+                    raise OSError(answer.error, os.strerror(answer.error))
+                if answer.kind in (DONE, ERROR):
+                    return
+                yield answer
+        raise OSError(errno.EBADMSG, os.strerror(errno.EBADMSG))
+
+    def apply(self, changes: Sequence[bytes], at_once: int = 100) -> list[int]:
+        """Send changes, many in one write; return the errno of each, 0 where the kernel has made it.
+
+        :param at_once: the size of a write. Should the kernel refuse all, each answer takes a kilobyte of the buffer.
+        """
+        errors: list[int] = []
+        for start in range(0, len(changes), at_once):
+            chunk = changes[start : start + at_once]
+            first, self._sequence = self._sequence + 1, self._sequence + len(chunk)
+            answered: dict[int, int] = {}
+            unknown = 0  # the result for changes that no answer names
+            try:
+                self.send(numbered(chunk, first))
+                while self._sequence not in answered:
+                    answered |= {it.sequence: it.error for it in messages(self.recv(1 << 16))}
+            except OSError as error:
+                unknown = error.errno or errno.ETIMEDOUT
+            errors += (answered.get(first + position, unknown) for position in range(len(chunk)))
+        return errors
+
+    def discard_waiting(self) -> bool:
+        """Drop the waiting messages of a socket that never blocks; return whether there were any."""
+        for count in range(_MOST_WAITING):
+            try:
+                self.recv(1)
+            except BlockingIOError:
+                return count > 0
+            except OSError as error:
+                if error.errno != errno.ENOBUFS:  # an overflow, which reading clears
+                    raise
+        return True

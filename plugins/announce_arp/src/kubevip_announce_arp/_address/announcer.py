@@ -18,8 +18,9 @@ from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
+from kubevip_announce_arp._upkeep.addresses import Place
 from kubevip_announce_arp._upkeep.held import Held
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT, Place
+from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 
@@ -29,9 +30,9 @@ if TYPE_CHECKING:
     from kubevip import Host, IPAddress, Latest, Tenure, VirtualIP
     from kubevip_announce_arp._address.conflict_probe import ConflictProbe
     from kubevip_announce_arp._address.local_conflicts import OtherInstances
-    from kubevip_announce_arp._netlink.devices import Device, Devices
-    from kubevip_announce_arp._netlink.route import AddressEvent
+    from kubevip_announce_arp._netlink.devices import Devices
     from kubevip_announce_arp._upkeep.kernel import Kernel
+    from kubevip_netfilter.devices import AddressEvent, Device
 
 
 @define(eq=False)
@@ -162,7 +163,7 @@ class AddressAnnouncer:
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
-        place = Place(address=vip.address, group=vip.group, index=device.index, device=device.name)
+        place = Place(address=vip.address, group=vip.group, index=device.ifindex, device=device.name)
         async with self._local_conflicts.give_way(vip):
             try:
                 await self._owned_addresses.record(place)

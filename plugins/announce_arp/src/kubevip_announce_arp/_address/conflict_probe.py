@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from kubevip.errors import AnnounceError
     from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._config import AddressConfig
-    from kubevip_announce_arp._netlink.devices import Device
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 

@@ -24,9 +24,9 @@ from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresse
 from kubevip_announce_arp._fence.tables import FAMILIES, FenceTables, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
-from kubevip_announce_arp._netlink.route_socket import AddressSocket
 from kubevip_announce_arp._upkeep import records, will
-from kubevip_announce_arp._upkeep.kernel import Kernel, Place
+from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
+from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
@@ -50,7 +50,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         runs already in this network namespace.
     """
     devices = Devices()
-    with lock_instance(host.instance) as lock, closing(devices), closing(AddressSocket()) as addresses:
+    with lock_instance(host.instance) as lock, closing(devices), AddressSocket() as addresses:
         before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
         adopted = [Place.described(it) for key in ("places", "places_by_shared_chains") for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
@@ -218,7 +218,7 @@ def _present(owned: frozenset[records.Ownership]) -> list[Place]:
         Place(address=entry.address, group="", index=entry.ifindex, device=names[entry.ifindex])
         for entry in entries
         if not entry.is_permanent
-        and entry.prefix_length == entry.address.max_prefixlen
+        and entry.is_host_address
         and entry.protocol in (0, PROTOCOL)  # 0: a kernel before 5.18
         and records.Ownership(str(entry.address), names.get(entry.ifindex, "")) in owned
     ]
@@ -230,7 +230,7 @@ def cleanup(instance: str, state_dir: Path) -> Sequence[str]:
     :return: one line for each thing removed.
     :raises AnnounceError: when something cannot be removed, or the instance runs in this network namespace.
     """
-    with lock_instance(instance), closing(AddressSocket()) as addresses:
+    with lock_instance(instance), AddressSocket() as addresses:
         removed = remove_leftovers(state_dir, addresses)
         return removed + _remove_tables(table_name(instance))
 

@@ -18,8 +18,8 @@ from attrs import define
 from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._fence.tables import instance_of, key_of, map_of
-from kubevip_announce_arp._netlink.route import AddressEvent
 from kubevip_announce_arp._upkeep.batches import Batches
+from kubevip_netfilter.devices import AddressEvent
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress, VirtualIP
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._netlink.route import LinkEvent
     from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -110,7 +110,7 @@ class LocalConflicts:
                 continue
             device = self._devices.device(entry.ifindex)
             name = device.name if device is not None else f"device {entry.ifindex}"
-            is_machines = entry.is_permanent or entry.prefix_length < vip.address.max_prefixlen
+            is_machines = entry.is_permanent or not entry.is_host_address
             whose = "as an address of this machine" if is_machines else "put there by another program"
             raise AddressInUse(
                 f"virtual IP {vip.name}: {vip.address} is already on {name}, {whose}; remove it there, or choose "
@@ -149,7 +149,7 @@ class LocalConflicts:
         if wanted.scope.cancelled_caught and wanted.refusal is not None:
             raise wanted.refusal
 
-    def see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def see(self, event: AddressEvent | Device | None) -> None:
         """Check for conflicts after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             for address in self._wanted:

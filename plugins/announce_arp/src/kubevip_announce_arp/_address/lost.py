@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, CapacityLimiter, Event, current_time, move_on_at, to_thread
 
 from kubevip_announce_arp._netlink.local_sockets import end_connections
-from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from kubevip import IPAddress
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -74,7 +74,7 @@ class LostAddresses:
         with CancelScope(shield=True):
             await self._end(lost)
 
-    def _see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def _see(self, event: AddressEvent | Device | None) -> None:
         if event is None:  # some events are missing
             self._lose({address for address in self._up if not self._devices.where(address)})
         elif isinstance(event, AddressEvent) and self._is_ours(event):

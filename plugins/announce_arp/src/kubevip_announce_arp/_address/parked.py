@@ -13,15 +13,15 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING
 
 from kubevip_announce_arp._fence.tables import key_of
-from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable
 
     from kubevip import IPAddress
     from kubevip_announce_arp._netlink.devices import Devices
-    from kubevip_announce_arp._netlink.route import LinkEvent
     from kubevip_announce_arp._upkeep.guards import Guards
+    from kubevip_netfilter.devices import Device
 
 _IPVS_DEVICE = "kube-ipvs0"
 
@@ -30,7 +30,7 @@ def is_parked(devices: Devices, entry: AddressEvent) -> bool:
     """Say whether an address is where no network is, as a host address."""
     device = devices.device(entry.ifindex)
     is_apart = device is not None and (device.is_loopback or device.name == _IPVS_DEVICE)
-    return is_apart and entry.prefix_length == entry.address.max_prefixlen
+    return is_apart and entry.is_host_address
 
 
 class ParkedAddresses:
@@ -56,7 +56,7 @@ class ParkedAddresses:
             if not self._wanted[address]:
                 del self._wanted[address]
 
-    def see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def see(self, event: AddressEvent | Device | None) -> None:
         """Check an address after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             self.check_addresses({*self._wanted, *self._parked})

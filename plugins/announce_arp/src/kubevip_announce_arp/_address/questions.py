@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip import Tenure, VirtualIP
     from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._arp.segment import Segment, Segments
-    from kubevip_announce_arp._netlink.devices import Device
+    from kubevip_netfilter.devices import Device
 
 #: After each turn of questions others have the processor for a moment.
 _PAUSE_SECONDS = 0.001

@@ -11,15 +11,15 @@ from anyio import Event, sleep
 
 from kubevip import Health, Latest, Level, in_turns
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._netlink.route import AddressEvent
 from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
     from collections.abc import Generator
 
     from kubevip import VirtualIP
-    from kubevip_announce_arp._netlink.devices import Device, Devices
-    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_announce_arp._netlink.devices import Devices
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -42,8 +42,8 @@ class StandbyWatch:
         """Yield a cell that says, while the body runs, whether `vip` could be raised."""
         standby_health = Latest(Health())
         self._watched[standby_health] = vip, device
-        self._indexes.add(device.index)
-        if (now := self._devices.device(device.index)) is None or now.trouble:
+        self._indexes.add(device.ifindex)
+        if (now := self._devices.device(device.ifindex)) is None or now.trouble:
             self._changed.set()
         try:
             yield standby_health
@@ -58,9 +58,9 @@ class StandbyWatch:
             if it[0].group == group and not standby_health.value.reason
         ]
 
-    def see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def see(self, event: AddressEvent | Device | None) -> None:
         """Look again soon if the kernel's news may matter: on a node of Kubernetes devices come and go all the time."""
-        if isinstance(event, AddressEvent) and event.prefix_length == event.address.max_prefixlen:
+        if isinstance(event, AddressEvent) and event.is_host_address:
             return
         if event is None or self._has_trouble or event.ifindex in self._indexes:
             self._changed.set()
@@ -94,10 +94,10 @@ class StandbyWatch:
             device = await self._devices.find(vip)
         except AnnounceError as error:
             return str(error)
-        is_other = device.index != before.index and device.name != before.name and vip.interface == "auto"
+        is_other = device.ifindex != before.ifindex and device.name != before.name and vip.interface == "auto"
         if is_other and not self._devices.machine().has_subnet_for(vip.address, device.name):  # the default route's
             return f"{before.name} is gone, or has lost the subnet of {vip.address}"
         if standby_health in self._watched:
             self._watched[standby_health] = vip, device
-            self._indexes.add(device.index)
+            self._indexes.add(device.ifindex)
         return device.trouble

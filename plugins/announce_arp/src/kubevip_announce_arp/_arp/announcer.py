@@ -22,9 +22,9 @@ from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPol
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._arp.timetable import Timetable
 from kubevip_announce_arp._config import OnConflict
-from kubevip_announce_arp._netlink.devices import Device, Devices, placed
-from kubevip_announce_arp._netlink.route import AddressEvent
+from kubevip_announce_arp._netlink.devices import Devices, placed
 from kubevip_announce_arp._sizes import FEW, PER_TURN
+from kubevip_netfilter.devices import AddressEvent, Device
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from kubevip import Host, IPAddress, Tenure, VirtualIP
     from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._config import ArpConfig
-    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.arp")
 
@@ -160,7 +160,7 @@ class ArpAnnouncer:
         segment = self._segment(vip, device)
         try:
             self._frames_of(vip, segment)
-            self._prepared[vip.address] = device.index
+            self._prepared[vip.address] = device.ifindex
             yield
         finally:
             self._advice.pop(vip.address, None)
@@ -209,7 +209,7 @@ class ArpAnnouncer:
         :raises AnnounceError: when its device cannot be used for that.
         """
         device, vip = await self._placed(vip)
-        if (segment := self._segments.get(device.index)) is not None:
+        if (segment := self._segments.get(device.ifindex)) is not None:
             await segment.catch_up()  # or the last announcements of the holder before would count as a conflict
         announced = _Announced(
             vip=vip,
@@ -349,18 +349,18 @@ class ArpAnnouncer:
             return f"{who}, a member of this cluster, claims it too"
         return f"{who} claims it too"
 
-    def _see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def _see(self, event: AddressEvent | Device | None) -> None:
         """Announce again after a link or an address came back, or a hardware address changed."""
         if isinstance(event, AddressEvent):
             announced = self._announced.get(event.address)
-            if announced is not None and event.ifindex == announced.segment.device.index:
+            if announced is not None and event.ifindex == announced.segment.device.ifindex:
                 self._check_presence(announced)
             return
         for segment in tuple(self._segments.values()):
             led = segment.device
-            if event is not None and event.ifindex != led.index and event.name != led.name:
+            if event is not None and event.ifindex != led.ifindex and event.name != led.name:
                 continue
-            device = self._devices.device(led.index) or self._devices.device_named(led.name)
+            device = self._devices.device(led.ifindex) or self._devices.device_named(led.name)
             if device is not None:
                 self._follow(segment, device)
         for announced in self._announced.values():
@@ -369,7 +369,7 @@ class ArpAnnouncer:
 
     def _check_presence(self, announced: _Announced) -> None:
         """See whether an address that was on its device still is, or is again."""
-        if not self._devices.has(announced.segment.device.index, announced.vip.address):
+        if not self._devices.has(announced.segment.device.ifindex, announced.vip.address):
             if not announced.is_gone:
                 announced.is_gone, announced.report_gone_at = True, current_time() + _GONE_SECONDS
                 self._look_at(announced)
@@ -380,7 +380,7 @@ class ArpAnnouncer:
     def _follow(self, segment: Segment, device: Device) -> None:
         old = segment.device
         mine = [announced for announced in self._announced.values() if announced.segment is segment]
-        if old.index == device.index:
+        if old.ifindex == device.ifindex:
             segment.device = device
         else:  # another device of that name
             for announced in mine:
@@ -390,7 +390,7 @@ class ArpAnnouncer:
                     announced.trouble = str(error)
         if device.trouble:
             return
-        if old.trouble or old.hardware_address != device.hardware_address or old.index != device.index:
+        if old.trouble or old.hardware_address != device.hardware_address or old.ifindex != device.ifindex:
             for announced in mine:
                 self._again(announced)
 

@@ -21,7 +21,7 @@ from kubevip_announce_arp._arp.packet_socket import (
     open_packet_socket,
 )
 from kubevip_announce_arp._arp.schedule import TokenBucket
-from kubevip_announce_arp._netlink.route import on_link
+from kubevip_netfilter.devices import on_link
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
     from kubevip_announce_arp._arp.frames import Claim
-    from kubevip_announce_arp._netlink.devices import Device
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.arp")
 
@@ -206,7 +206,7 @@ class Segment:
             if claim is None or claim.hardware_address == self.device.hardware_address:
                 continue
             if claim.address.version == 6:
-                claim = claim._replace(address=on_link(claim.address, self.device.index))
+                claim = claim._replace(address=on_link(claim.address, self.device.ifindex))
             if (self._with_marked and claim.marks) or claim.address in self._watched[ethertype_of(claim.address)]:
                 self._heard(claim)
         return _READS
@@ -271,12 +271,12 @@ class Segments(Mapping[int, Segment]):
         :raises OSError: when the device is gone, or raw sockets are not permitted.
         """
         for index, other in tuple(self._segments.items()):
-            if not other.is_open if index == device.index else other.device.name == device.name:
+            if not other.is_open if index == device.ifindex else other.device.name == device.name:
                 other.close()
                 del self._segments[index]
-        segment = self._segments.get(device.index)
+        segment = self._segments.get(device.ifindex)
         if segment is None:
-            segment = self._segments[device.index] = self._make(device)
+            segment = self._segments[device.ifindex] = self._make(device)
             try:
                 segment.open()
             finally:

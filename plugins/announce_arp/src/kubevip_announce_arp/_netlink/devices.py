@@ -4,76 +4,29 @@ from __future__ import annotations
 
 import errno
 import socket
-from functools import cached_property
-from ipaddress import IPv4Interface, IPv6Interface, ip_interface
 from typing import TYPE_CHECKING
 
 from anyio import CapacityLimiter, move_on_after, sleep, to_thread, wait_readable
-from attrs import evolve, frozen
+from attrs import evolve
 
-from kubevip import Interface, Machine, in_turns
+from kubevip import Machine, in_turns
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._netlink.route import GROUP_LINK
-from kubevip_announce_arp._netlink.route_socket import open_event_socket
-from kubevip_netfilter.devices import AddressEvent, LinkEvent, events, on_link, read_default_devices, read_devices
+from kubevip_netfilter.devices import (
+    NETLINK_ROUTE,
+    AddressEvent,
+    Device,
+    events,
+    on_link,
+    read_default_devices,
+    read_devices,
+)
+from kubevip_netfilter.machine import make_machine
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from kubevip import IPAddress, VirtualIP
-
-_UP, _LOOPBACK, _POINT_TO_POINT, _NOARP, _LOWER_UP = 0x1, 0x8, 0x10, 0x80, 0x10000  # IFF_*
-_ETHERNET = 1  # ARPHRD_ETHER
-
-
-@frozen(kw_only=True)
-class Device:
-    """A network device. `hardware_address` has 6 bytes on Ethernet; `flags` are IFF_*; `master` is an index or 0.
-
-    `other_names` are those that udev gives it: "enp3s0" for "eth0".
-    """
-
-    index: int
-    name: str
-    hardware_address: bytes = b""
-    flags: int = _UP | _LOWER_UP
-    hardware_type: int = _ETHERNET
-    master: int = 0
-    kind: str = ""
-    other_names: tuple[str, ...] = ()
-
-    @property
-    def is_up(self) -> bool:
-        """Whether the device is switched on."""
-        return bool(self.flags & _UP)
-
-    @property
-    def is_loopback(self) -> bool:
-        """Whether the device is `lo`, behind which there is no network."""
-        return bool(self.flags & _LOOPBACK)
-
-    @cached_property
-    def trouble(self) -> str:
-        """Why nothing gets through it at the moment; "" when it works."""
-        if not self.is_up:
-            return f"link {self.name} is down"
-        return "" if self.flags & _LOWER_UP else f"link {self.name} has no carrier"
-
-    @property
-    def unfit_for_arp(self) -> str:
-        """Why neither ARP nor NDP can announce an address on it; "" when they can."""
-        for flag, what in ((_LOOPBACK, "a loopback"), (_POINT_TO_POINT, "a point-to-point"), (_NOARP, "a NOARP")):
-            if self.flags & flag:
-                return f"{self.name} is {what} device, on which nobody asks for an address by ARP or NDP"
-        if self.hardware_type != _ETHERNET or len(self.hardware_address) != 6:
-            return f"{self.name} is not an Ethernet device (hardware type {self.hardware_type})"
-        return ""
-
-
-def placed(vip: VirtualIP, device: Device) -> VirtualIP:
-    """Return a virtual IP with its address as the kernel's events have it on that device."""
-    address = on_link(vip.address, device.index)
-    return vip if address is vip.address else evolve(vip, address=address)
 
 
 _READS = 32  # messages in a row before others get a turn
@@ -82,9 +35,16 @@ _READS = 32  # messages in a row before others get a turn
 #: An event of a link ends that delay.
 _DELAY_SECONDS, _MANY_DELAY_SECONDS = 0.005, 0.4
 _MOST_TURNS = 400  # before listeners are told, if events never stop coming
-_MOST_WAITING = 50_000  # messages: more than a socket holds
+_GROUP_LINK, _GROUP_IPV4_ADDRESS, _GROUP_IPV6_ADDRESS = 0x1, 0x10, 0x100
+_BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
 _MASTERS_THAT_ANSWER = ("bridge", "bond", "team")  # a member of one has no traffic of its own
+
+
+def placed(vip: VirtualIP, device: Device) -> VirtualIP:
+    """Return a virtual IP with its address as the kernel's events have it on that device."""
+    address = on_link(vip.address, device.ifindex)
+    return vip if address is vip.address else evolve(vip, address=address)
 
 
 class Devices:
@@ -99,11 +59,11 @@ class Devices:
         self._addresses: dict[IPAddress, dict[tuple[int, int], AddressEvent]] = {}  # by device and prefix length
         self._defaults = ("", "")
         self._machine: Machine | None = None  # made when asked for, forgotten when a device or subnet changes
-        self._listeners: set[Callable[[AddressEvent | LinkEvent | None], None]] = set()
+        self._listeners: set[Callable[[AddressEvent | Device | None], None]] = set()
         self._limiter = CapacityLimiter(1)
-        self._events: socket.socket | None = None
+        self._events: NetlinkSocket | None = None
         # Readable when an event of a link waits in `_events`, behind any number of others.
-        self._link_events: socket.socket | None = None
+        self._link_events: NetlinkSocket | None = None
         self.readings = 0
         """How often all events were taken in: the devices know all that happened before this last grew."""
 
@@ -114,7 +74,7 @@ class Devices:
         """
         try:
             self._events = open_event_socket()  # first, so that nothing is missed while reading
-            self._link_events = open_event_socket(GROUP_LINK)
+            self._link_events = open_event_socket(_GROUP_LINK)
             await self._read()
         except OSError as error:
             raise AnnounceError(f"the devices of this machine cannot be read: {error.strerror}") from error
@@ -135,7 +95,7 @@ class Devices:
             changes = await self._apply_waiting(self._events, self._link_events)
             if changes is None:
                 known = set(self._all_addresses())
-                _discard_waiting(self._events)  # it overflowed; the lost events may have undone these
+                self._events.discard_waiting()  # it overflowed; the lost events may have undone these
                 self.readings += 1
                 await self._read()
                 self._notify_listeners(None)
@@ -146,14 +106,14 @@ class Devices:
                 self._notify_listeners(event)
 
     async def _apply_waiting(
-        self, opened: socket.socket, link_events: socket.socket
-    ) -> list[AddressEvent | LinkEvent] | None:
+        self, opened: NetlinkSocket, link_events: NetlinkSocket
+    ) -> list[AddressEvent | Device] | None:
         """Apply all events that wait, and return the changes among them; None if some are lost.
 
         All of them first: an older one is not to be judged by what a newer one has ended.
         """
-        changes: list[AddressEvent | LinkEvent] = []
-        is_urgent = _discard_waiting(link_events)
+        changes: list[AddressEvent | Device] = []
+        is_urgent = link_events.discard_waiting()
         for turn in range(_MOST_TURNS):
             if (received := self._receive(opened)) is None:
                 return None
@@ -164,17 +124,17 @@ class Devices:
             delay = _MANY_DELAY_SECONDS if turn == 0 and len(changes) >= _READS else _DELAY_SECONDS
             with move_on_after(0 if is_urgent else delay):
                 await wait_readable(link_events)
-                is_urgent = _discard_waiting(link_events)
+                is_urgent = link_events.discard_waiting()
         return changes
 
-    def listen(self, listener: Callable[[AddressEvent | LinkEvent | None], None]) -> Callable[[], None]:
+    def listen(self, listener: Callable[[AddressEvent | Device | None], None]) -> Callable[[], None]:
         """Call `listener` for every event; return how to stop that."""
         self._listeners.add(listener)
         return lambda: self._listeners.discard(listener)
 
-    def apply_event(self, event: AddressEvent | LinkEvent) -> bool:
+    def apply_event(self, event: AddressEvent | Device) -> bool:
         """Apply one event; return False if it is no change: an address has been renewed."""
-        if not isinstance(event, AddressEvent) or event.prefix_length < event.address.max_prefixlen:
+        if not isinstance(event, AddressEvent) or not event.is_host_address:
             self._machine, self._defaults = None, ("", "")
         if isinstance(event, AddressEvent):
             return self._apply_address(event)
@@ -183,7 +143,7 @@ class Devices:
             for entry in [entry for entry in self._all_addresses() if entry.ifindex == event.ifindex]:
                 self._apply_address(entry._replace(is_gone=True))
         else:
-            self._links[event.ifindex] = _device(event)
+            self._links[event.ifindex] = event
         return True
 
     def device(self, index: int) -> Device | None:
@@ -211,24 +171,8 @@ class Devices:
     def machine(self) -> Machine:
         """Return the devices with their subnets as a value; host addresses, which may be many, are left out."""
         if self._machine is None:
-            found: dict[int, list[IPv4Interface | IPv6Interface]] = {index: [] for index in self._links}
-            for entry in self._all_addresses():
-                if entry.ifindex in found and entry.prefix_length < entry.address.max_prefixlen:
-                    found[entry.ifindex].append(ip_interface(f"{entry.address}/{entry.prefix_length}"))
-            self._machine = Machine(
-                host_name=socket.gethostname(),
-                interfaces=tuple(
-                    Interface(
-                        name=device.name,
-                        addresses=tuple(found[index]),
-                        is_up=device.is_up,
-                        other_names=device.other_names,
-                    )
-                    for index, device in self._links.items()
-                ),
-                default_device4=self._defaults[0],
-                default_device6=self._defaults[1],
-            )
+            with_subnets = (entry for entry in self._all_addresses() if not entry.is_host_address)
+            self._machine = make_machine(self._links.values(), with_subnets, self._defaults)
         return self._machine
 
     async def machine_with_routes(self) -> Machine:
@@ -269,9 +213,9 @@ class Devices:
         return device
 
     @staticmethod
-    def _receive(opened: socket.socket) -> list[AddressEvent | LinkEvent] | None:
+    def _receive(opened: NetlinkSocket) -> list[AddressEvent | Device] | None:
         """Return the waiting events, a turn's worth at most; None if some are lost."""
-        received: list[AddressEvent | LinkEvent] = []
+        received: list[AddressEvent | Device] = []
         for _ in range(_READS):
             try:
                 received += events(opened.recv(1 << 16))
@@ -283,13 +227,13 @@ class Devices:
                 return None
         return received
 
-    def _notify_listeners(self, event: AddressEvent | LinkEvent | None) -> None:
+    def _notify_listeners(self, event: AddressEvent | Device | None) -> None:
         for listener in tuple(self._listeners):
             listener(event)
 
     async def _read(self) -> None:
         links, addresses = await to_thread.run_sync(read_devices, limiter=self._limiter)
-        self._links = {link.ifindex: _device(link) for link in links}
+        self._links = {link.ifindex: link for link in links}
         self._addresses = {}
         for entry in addresses:
             self._apply_address(entry)
@@ -313,27 +257,8 @@ class Devices:
             yield from entries.values()
 
 
-def _discard_waiting(opened: socket.socket) -> bool:
-    """Drop the messages that wait in a socket; return whether there were any."""
-    for count in range(_MOST_WAITING):
-        try:
-            opened.recv(1)
-        except BlockingIOError:
-            return count > 0
-        except OSError as error:
-            if error.errno != errno.ENOBUFS:
-                raise
-    return True
-
-
-def _device(event: LinkEvent) -> Device:
-    return Device(
-        index=event.ifindex,
-        name=event.name,
-        hardware_address=event.hardware_address,
-        flags=event.flags,
-        hardware_type=event.hardware_type,
-        master=event.master,
-        kind=event.kind,
-        other_names=event.other_names,
-    )
+def open_event_socket(groups: int = _GROUP_LINK | _GROUP_IPV4_ADDRESS | _GROUP_IPV6_ADDRESS) -> NetlinkSocket:
+    """Open a non-blocking socket for the kernel's events of links and addresses; `events` decodes them."""
+    opened = NetlinkSocket(NETLINK_ROUTE, groups=groups, timeout_seconds=0)
+    opened.enlarge_buffer(socket.SO_RCVBUF, _BUFFER_BYTES)
+    return opened

@@ -12,8 +12,9 @@ import socket
 import struct
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_netfilter.netlink import ACK, DUMP, REQUEST, attribute, message, messages
-from kubevip_netfilter.netlink_socket import answers, open_socket
+from kubevip_announce_arp._netlink.route import address_family
+from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, message
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -28,7 +29,6 @@ _OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct ine
 _JUMP, _SOURCE, _DESTINATION = 1, 7, 8
 _MAPPED = bytes(10) + b"\xff\xff"  # how a socket for both families has IPv4 addresses
 _ADDRESSES_AT_ONCE = 32  # the kernel compares each connection with all of them
-_MESSAGES_AT_ONCE = 64
 
 
 class _Socket(NamedTuple):
@@ -49,7 +49,7 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     :raises OSError: EOPNOTSUPP or ENOENT where the kernel cannot do that, EPERM without CAP_NET_ADMIN.
     """
     ended, ordered = 0, sorted(addresses, key=lambda address: (address.version, address))
-    with open_socket(NETLINK_SOCK_DIAG) as netlink:
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
         for start in range(0, len(ordered), _ADDRESSES_AT_ONCE):
             chunk = ordered[start : start + _ADDRESSES_AT_ONCE]
             found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _list(netlink, family, chunk)]
@@ -59,11 +59,11 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     return ended
 
 
-def _list(netlink: socket.socket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
+def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
     """Yield every connected socket of a family at one of whose ends is one of `addresses`."""
     request = _REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _CONNECTIONS, bytes(48))
-    netlink.send(message(_BY_FAMILY, REQUEST | DUMP, 1, request + attribute(_BYTECODE, program_for(addresses))))
-    for answer in answers(netlink, 1):
+    request += attribute(_BYTECODE, program_for(addresses))
+    for answer in netlink.ask(message(_BY_FAMILY, REQUEST | DUMP, 0, request)):
         identity = answer.body[4:52]  # of struct inet_diag_msg: ports, addresses, device, cookie
         own, other = _address(family, identity[4:20]), _address(family, identity[20:36])
         yield _Socket(family, identity, (own, identity[:2]), (other, identity[2:4]))
@@ -83,8 +83,7 @@ def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     """
     program = b""
     for address in addresses:
-        family = socket.AF_INET if address.version == 4 else socket.AF_INET6
-        condition = _HOST.pack(family, address.max_prefixlen, -1) + address.packed
+        condition = _HOST.pack(address_family(address), address.max_prefixlen, -1) + address.packed
         size = _OPERATION.size + len(condition)
         for operation in (_SOURCE, _DESTINATION):
             jump = _OPERATION.pack(_JUMP, 4, 4 + len(program)) if program else b""
@@ -92,18 +91,11 @@ def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     return program
 
 
-def _end(netlink: socket.socket, found: Sequence[_Socket]) -> int:
+def _end(netlink: NetlinkSocket, found: Sequence[_Socket]) -> int:
     """End connections; return how many sockets that were."""
-    ended = 0
-    for start in range(0, len(found), _MESSAGES_AT_ONCE):
-        chunk = found[start : start + _MESSAGES_AT_ONCE]
-        requests = (_REQUEST.pack(each.family, socket.IPPROTO_TCP, 0, 0, 0, each.identity) for each in chunk)
-        netlink.send(b"".join(message(_DESTROY, REQUEST | ACK, 2, request) for request in requests))
-        answered = 0
-        while answered < len(chunk):
-            for answer in messages(netlink.recv(1 << 16)):
-                answered += 1
-                if answer.error not in (0, errno.ENOENT):  # it has ended meanwhile
-                    raise OSError(answer.error, os.strerror(answer.error))
-                ended += not answer.error
-    return ended
+    requests = (_REQUEST.pack(each.family, socket.IPPROTO_TCP, 0, 0, 0, each.identity) for each in found)
+    errors = netlink.apply([message(_DESTROY, REQUEST, 0, request) for request in requests])
+    for error in errors:
+        if error not in (0, errno.ENOENT):  # it has ended meanwhile
+            raise OSError(error, os.strerror(error))
+    return errors.count(0)

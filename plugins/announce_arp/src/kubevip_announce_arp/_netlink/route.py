@@ -1,37 +1,32 @@
-"""The rtnetlink messages that add and remove addresses, as bytes. Pure, standard library only.
+"""The rtnetlink messages that add and remove addresses and their routes, as bytes. Pure, standard library only.
 
 No library is used, for speed: a takeover sends one message of some 60 bytes for each address.
+
+A virtual IP that was written with a prefix (192.168.0.75/24) may be on a device that has no address of that subnet.
+Then the machine needs a route, or its answers leave by another device, and with `rp_filter` questions are not heard.
+The address itself stays a host address, as all are. An IPv4 route names it as its source, so the kernel removes both
+together (fib_sync_down_addr). An IPv6 route has a lifetime like the address, and is renewed with it.
 
 RFC 3549; numbers from include/uapi/linux/rtnetlink.h, if_addr.h and if_link.h.
 """
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from functools import lru_cache
-from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.devices import DELADDR, NEWADDR
-from kubevip_netfilter.devices import NETLINK_ROUTE as NETLINK_ROUTE
-from kubevip_netfilter.devices import AddressEvent as AddressEvent
-from kubevip_netfilter.devices import LinkEvent as LinkEvent
-from kubevip_netfilter.devices import on_link as on_link
-from kubevip_netfilter.netlink import (
-    ERROR,
-    REQUEST,
-    attribute,
-    message,
-    messages,
-)
+from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE
+from kubevip_netfilter.netlink import REQUEST, attribute, message
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from ipaddress import IPv4Address, IPv4Network, IPv6Address, IPv6Network
 
-REPLACE, EXCLUSIVE, CREATE = 0x100, 0x200, 0x400
-GROUP_LINK, GROUP_IPV4_ADDRESS, GROUP_IPV6_ADDRESS = 0x1, 0x10, 0x100
-
+REPLACE, EXCLUSIVE, CREATE, _APPEND = 0x100, 0x200, 0x400, 0x800
+#: The errors for the removal of an address that was gone already, alone or with its device.
+ABSENT = (errno.EADDRNOTAVAIL, errno.ENODEV)
 _ADDRESS, _LOCAL, _LABEL, _CACHEINFO, _FLAGS, _PROTO = 1, 2, 3, 6, 8, 11
 _NODAD, _NOPREFIXROUTE = 0x02, 0x200
 PROTOCOL = 107  # the IFA_PROTO of an address that kubevip put there (Linux 5.18)
@@ -40,6 +35,11 @@ _LABEL_BYTES = 15  # IFNAMSIZ less the zero byte
 
 #: Messages about addresses are encoded once, long before a takeover: three for each of 4,000.
 CACHED_MESSAGES = 12_000
+_DESTINATION, _DEVICE, _PRIORITY, _SOURCE, _EXPIRES = 1, 4, 6, 7, 23
+_MAIN_TABLE, _ON_LINK, _EVERYWHERE, _UNICAST = 254, 253, 0, 1
+
+#: The machine's own routes, whoever made them, come before these.
+PRIORITY = 4096
 
 
 def label(device: str) -> str:
@@ -68,7 +68,7 @@ def set_address(
     if is_ipv4 and (marked := label(device)):
         body += attribute(_LABEL, marked.encode() + b"\0")
     if flags:
-        body += attribute(_FLAGS, struct.pack("=I", flags))
+        body += attribute(_FLAGS, _word(flags))
     how = EXCLUSIVE if is_new else REPLACE
     return message(NEWADDR, REQUEST | CREATE | how, 0, body)
 
@@ -89,8 +89,28 @@ def address_family(address: IPv4Address | IPv6Address) -> int:
     return int(socket.AF_INET if address.version == 4 else socket.AF_INET6)
 
 
-def acknowledgements(data: bytes) -> Iterator[tuple[int, int]]:
-    """Decode the kernel's answers: (sequence, errno), errno 0 for success."""
-    for answer in messages(data):
-        if answer.kind == ERROR and len(answer.body) >= 4:
-            yield answer.sequence, answer.error
+def set_route(
+    subnet: IPv4Network | IPv6Network, address: IPv4Address | IPv6Address, index: int, *, lifetime_seconds: int
+) -> bytes:
+    """Encode the message that leads `subnet` to the device `index`, where `address` is; IPv6: for so many seconds."""
+    body = _route(subnet, index)
+    if subnet.version == 4:
+        return message(NEWROUTE, REQUEST | CREATE | _APPEND, 0, body + attribute(_SOURCE, address.packed))
+    return message(NEWROUTE, REQUEST | CREATE | REPLACE, 0, body + attribute(_EXPIRES, _word(lifetime_seconds)))
+
+
+def delete_route(subnet: IPv6Network, index: int) -> bytes:
+    """Encode the message that removes an IPv6 route; IPv4 routes go with their address."""
+    return message(DELROUTE, REQUEST, 0, _route(subnet, index))
+
+
+def _route(subnet: IPv4Network | IPv6Network, index: int) -> bytes:
+    scope = _ON_LINK if subnet.version == 4 else _EVERYWHERE
+    family = address_family(subnet.network_address)
+    body = struct.pack("=BBBBBBBBI", family, subnet.prefixlen, 0, 0, _MAIN_TABLE, PROTOCOL, scope, _UNICAST, 0)
+    body += attribute(_DESTINATION, subnet.network_address.packed) + attribute(_DEVICE, _word(index))
+    return body + attribute(_PRIORITY, _word(PRIORITY))
+
+
+def _word(number: int) -> bytes:
+    return struct.pack("=I", number)

@@ -14,7 +14,8 @@ from kubevip_announce_arp._fence.fence import GATE_NAMES
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator
 
-    from kubevip_announce_arp._upkeep.kernel import Guarded, Outcome
+    from kubevip_announce_arp._upkeep.addresses import Guarded
+    from kubevip_announce_arp._upkeep.kernel import Outcome
 
 
 class Guards:

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection
 
     from kubevip import Tenure, VirtualIP
-    from kubevip_announce_arp._upkeep.kernel import Place
+    from kubevip_announce_arp._upkeep.addresses import Place
 
 _logger = logging.getLogger("kubevip.address")
 

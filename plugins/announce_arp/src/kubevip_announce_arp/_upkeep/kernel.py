@@ -11,65 +11,33 @@ import logging
 import math
 import os
 import time
-from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
+from ipaddress import IPv6Network
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from attrs import asdict, field, frozen
+from attrs import field, frozen
 
 from kubevip import IPAddress
-from kubevip_announce_arp._fence.tables import LAYOUT, key_of
-from kubevip_announce_arp._netlink.route_socket import MESSAGES_AT_ONCE, encode_ahead
+from kubevip_announce_arp._fence.tables import LAYOUT
+from kubevip_announce_arp._netlink.route import set_address
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 from kubevip_announce_arp._upkeep import records
+from kubevip_announce_arp._upkeep.addresses import MESSAGES_AT_ONCE
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Mapping
 
     from kubevip_announce_arp._fence.fence import Fence
-    from kubevip_announce_arp._netlink.devices import Device
-    from kubevip_announce_arp._netlink.route_socket import AddressSocket
+    from kubevip_announce_arp._upkeep.addresses import AddressSocket, Guarded, Place
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
-
-
-@frozen(kw_only=True)
-class Place:
-    """Where an address is to be: the device (index and name), and the group that it goes with."""
-
-    address: IPAddress
-    group: str
-    index: int
-    device: str
-    subnet: IPv4Network | IPv6Network | None = None
-    """The subnet that the machine reaches by the device only as long as the address is there; None: none."""
-    key: tuple[str, int] = field(init=False, eq=False)
-    """The address as text, and the index. A takeover looks each place up many times, and addresses hash slowly."""
-    guarded: Guarded = field(init=False, eq=False)
-
-    def __attrs_post_init__(self) -> None:
-        object.__setattr__(self, "key", (str(self.address), self.index))
-        object.__setattr__(self, "guarded", (self.group, key_of(self.address)))
-
-    def describe(self) -> dict[str, object]:
-        """Return the place in the form that `described` reads, JSON-compatible."""
-        subnet = None if self.subnet is None else str(self.subnet)
-        return {**asdict(self, filter=lambda it, _: it.init), "address": str(self.address), "subnet": subnet}
-
-    @classmethod
-    def described(cls, fields: Mapping[str, Any]) -> Place:
-        """Return the place that `describe` described."""
-        subnet = None if fields["subnet"] is None else ip_network(fields["subnet"])
-        parsed: dict[str, Any] = {**fields, "address": ip_address(fields["address"]), "subnet": subnet}
-        return cls(**parsed)
 
 
 #: Why an address is not put up that may be the next time, if it is still to be: it took too long.
 OVER, SHUT = "the leadership ended meanwhile", "the fence did not open in time"
 #: How often to look whether the fence is there, and to try again what failed.
 CHECK_SECONDS = 0.5
-#: An address as the fence knows it: its group and its key.
-Guarded = tuple[str, bytes]
 
 
 @frozen(kw_only=True)
@@ -188,7 +156,7 @@ class Kernel:
 
     def prepare(self, address: IPAddress, device: Device) -> None:
         """Build the messages that a takeover of the address needs. May be called from any thread."""
-        encode_ahead(address, device.index, device.name, self._lifetime)
+        set_address(address, device.ifindex, device.name, lifetime_seconds=self._lifetime, is_new=True)  # it is cached
 
     def renew(self, until: Mapping[str, float]) -> Outcome | None:
         """Renew groups that are open in the fence, and now and then see whether it is there.
@@ -232,7 +200,9 @@ class Kernel:
         if any(self._addresses.renew(places, lifetime)):
             return "the lifetime of an address cannot be renewed"
         self._note_lifetime(places, lifetime)
-        self._lead((place for place in places if place.subnet is not None and place.subnet.version == 6), lifetime)
+        self._add_routes(
+            (place for place in places if place.subnet is not None and place.subnet.version == 6), lifetime
+        )
         described = fence.describe()
         # A version that knows only the first layout replaces other tables. It must take the addresses off before that.
         key = "places" if described["layout"] == LAYOUT else "places_by_shared_chains"
@@ -273,7 +243,7 @@ class Kernel:
                 del self._known[place.key]
                 self._lives_until.pop(place.key, None)
         if led := {(it.subnet, it.index) for it in known if isinstance(it.subnet, IPv6Network)}:
-            self._addresses.unlead(led - {(it.subnet, it.index) for it in self._known.values()})
+            self._addresses.delete_routes(led - {(it.subnet, it.index) for it in self._known.values()})
         if self._fence is not None:
             gone = {place.guarded for place in todo if place.address not in still_up}
             try:
@@ -340,15 +310,13 @@ class Kernel:
             self._note_lifetime(chunk, self._lifetime)
         for place, error in self._renew(again, until, opened, failed):
             failed[place.address] = f"it cannot be put back on {place.device}: {os.strerror(error)}"
-        self._lead(
-            (place for place in places if place.subnet is not None and place.address not in failed), self._lifetime
-        )
+        self._add_routes((it for it in places if it.subnet is not None and it.address not in failed), self._lifetime)
         return failed
 
-    def _lead(self, places: Iterable[Place], seconds: int) -> None:
+    def _add_routes(self, places: Iterable[Place], seconds: int) -> None:
         """Add routes for the subnets of raised addresses; those of IPv6 last for so many seconds."""
         led = [place for place in places if place.subnet is not None]
-        for place, error in zip(led, self._addresses.lead(led, seconds) if led else (), strict=True):
+        for place, error in zip(led, self._addresses.add_routes(led, seconds) if led else (), strict=True):
             if error:
                 _logger.warning(
                     "no route to subnet=%s by device=%s, so answers may leave elsewhere: %s",
@@ -360,7 +328,7 @@ class Kernel:
     def _refresh(self, work: Work) -> dict[IPAddress, str]:
         errors = list(self._renew(list(work.refresh), work.until, None, {}))  # not renewed for it is over: no failure
         expiring = (place for place in work.refresh if place.subnet is not None and place.subnet.version == 6)
-        self._lead(expiring, self._renewed_seconds)
+        self._add_routes(expiring, self._renewed_seconds)
         return {place.address: f"its lifetime cannot be renewed: {os.strerror(error)}" for place, error in errors}
 
     @property

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from kubevip import Host, IPAddress
-    from kubevip_announce_arp._netlink.route import AddressEvent
-    from kubevip_announce_arp._upkeep.kernel import Place
+    from kubevip_announce_arp._upkeep.addresses import Place
+    from kubevip_netfilter.devices import AddressEvent
 
 
 class OwnedAddresses:
@@ -42,7 +42,7 @@ class OwnedAddresses:
         It may have been taken off again: of that there may be news that was not read yet. While it is up it is ours
         also when somebody made it one without an end, since the next renewal takes that back.
         """
-        if entry.prefix_length < entry.address.max_prefixlen:
+        if not entry.is_host_address:
             return False
         if self._willed.get(text := str(entry.address)) == entry.ifindex:
             return True

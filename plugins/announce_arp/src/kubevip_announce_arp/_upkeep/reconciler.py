@@ -14,24 +14,25 @@ from attrs import evolve
 
 from kubevip import Latest
 from kubevip.errors import AnnounceError
-from kubevip_announce_arp._netlink.route import AddressEvent
 from kubevip_announce_arp._sizes import BATCH, PER_TURN
+from kubevip_announce_arp._upkeep.addresses import Place
 from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
 from kubevip_announce_arp._upkeep.held import CarrierFilter, Held
 from kubevip_announce_arp._upkeep.held_groups import HeldGroups
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Place, Work
+from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
 from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
 from kubevip_announce_arp._upkeep.reports import Reports, Troubles
+from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Collection, Iterable
     from ipaddress import IPv4Network, IPv6Network
 
     from kubevip import IPAddress, Tenure, VirtualIP
-    from kubevip_announce_arp._netlink.devices import Device, Devices
-    from kubevip_announce_arp._netlink.route import LinkEvent
+    from kubevip_announce_arp._netlink.devices import Devices
     from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+    from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -198,12 +199,12 @@ class AddressReconciler:
         subnet = self._subnet_to_lead(vip, device)
         if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
             place = Place(
-                address=vip.address, group=tenure.group, index=device.index, device=device.name, subnet=subnet
+                address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
             )
         held = self.held[vip.address] = Held(vip, tenure, place)
         self.held_groups.join(tenure)
-        if device.index not in self.carriers:
-            self.carriers[device.index] = CarrierFilter(device.trouble)
+        if device.ifindex not in self.carriers:
+            self.carriers[device.ifindex] = CarrierFilter(device.trouble)
         return held
 
     def _subnet_to_lead(self, vip: VirtualIP, device: Device) -> IPv4Network | IPv6Network | None:
@@ -395,7 +396,7 @@ class AddressReconciler:
         refresh = self._lifetimes.due_at if self.held else math.inf
         return min(refresh, *(carrier.due_at for carrier in self.carriers.values()), math.inf)
 
-    def _see(self, event: AddressEvent | LinkEvent | None) -> None:
+    def _see(self, event: AddressEvent | Device | None) -> None:
         """Check the held addresses after an event of the kernel about an address or a device."""
         if isinstance(event, AddressEvent):
             held = self.held.get(event.address)
@@ -416,14 +417,14 @@ class AddressReconciler:
             held.problem = f"this machine has no device {place.device} any more"
             self.missing.add(held)
             return
-        if device.index != place.index:
+        if device.ifindex != place.index:
             self.carriers.pop(place.index, None)
-            self.carriers.setdefault(device.index, CarrierFilter(device.trouble))
-            held.place = evolve(place, index=device.index, device=device.name)
+            self.carriers.setdefault(device.ifindex, CarrierFilter(device.trouble))
+            held.place = evolve(place, index=device.ifindex, device=device.name)
         elif device.name != place.device:
             held.rename(device.name, device.other_names)
             self.ask(self.putting, held)  # which records where it is, for leftovers to be known
-        if held.is_entered and not self._devices.has(device.index, held.place.address):
+        if held.is_entered and not self._devices.has(device.ifindex, held.place.address):
             self._miss(held, "it is gone from its device")
 
     def _miss(self, held: Held, why: str) -> None:

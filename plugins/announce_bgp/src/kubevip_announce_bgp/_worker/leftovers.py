@@ -10,16 +10,16 @@ import errno
 import os
 import socket
 import struct
-from typing import TYPE_CHECKING, NamedTuple
+from contextlib import suppress
+from typing import NamedTuple
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator
+from kubevip_netfilter.devices import DELROUTE, GETROUTE, NETLINK_ROUTE
+from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, attributes_of, message
+from kubevip_netfilter.netlink_socket import SOL_NETLINK, NetlinkSocket
 
-_HEADER, _ROUTE, _ATTRIBUTE = struct.Struct("=IHHII"), struct.Struct("=BBBBBBBBI"), struct.Struct("=HH")
-_ERROR, _DONE, _DELETE_ROUTE, _GET_ROUTE = 2, 3, 25, 26
-_ACKNOWLEDGED, _DUMP = 0x5, 0x301
+_ROUTE = struct.Struct("=BBBBBBBBI")  # struct rtmsg
 _DESTINATION, _METRIC, _TABLE = 1, 6, 15
-_SOL_NETLINK, _STRICT_CHECKING = 270, 12
+_STRICT_CHECKING = 12
 
 
 class Owner(NamedTuple):
@@ -41,7 +41,7 @@ def find_routes(owner: Owner) -> dict[str, bytes]:
     for family in (socket.AF_INET, socket.AF_INET6):
         for body in _dump(family, owner):
             its_family, length, _, _, _, protocol, *_ = _ROUTE.unpack_from(body)
-            attributes = dict(_attributes(body[_ROUTE.size :]))
+            attributes = attributes_of(body, _ROUTE.size)
             table, metric = (struct.unpack("=I", attributes.get(it, bytes(4)))[0] for it in (_TABLE, _METRIC))
             is_owned = (table, protocol) == owner[:2] and owner.metric in (None, metric)
             if is_owned and its_family == family and _DESTINATION in attributes:
@@ -55,13 +55,12 @@ def delete_routes(owner: Owner) -> list[str]:
     :raises OSError: when the kernel refuses.
     """
     found = find_routes(owner)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
-        for body in found.values():
-            without_flags = body[: _ROUTE.size - 4] + bytes(4) + body[_ROUTE.size :]  # such as "link down"
-            kernel.send(_HEADER.pack(_HEADER.size + len(body), _DELETE_ROUTE, _ACKNOWLEDGED, 0, 0) + without_flags)
-            number = -struct.unpack_from("=i", kernel.recv(4096), _HEADER.size)[0]
-            if number not in (0, errno.ESRCH):
-                raise OSError(number, os.strerror(number))
+    # The flags of a listed route, such as "link down", would be refused.
+    without_flags = (body[: _ROUTE.size - 4] + bytes(4) + body[_ROUTE.size :] for body in found.values())
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        for error in netlink.apply([message(DELROUTE, REQUEST, 0, body) for body in without_flags]):
+            if error not in (0, errno.ESRCH):
+                raise OSError(error, os.strerror(error))
     return list(found)
 
 
@@ -75,27 +74,14 @@ def delete_recorded(folder: bytes) -> list[str]:
     return lines
 
 
-def _dump(family: int, owner: Owner) -> Iterator[bytes]:
-    """Yield the routes of a family. From Linux 4.20 on the kernel leaves out other tables, which may be huge."""
-    request = _ROUTE.pack(family, 0, 0, 0, 0, owner.protocol, 0, 0, 0) + struct.pack("=HHI", 8, _TABLE, owner.table)
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW) as kernel:
+def _dump(family: int, owner: Owner) -> list[bytes]:
+    """Return the routes of a family. From Linux 4.20 on the kernel leaves out other tables, which may be huge."""
+    request = _ROUTE.pack(family, 0, 0, 0, 0, owner.protocol, 0, 0, 0)
+    request += attribute(_TABLE, struct.pack("=I", owner.table))
+    with NetlinkSocket(NETLINK_ROUTE) as netlink:
+        with suppress(OSError):
+            netlink.setsockopt(SOL_NETLINK, _STRICT_CHECKING, 1)
         try:
-            kernel.setsockopt(_SOL_NETLINK, _STRICT_CHECKING, 1)
-        except OSError:
-            pass
-        kernel.send(_HEADER.pack(_HEADER.size + len(request), _GET_ROUTE, _DUMP, 0, 0) + request)
-        while True:
-            data = memoryview(kernel.recv(1 << 16))
-            while data:
-                length, kind, *_ = _HEADER.unpack_from(data)
-                if kind in (_DONE, _ERROR):  # an error: there is no such table
-                    return
-                yield bytes(data[_HEADER.size : length])
-                data = data[(length + 3) & ~3 :]
-
-
-def _attributes(data: bytes) -> Iterator[tuple[int, bytes]]:
-    while len(data) >= _ATTRIBUTE.size:
-        length, kind = _ATTRIBUTE.unpack_from(data)
-        yield kind, data[_ATTRIBUTE.size : length]
-        data = data[max((length + 3) & ~3, _ATTRIBUTE.size) :]
+            return [answer.body for answer in netlink.ask(message(GETROUTE, REQUEST | DUMP, 0, request))]
+        except FileNotFoundError:  # there is no such table
+            return []

@@ -12,17 +12,16 @@ from __future__ import annotations
 
 import logging
 import socket
-import struct
-from typing import TYPE_CHECKING, NamedTuple
+from functools import partial
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from anyio import CapacityLimiter, move_on_after, sleep, to_thread
 
+from kubevip import in_background
 from kubevip_k8s import LEASES, NODES, SERVICES, ApiError, Forbidden, NotFound, as_mapping
 from kubevip_k8s.fields import key_of, text
 from kubevip_k8s.leases import lease_of_service, parse_lease_name
 from kubevip_manager._node.objects import node_addresses, read_service
-from kubevip_netfilter import netlink
-from kubevip_netfilter.netlink_socket import answers, open_socket
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
@@ -37,7 +36,6 @@ log = logging.getLogger("kubevip.manager")
 LOOK_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
 #: kube-proxy in IPVS mode parks every Service's address there, and `lo` blocks nobody.
 _PARKING = ("lo", "kube-ipvs0")
-_NETLINK_ROUTE, _DELETE_ADDRESS, _LOCAL = 0, 21, 2  # RTM_DELADDR, IFA_LOCAL
 
 
 class Suspect(NamedTuple):
@@ -64,16 +62,19 @@ def find_suspects(machine: Machine, prefixes: Collection[int]) -> Iterator[Suspe
 
 
 def remove_address(suspect: Suspect) -> None:
-    """Take an address off its device. Blocks.
+    """Take an address off its device. pyroute2 runs an event loop of its own, so call this in a thread.
 
     :raises OSError: the kernel refuses.
     """
-    family = socket.AF_INET if suspect.address.version == 4 else socket.AF_INET6
-    body = struct.pack("=BBBBI", family, suspect.prefix_length, 0, 0, socket.if_nametoindex(suspect.device))
-    body += netlink.attribute(_LOCAL, suspect.address.packed)
-    with open_socket(_NETLINK_ROUTE) as opened:
-        opened.send(netlink.message(_DELETE_ADDRESS, netlink.REQUEST | netlink.ACK, 1, body))
-        list(answers(opened, 1))
+    from pyroute2 import IPRoute, NetlinkError  # few nodes ever need it
+
+    open_netlink: Any = IPRoute  # Any: pyroute2 has no annotations
+    index = socket.if_nametoindex(suspect.device)
+    try:
+        with open_netlink(groups=0) as netlink:
+            netlink.addr("del", index=index, address=str(suspect.address), prefixlen=suspect.prefix_length)
+    except NetlinkError as error:
+        raise OSError(*error.args) from error
 
 
 class LeftoverRemover:
@@ -175,7 +176,7 @@ class LeftoverRemover:
         try:
             # This node may hold the address by now, and an address of kubevip is no suspect.
             if suspect in await to_thread.run_sync(self._read_suspects, limiter=self._limiter):
-                await to_thread.run_sync(remove_address, suspect, limiter=self._limiter)
+                await in_background(partial(remove_address, suspect), self._limiter)
                 log.info("removed address=%s device=%s: kube-vip left it", suspect.address, suspect.device)
         except OSError as error:
             log.warning("cannot remove address=%s that kube-vip left: %s", suspect.address, error.strerror)

@@ -7,8 +7,7 @@ import errno
 import socket
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter import netlink
-from kubevip_netfilter.netlink_socket import answers, open_socket
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
 from kubevip_proxy_nft._rules.connections import provocation
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 _TCP = 6
 
 
-class Conntrack:
+class Conntrack(NetlinkSocket):
     """A socket for ctnetlink. Used by one thread at a time."""
 
     def __init__(self) -> None:
@@ -30,21 +29,15 @@ class Conntrack:
 
         :raises OSError: where the kernel tracks no connections, or there is no right to ask it.
         """
-        self._socket = open_socket(NETLINK_NETFILTER)
-        self._sequence = 0
-
-    def close(self) -> None:
-        """Close the socket."""
-        self._socket.close()
+        super().__init__(NETLINK_NETFILTER)
 
     def connections(self, balanced: Balanced) -> list[Connection]:
         """Return the connections to a listener, with or without a backend.
 
         :raises OSError: when the kernel refuses.
         """
-        found: list[Connection] = []
-        for version in balanced.versions:
-            found += map(messages.read, self._ask(messages.question(balanced, version)))
+        listed = (it.body for version in balanced.versions for it in self.ask(messages.question(balanced, version)))
+        found = (messages.read(body) for body in listed if messages.place_of(body) is not None)
         return [one for one in found if balanced.address in (None, one.listener[0])]
 
     def connections_of_many(
@@ -56,7 +49,7 @@ class Conntrack:
         :raises OSError: when the kernel refuses.
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
-        for body in self._ask(messages.question_for_all(is_translated=is_translated)):
+        for _, _, body, _ in self.ask(messages.question_for_all(is_translated=is_translated)):
             place = messages.place_of(body)
             listener = None if place is None else messages.listener_among(place[0], found)
             if listener is not None:
@@ -68,7 +61,7 @@ class Conntrack:
 
         :raises OSError: when the kernel refuses.
         """
-        for body in self._ask(messages.question_for_all()):
+        for _, _, body, _ in self.ask(messages.question_for_all()):
             if (place := messages.place_of(body)) is not None and not messages.is_over(body):
                 yield place
 
@@ -79,17 +72,11 @@ class Conntrack:
         """
         for one in connections:
             try:
-                list(self._ask(messages.ending(one)))
+                list(self.ask(messages.ending(one)))
             except FileNotFoundError:
                 continue  # it ended by itself
             if one.transport == _TCP and not one.is_over:
                 _provoke(one)
-
-    def _ask(self, request: bytes) -> Iterator[bytes]:
-        """Send a request, and return the bodies of its answers."""
-        self._sequence += 1
-        self._socket.send(netlink.with_numbers(request, (0,), self._sequence))
-        return (answer.body for answer in answers(self._socket, self._sequence))
 
 
 def _provoke(connection: Connection) -> None:

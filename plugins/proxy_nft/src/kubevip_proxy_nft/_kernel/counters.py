@@ -5,7 +5,6 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Mapping
-from contextlib import closing
 from typing import TYPE_CHECKING
 
 from attrs import define
@@ -57,7 +56,7 @@ def read_counts(table: str, listeners: Collection[bytes]) -> tuple[Counts, float
             for elements in netlink.elements(INET, table, f"bytes{place}"):
                 for key, _, total in to.counts_of(elements):
                     found[key[:size]][key[size:]].transferred_bytes = total
-    with closing(Conntrack()) as conntrack:
+    with Conntrack() as conntrack:
         for key, backend in conntrack.open_connections():
             listener = listener_among(key, listeners)
             if listener is not None and backend in found[listener]:  # other programs translate the same ports
