@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, TokenBucket
-from kubevip_announce_arp._upkeep.held import CarrierFilter
+from kubevip_announce_arp._upkeep.reports import CarrierFilter
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ DOWN = "link e0 has no carrier"
     ],
 )
 def test_filter_hides_short_flaps_of_a_link(events: list[tuple[float, str]], told: list[tuple[float, str]]) -> None:
-    carrier = CarrierFilter("", down_seconds=0.1, up_seconds=1.0)
+    carrier = CarrierFilter("")
     timeline = sorted([(at, trouble) for at, trouble in events] + [(at, None) for at, _ in told], key=lambda e: e[0])
     seen: list[tuple[float, str]] = []
     trouble = ""

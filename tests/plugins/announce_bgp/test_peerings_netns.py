@@ -1,13 +1,15 @@
 """One node and a real router: every kind of peering, changes, and the death of each process."""
 
+import os
 import re
+import select
 import signal
 import socket
 import sys
 from contextlib import contextmanager
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, cut_off, kernel_routes, open_network, run
+from tests.plugins.announce_bgp.network import Node, cut_off, ip, kernel_routes, open_network, run
 from tests.plugins.announce_bgp.routers import (
     IS_THOROUGH,
     NODE_AS,
@@ -217,14 +219,29 @@ def test_upgrade_ends_no_peering_and_moves_no_route(lab):
 
 @contextmanager
 def watching_routes(host):
-    """Yield a list that holds the changes of routes to virtual IPs when the body has ended."""
-    lines = []
+    """Yield a list that holds the changes of routes to virtual IPs when the body has ended.
+
+    A route of another table marks the beginning and the end: the monitor starts late, and prints late.
+    """
+    lines, printed = [], bytearray()
     process = host.start(["ip", "monitor", "route"], output=-1)
+
+    def read_up_to(marker):
+        while marker.encode() not in printed:
+            ip(host, *(f"route {verb} blackhole {marker} table 77" for verb in ("add", "del")))
+            while select.select([process.stdout], [], [], 0.1)[0]:
+                data = os.read(process.stdout.fileno(), 1 << 20)
+                assert data, "the monitor has ended"
+                printed.extend(data)
+
     try:
+        read_up_to("203.0.113.1")
         yield lines
+        read_up_to("203.0.113.2")
     finally:
         process.terminate()
-        lines += [line for line in process.communicate()[0].decode().splitlines() if "192.0.2." in line]
+        process.communicate()
+    lines += [line for line in printed.decode().splitlines() if "192.0.2." in line]
 
 
 def test_hung_control_process_loses_routes_but_not_peerings(lab):

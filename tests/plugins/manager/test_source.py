@@ -143,7 +143,7 @@ async def test_leftover_goes_when_kube_vip_stops_renewing(cluster, tmp_path, mon
     """A user's Service asks for the node's own address. Another address belongs to no Service."""
     here = ["192.168.0.11/32", f"{API}/32", f"{WEB}/32", "192.168.0.99/32"]
 
-    async def in_this_thread(function, *arguments, limiter):  # virtual time would run away from a thread
+    async def in_this_thread(function, *arguments, **options):  # virtual time would run away from a thread
         return function(*arguments)
 
     monkeypatch.setattr(leftovers.to_thread, "run_sync", in_this_thread)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+from contextlib import closing
 from ipaddress import ip_address
 from typing import Any
 
@@ -12,7 +13,7 @@ from attrs import evolve
 from tests.plugins.proxy_nft.kernels import PORT, VIPS, Scene, ignore, listener, play, run, say, say_soon, until
 
 from kubevip.abc import Proxy
-from kubevip_proxy_nft._kernel.endings import open_endings
+from kubevip_proxy_nft._kernel.endings import Endings
 from kubevip_proxy_nft._rules.balanced import Balanced
 
 pytestmark = pytest.mark.netns
@@ -26,7 +27,8 @@ def test_connections_of_many_listeners_are_listed_at_once() -> None:
         asked = [(tcp, True), (tcp, True), (udp, True), (evolve(tcp, port=1), True), (tcp, False), (udp, False)]
         found = [-1] * len(asked)
         backend = scene.backend("a")
-        async with open_endings() as endings, proxy.serve(listener("tcp", 4, backend), ignore):
+        async with proxy.serve(listener("tcp", 4, backend), ignore):
+            endings = proxy._endings
             clients = [scene.connect(protocol, 4) for protocol in ("tcp", "tcp", "udp")]
             assert [say(client)[0] for client in clients] == ["a", "a", "r"]
 
@@ -57,7 +59,7 @@ def test_udp_client_gets_a_backend_that_comes_late(version: int, is_bound: bool)
             await until(lambda: say_soon(client), "refused")
             serving.set_backends([b])
             await until(lambda: say_soon(client)[:1], "b")
-        async with open_endings() as endings:
+        with closing(Endings()) as endings:
             elsewhere = Balanced(transport=17, address=ip_address(b.address), port=PORT)
             return [first, len(await endings.connections(elsewhere, is_translated=False))]
 

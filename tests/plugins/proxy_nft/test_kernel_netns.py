@@ -37,7 +37,7 @@ from kubevip.testing import make_host
 from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
-from kubevip_proxy_nft._kernel.firewall import find_dropping_chains
+from kubevip_proxy_nft._examination import find_dropping_chains
 from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of

@@ -17,12 +17,11 @@ from kubevip_netfilter.netlink import attributes_of, each_attribute
 from kubevip_proxy_nft._conditions import Conditions, examine
 from kubevip_proxy_nft._kernel import settings
 from kubevip_proxy_nft._kernel.counters import Counted
-from kubevip_proxy_nft._rules import flowtable
-from kubevip_proxy_nft._rules.balanced import MOST_TURNS, Balanced, Target, share_by_client, share_out
-from kubevip_proxy_nft._rules.table import TransactionDraft, elements_of
+from kubevip_proxy_nft._rules.balanced import Balanced, Target
+from kubevip_proxy_nft._rules.table import TransactionDraft, elements_of, install_flowtable
 from kubevip_proxy_nft._selection import select
 from kubevip_proxy_nft._tally import Tally
-from kubevip_proxy_nft._turns import order_at_random
+from kubevip_proxy_nft._turns import MOST_TURNS, order_at_random, order_by_client, share_out
 
 
 @pytest.mark.parametrize(
@@ -40,15 +39,12 @@ def test_everybody_has_a_turn(weights: list[int]) -> None:
 
 
 def test_clients_of_others_stay_when_a_backend_goes() -> None:
-    def turns(*names: str) -> list[str]:
-        order = sorted(names)
-        return [order[index] for index in share_by_client(lambda turn: hash_of(turn, order))]
+    def turns(*backends: int) -> list[int]:
+        return [backends[index] for index in order_by_client(balanced(0, *backends).targets)]
 
-    def hash_of(turn: str, order: list[str]) -> int:
-        return max(range(len(order)), key=lambda index: (int(turn) * 31 + ord(order[index]) * 17) % 101)
-
-    before, after = turns("a", "b", "c"), turns("a", "b")
-    assert [new for old, new in zip(before, after, strict=True) if old != "c"] == [it for it in before if it != "c"]
+    before, after = turns(1, 2, 3), turns(1, 2)
+    assert set(before) == {1, 2, 3}
+    assert [new for old, new in zip(before, after, strict=True) if old != 3] == [it for it in before if it != 3]
 
 
 def balanced(number: int, *backends: int) -> Balanced:
@@ -98,7 +94,7 @@ def test_backup_has_its_turn_when_others_are_down() -> None:
 
 def test_flowtable_takes_in_own_connections_only() -> None:
     """Bytes as nft(8) sends them for `flowtable established { hook ingress priority 0; devices = { e0, e1 }; }`."""
-    table, chain, *rules = flowtable.install("t", ["e0", "e1"])
+    table, chain, *rules = install_flowtable("t", ["e0", "e1"])
     named = attributes_of(table.attributes, 0)
     hook = attributes_of(named[3], 0)
     assert (table.kind, named[2], hook[1], hook[2]) == (22, b"established\0", bytes(4), bytes(4))

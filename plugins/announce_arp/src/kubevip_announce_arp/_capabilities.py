@@ -11,22 +11,23 @@ _NAMES = {CAP_NET_ADMIN: "CAP_NET_ADMIN", CAP_NET_RAW: "CAP_NET_RAW"}
 _STATUS = Path("/proc/thread-self/status")
 
 
+def find_missing(*needed: int, status: Path = _STATUS) -> list[str]:
+    """Return the names of the needed capabilities that this process lacks; none where it cannot read them."""
+    try:
+        text = status.read_text()
+    except OSError:  # the kernel refuses the work later
+        return []
+    effective = next((int(line.split()[1], 16) for line in text.splitlines() if line.startswith("CapEff:")), -1)
+    return [_NAMES[number] for number in needed if not effective >> number & 1]
+
+
 def require(announcer: str, *needed: int, status: Path = _STATUS) -> None:
     """Check that this process has the capabilities that an announcer needs.
 
-    Where that cannot be read, what they are needed for is refused later, by the kernel.
-
-    :raises NotPermittedError: naming those that are missing.
+    :raises NotPermittedError: naming the missing ones.
     """
-    try:
-        text = status.read_text()
-    except OSError:
-        return
-    effective = next((int(line.split()[1], 16) for line in text.splitlines() if line.startswith("CapEff:")), -1)
-    missing = [_NAMES[number] for number in needed if not effective >> number & 1]
-    if missing:
-        names = " and ".join(missing)
+    if missing := find_missing(*needed, status=status):
         raise NotPermittedError(
-            f"announcer {announcer} needs {names}, which this process lacks: run as root, or grant it "
+            f"announcer {announcer} needs {' and '.join(missing)}, which this process lacks: run as root, or grant it "
             f"(systemd: AmbientCapabilities={' '.join(missing)})"
         )

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING
 
 from anyio import move_on_after, to_thread, wait_readable
 
 from kubevip import Finding
-from kubevip.errors import NotPermittedError
+from kubevip.status import rows, text
 from kubevip_announce_arp._arp.frames import question, read_claim, show
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
-from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, require
+from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import FencePolicy
 from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables import INET
@@ -29,13 +29,14 @@ ANSWER_SECONDS = 0.4
 
 #: So many addresses are asked for; of thousands the first tell enough.
 MOST_ASKED = 20
+_LOST = "clients reach one or the other, by chance"
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
     """Look at the devices of the addresses, and, where no daemon runs that says so itself, at rights and fence."""
     findings = list(_links(outlook))
     if outlook.status is None:
-        lacking = list(_rights("address", CAP_NET_ADMIN))
+        lacking = list(_rights(CAP_NET_ADMIN))
         findings += lacking
         if config.fence is not FencePolicy.OFF and not lacking:
             findings.append(await to_thread.run_sync(_fence))
@@ -46,7 +47,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     """Look at the settings of the kernel that change who answers, and ask the network for the addresses."""
     findings = [*settings(outlook, SYSCTLS)]
     if outlook.status is None:
-        findings += _rights("arp", CAP_NET_RAW)
+        findings += _rights(CAP_NET_RAW)
     links, _ = await to_thread.run_sync(read_devices)
     hardware = {link.name: link.hardware_address for link in links}
     for vip in outlook.vips[:MOST_ASKED]:
@@ -56,11 +57,9 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
     return findings
 
 
-def _rights(announcer: str, *needed: int) -> Iterator[Finding]:
-    try:
-        require(announcer, *needed)
-    except NotPermittedError as error:
-        lack = str(error).partition(":")[0].removeprefix(f"announcer {announcer} ")
+def _rights(needed: int) -> Iterator[Finding]:
+    for name in find_missing(needed):
+        lack = f"needs {name}, which this process lacks"
         if os.geteuid():  # a user's shell says nothing of what a unit grants to that user
             yield Finding(fact=f"{lack}; a daemon that is not root gets it by AmbientCapabilities= in its unit")
         else:
@@ -110,7 +109,7 @@ def settings(outlook: Outlook, sysctls: Path) -> Iterator[Finding]:
         if not name:
             continue
         if strict := strict_filter(name, default, sysctls):
-            yield Finding(fact=strict.fact, consequence=strict.consequence, remedy=strict.remedy)
+            yield Finding(**strict._asdict())
         twin = next((it.name for it in outlook.machine.interfaces if _shares_subnet(outlook, name, it)), "")
         if not twin:
             continue
@@ -144,13 +143,13 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
     except OSError as error:
         return [Finding(fact=f"{device} was not asked who has {vip.address}: {error.strerror}")]
     who = ", ".join(answers)
-    holder = _holder(vip.name, outlook)
+    holder = next((text(it, "holder") for it in rows(outlook.status or {}, "vips") if it.get("name") == vip.name), "")
     move = "give one of the machines another address"
     if len(answers) > 1:
         return [Finding(fact=f"{vip.address} is on several machines: {who}", consequence=_LOST, remedy=move)]
     if not answers:
         return [Finding(fact=f"no other machine answers for {vip.address}")]
-    if outlook.status is not None and holder is None:
+    if outlook.status is not None and not holder:
         return [
             Finding(
                 fact=f"this node knows no holder of {vip.address}, and another machine answers for it: {who}",
@@ -163,19 +162,6 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
     return [
         Finding(fact=f"{vip.address} is answered for by {who}, which has to be {holder or 'the node that holds it'}")
     ]
-
-
-_LOST = "clients reach one or the other, by chance"
-
-
-def _holder(name: str, outlook: Outlook) -> str | None:
-    """Return which node holds an address, as the daemon of this one knows it."""
-    vips = (outlook.status or {}).get("vips")
-    for vip in cast("list[object]", vips) if isinstance(vips, list) else ():
-        if isinstance(vip, Mapping) and cast("Mapping[str, object]", vip).get("name") == name:
-            holder = cast("Mapping[str, object]", vip).get("holder")
-            return holder if isinstance(holder, str) else None
-    return None
 
 
 async def _ask(address: IPAddress, device: str, hardware_address: bytes) -> Sequence[str]:

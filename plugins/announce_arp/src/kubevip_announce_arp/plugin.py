@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import Iterable, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 
 from kubevip import AnnouncerProvider, Finding, Host, Outlook, Provider, hookimpl
@@ -12,26 +12,22 @@ from kubevip_announce_arp._config import AddressConfig, ArpConfig
 from kubevip_announce_arp._describe import describe_address, describe_arp
 
 
-@asynccontextmanager
-async def open_address(config: AddressConfig, host: Host) -> AsyncGenerator[Announcer]:
+def open_address(config: AddressConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
     """Open the announcer "address"; see `_address/instance.py:open_instance`."""
     from kubevip_announce_arp._address.instance import open_instance
     from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, require
 
     require("address", CAP_NET_ADMIN, *((CAP_NET_RAW,) if config.probes else ()))
-    async with open_instance(config, host) as announcer:
-        yield announcer
+    return open_instance(config, host)
 
 
-@asynccontextmanager
-async def open_arp(config: ArpConfig, host: Host) -> AsyncGenerator[Announcer]:
+def open_arp(config: ArpConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
     """Open the announcer "arp"; see `_arp/announcer.py`."""
     from kubevip_announce_arp._arp.announcer import open_instance
     from kubevip_announce_arp._capabilities import CAP_NET_RAW, require
 
     require("arp", CAP_NET_RAW)
-    async with open_instance(config, host) as announcer:
-        yield announcer
+    return open_instance(config, host)
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:

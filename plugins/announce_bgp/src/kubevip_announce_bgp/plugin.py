@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 
 from kubevip import AnnouncerProvider, ElectionProvider, Finding, Host, Outlook, Provider, hookimpl
@@ -12,22 +12,18 @@ from kubevip_announce_bgp._config import AnycastConfig, BgpConfig, BgpOptions, R
 from kubevip_announce_bgp._describe import describe_anycast, describe_bgp, describe_route
 
 
-@asynccontextmanager
-async def open_bgp(config: BgpConfig, host: Host) -> AsyncGenerator[Announcer]:
+def open_bgp(config: BgpConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
     """Open the announcer "bgp"; see `_control/bgp.py`."""
     from kubevip_announce_bgp._control.bgp import open_announcer
 
-    async with open_announcer(config, host) as announcer:
-        yield announcer
+    return open_announcer(config, host)
 
 
-@asynccontextmanager
-async def open_route(config: RouteConfig, host: Host) -> AsyncGenerator[Announcer]:
+def open_route(config: RouteConfig, host: Host) -> AbstractAsyncContextManager[Announcer]:
     """Open the announcer "route"; see `_control/route.py`."""
     from kubevip_announce_bgp._control.route import open_announcer
 
-    async with open_announcer(config, host) as announcer:
-        yield announcer
+    return open_announcer(config, host)
 
 
 @asynccontextmanager

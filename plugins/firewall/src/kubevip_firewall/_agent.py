@@ -11,6 +11,7 @@ from anyio import CancelScope, CapacityLimiter, move_on_after, to_thread
 from kubevip import Health, Latest
 from kubevip.errors import AgentError
 from kubevip_firewall import _rules
+from kubevip_netfilter import nftables
 from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
@@ -37,7 +38,7 @@ def remove_table(table: str) -> bool:
     """Remove a table; return whether there was one. A machine without nf_tables has none. Blocks."""
     with suppress(OSError), NftablesSocket() as netlink:
         if netlink.has_table(INET, table):
-            netlink.commit(_rules.remove(table))
+            netlink.commit(nftables.remove_table(INET, table))
             return True
     return False
 
@@ -95,7 +96,7 @@ class TableAgent(Generic[ConfigT]):
             return False
         try:
             with NftablesSocket() as netlink:
-                netlink.commit([*_rules.remove(self._table), *changes])
+                netlink.commit([*nftables.remove_table(INET, self._table), *changes])
         except OSError as error:
             raise AgentError(
                 f"table {self._table} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN, and nf_tables of "

@@ -33,14 +33,6 @@ _PROTOCOL, _SOURCE, _DESTINATION = {4: 2, 6: 10}, {4: 12, 6: 8}, {4: 16, 6: 24} 
 _SIZE, _TYPE = {4: 4, 6: 16}, {4: nft.TYPE_IPV4, 6: nft.TYPE_IPV6}
 _TYPE_TRANSPORT, _TYPE_PORT = 12, 13
 _ALIVE = struct.pack("=I", 1)
-#: An attribute is at most 64 KiB long.
-_ELEMENTS_A_MESSAGE = 1000
-
-
-def remove(table: str) -> list[Change]:
-    """Return the changes that remove a table, whether it is there or not."""
-    name = nft.text(1, table)
-    return [Change(nft.INET, nft.NEWTABLE, nft.CREATE, name), Change(nft.INET, nft.DELTABLE, 0, name)]
 
 
 def renew(table: str) -> list[Change]:
@@ -55,13 +47,13 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
     changes = _begin(table)
     inside = [_goes_to(network) + nft.verdict(nft.ACCEPT) for network in config.cluster]
     # A connection to a Service has its Pod's address by now, and any network may hold that.
-    changes += _chain(table, "inside", [to.is_translated() + nft.verdict(nft.ACCEPT), *inside])
+    changes += nft.add_chain(nft.INET, table, "inside", [to.is_translated() + nft.verdict(nft.ACCEPT), *inside])
     # A Pod in the host's network has the node's address, and the node's own connections must keep that.
     first = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
     for position, rule in enumerate(config.rules):
-        changes += _chain(table, chain := f"rule{position}", _egress_rules(rule))
+        changes += nft.add_chain(nft.INET, table, chain := f"rule{position}", _egress_rules(rule))
         first += (_comes_from(source) + nft.verdict(_JUMP, chain) for source in rule.sources)
-    return changes + _hooked(table, first, "nat", _POSTROUTING, _EGRESS_PRIORITY)
+    return changes + _hooked(table, first, nft.hook("nat", _POSTROUTING, _EGRESS_PRIORITY))
 
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
@@ -85,7 +77,7 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
         rules.append(_is_of(version) + is_open + nft.verdict(nft.ACCEPT))
         # New connections only: neighbour discovery and the errors of ICMP pass.
         rules.append(_is_of(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
-    return changes + _hooked(table, rules, "filter", _INPUT, 0)
+    return changes + _hooked(table, rules, nft.hook("filter", _INPUT, 0))
 
 
 def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
@@ -134,18 +126,12 @@ def _begin(table: str) -> list[Change]:
     return [made, *_set(table, "alive", 1, nft.TYPE_MARK, 4, [_ALIVE], lifetime)]
 
 
-def _hooked(table: str, rules: Iterable[bytes], kind: str, hook: int, priority: int) -> list[Change]:
+def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
     """Return the chain `rules`, and the base chain that leads there while the table is alive."""
-    hooked = nft.nested(4, nft.number(1, hook), nft.number(2, priority)) + nft.text(7, kind)
     if_alive = nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
-    return [*_chain(table, "rules", rules), *_chain(table, "hook", [if_alive], hooked)]
-
-
-def _chain(table: str, name: str, rules: Iterable[bytes], hooked: bytes = b"") -> list[Change]:
-    place = nft.text(1, table) + nft.text(2, name)
     return [
-        Change(nft.INET, nft.NEWCHAIN, nft.CREATE, nft.text(1, table) + nft.text(3, name) + hooked),
-        *(Change(nft.INET, nft.NEWRULE, nft.CREATE | nft.APPEND, place + nft.nested(4, rule)) for rule in rules),
+        *nft.add_chain(nft.INET, table, "rules", rules),
+        *nft.add_chain(nft.INET, table, "hook", [if_alive], hooked),
     ]
 
 
@@ -156,8 +142,5 @@ def _set(
     return [Change(nft.INET, nft.NEWSET, nft.CREATE, body + more), *_elements(table, name, keys)]
 
 
-def _elements(table: str, name: str, keys: Sequence[bytes], kind: int = nft.NEWSETELEM) -> Iterator[Change]:
-    place, flags = nft.text(1, table) + nft.text(2, name), nft.CREATE if kind == nft.NEWSETELEM else 0
-    for start in range(0, len(keys), _ELEMENTS_A_MESSAGE):
-        listed = map(nft.element, keys[start : start + _ELEMENTS_A_MESSAGE])
-        yield Change(nft.INET, kind, flags, place + nft.nested(3, *listed))
+def _elements(table: str, name: str, keys: Sequence[bytes], kind: int = nft.NEWSETELEM) -> list[Change]:
+    return nft.change_elements(kind, nft.INET, table, name, [nft.element(key) for key in keys])

@@ -46,6 +46,7 @@ META_IIF, META_OIF = 4, 5
 TYPE_DEVICE_AND_IPV6 = 20 << 6 | TYPE_IPV6  # a concatenation: `iif . ip6 daddr`
 
 
+_ELEMENTS_AT_ONCE = 500  # an attribute holds 64 KB
 # struct nfgenmsg: family, version, and the subsystem that a batch is for
 _OF_A_FAMILY = {family: struct.pack("!BBH", family, 0, 0) for family in (INET, ARP)}
 _OF_A_BATCH = struct.pack("!BBH", 0, 0, SUBSYSTEM)
@@ -160,6 +161,32 @@ def element(key: bytes, *, goto: str | None = None, is_end: bool = False) -> byt
     """
     data = b"" if goto is None else nested(2, nested(2, number(1, GOTO), text(2, goto)))
     return nested(1, nested(1, attribute(1, key)), data, number(3, 1) if is_end else b"")
+
+
+def hook(kind: str, hook_number: int, priority: int) -> bytes:
+    """Encode the attributes that make a chain a base chain; `kind` is "filter" or "nat"."""
+    return nested(4, number(1, hook_number), number(2, priority)) + text(7, kind)
+
+
+def add_chain(family: int, table: str, name: str, rules: Iterable[bytes], hooked: bytes = b"") -> list[Change]:
+    """Return the changes that add a chain with its rules; `hooked` comes from `hook`."""
+    where = text(1, table) + text(2, name)
+    return [
+        Change(family, NEWCHAIN, CREATE, text(1, table) + text(3, name) + hooked),
+        *(Change(family, NEWRULE, CREATE | APPEND, where + nested(4, rule)) for rule in rules),
+    ]
+
+
+def change_elements(kind: int, family: int, table: str, name: str, elements: Sequence[bytes]) -> list[Change]:
+    """Return the changes that add (NEWSETELEM) or delete (DELSETELEM) encoded elements of a set or map."""
+    where, flags = text(1, table) + text(2, name), CREATE if kind == NEWSETELEM else 0
+    starts = range(0, len(elements), _ELEMENTS_AT_ONCE)
+    return [Change(family, kind, flags, where + nested(3, *elements[at : at + _ELEMENTS_AT_ONCE])) for at in starts]
+
+
+def remove_table(family: int, table: str) -> list[Change]:
+    """Return the changes that remove a table, whether it is there or not."""
+    return [Change(family, NEWTABLE, CREATE, text(1, table)), Change(family, DELTABLE, 0, text(1, table))]
 
 
 def ends_of(elements: bytes) -> Iterator[tuple[bytes, bool]]:

@@ -2,10 +2,29 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 
 from kubevip_dataplane.pool import Rendezvous, RoundRobin
-from kubevip_proxy_nft._rules.balanced import Target, share_by_client, share_out
+from kubevip_proxy_nft._rules.balanced import Target
+
+#: So many turns are shared out at most, unless there are more backends: weights are exact up to this sum.
+MOST_TURNS = 256
+
+
+def share_out(weights: Sequence[int]) -> list[int]:
+    """Return whose turn each of some turns is, as indexes of `weights`: each has as many as its weight says.
+
+    Where that would be more than MOST_TURNS, shares are rounded, and everybody has one turn at least.
+    """
+    if not weights:
+        return []
+    divisor = math.gcd(*weights)
+    turns = [weight // divisor for weight in weights]
+    total = sum(turns)
+    if total > MOST_TURNS:
+        turns = [max(1, round(turn * MOST_TURNS / total)) for turn in turns]
+    return [index for index, count in enumerate(turns) for _ in range(count)]
 
 
 def order_at_random(targets: Sequence[Target]) -> list[int]:
@@ -21,9 +40,12 @@ def order_in_turns(targets: Sequence[Target]) -> list[int]:
 
 
 def order_by_client(targets: Sequence[Target]) -> list[int]:
-    """Return the backend for the clients of each turn; see `share_by_client`."""
+    """Return the backend for the clients of each turn.
+
+    The number of turns is fixed, so only the clients of a backend that comes or goes get another one.
+    """
     own = Rendezvous([f"{target.address} {target.port}" for target in targets], [target.weight for target in targets])
-    return share_by_client(lambda turn: own.choose(range(len(targets)), turn))
+    return [chosen for turn in range(MOST_TURNS) if (chosen := own.choose(range(len(targets)), str(turn))) is not None]
 
 
 #: By what decides whose turn it is.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, closing
 from typing import TYPE_CHECKING
 
 from kubevip import Provider, hookimpl
@@ -21,7 +21,7 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
     from anyio import create_task_group
 
     from kubevip_dataplane.pool import open_pool
-    from kubevip_proxy_nft._kernel.endings import open_endings
+    from kubevip_proxy_nft._kernel.endings import Endings
     from kubevip_proxy_nft._kernel.settings import subnet_devices
     from kubevip_proxy_nft._kernel.table import open_table
     from kubevip_proxy_nft._proxy import NftProxy
@@ -29,11 +29,11 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
     devices = subnet_devices(host.machine()) if config.flowtable else ()
     async with (
         open_table(host.instance, devices) as table,
-        open_endings() as endings,
         open_pool("kubevip_dataplane.tcp", 1, host.rng) as pool,
+        create_task_group() as tg,
     ):
-        proxy = NftProxy(table, endings, pool, host.machine)
-        async with create_task_group() as tg:
+        with closing(Endings()) as endings:
+            proxy = NftProxy(table, endings, pool, host.machine)
             tg.start_soon(proxy.run)
             try:
                 yield proxy

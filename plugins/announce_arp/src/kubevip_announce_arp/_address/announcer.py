@@ -259,9 +259,7 @@ class AddressAnnouncer:
             async with self._raising:
                 some, free = free[:BATCH], free[BATCH:]
                 raised.update(await self._raise_free(some))
-            if (
-                to_ask and self._conflict_probe is not None
-            ):  # or a lease that lapses now would have the network asked again
+            if to_ask and self._conflict_probe is not None:  # or a lease that lapses now would cause new probes
                 for address in [vip.address for vip, *_ in some if vip.name in raised]:
                     self._conflict_probe.record_announcement(address)
         return raised

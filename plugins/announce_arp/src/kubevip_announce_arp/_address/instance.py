@@ -5,22 +5,24 @@ from __future__ import annotations
 import errno
 import logging
 import os
-from contextlib import asynccontextmanager, closing
+import socket
+import struct
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
 
-from anyio import CancelScope, create_task_group, to_thread
+from anyio import CancelScope, create_task_group, to_thread, wait_readable
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._address.announcer import AddressAnnouncer
 from kubevip_announce_arp._address.conflict_probe import ConflictProbe
-from kubevip_announce_arp._address.instance_lock import answer, lock_instance
 from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.parked import is_parked
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
 from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
+from kubevip_announce_arp._fence.layouts import PLACES_KEYS
 from kubevip_announce_arp._fence.tables import FAMILIES, FenceTables, key_of, table_name
 from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_announce_arp._netlink.route import PROTOCOL
@@ -31,13 +33,14 @@ from kubevip_netfilter.devices import read_devices
 from kubevip_netfilter.nftables_socket import NftablesSocket
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Generator, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Host, IPAddress
     from kubevip_announce_arp._config import AddressConfig
 
 _logger = logging.getLogger("kubevip.address")
+_CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 @asynccontextmanager
@@ -52,7 +55,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
     devices = Devices()
     with lock_instance(host.instance) as lock, closing(devices), AddressSocket() as addresses:
         before: Mapping[str, Any] = {} if host.handed_over is None else host.handed_over.state
-        adopted = [Place.described(it) for key in ("places", "places_by_shared_chains") for it in before.get(key, ())]
+        adopted = [Place.described(it) for key in PLACES_KEYS.values() for it in before.get(key, ())]
         kept = frozenset(records.Ownership(str(place.address), place.device) for place in adopted)
         left = await to_thread.run_sync(records.read_owned, host.state_dir)
         await to_thread.run_sync(remove_leftovers, host.state_dir, addresses, kept)
@@ -91,7 +94,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                     )
                     lost = LostAddresses(devices, announcer.owns, [ip_address(entry.address) for entry in left - kept])
                     tg.start_soon(lost.run)
-                    tg.start_soon(answer, lock)
+                    tg.start_soon(_answer_callers, lock)
                     tg.start_soon(devices.run)
                     tg.start_soon(announcer.run)
                     if conflict_probe is not None:
@@ -247,3 +250,55 @@ def _remove_tables(name: str) -> list[str]:
         if error.errno not in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT):  # no nf_tables: nothing to remove
             raise AnnounceError(f"the fence {name} cannot be removed: {error.strerror}") from error
     return []
+
+
+@contextmanager
+def lock_instance(instance: str) -> Generator[socket.socket]:
+    """Be the one process of `instance` in this network namespace while the body runs; yield the lock's socket.
+
+    Two would share a fence, and take each other's addresses for leftovers. The lock of the state directory does not
+    see a process that was given another directory. An abstract Unix socket does: its name belongs to the network
+    namespace, as addresses and tables do, and goes with the process.
+
+    :raises AnnounceError: when there is another one.
+    """
+    name = f"\0kubevip-address/{instance}"
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
+        try:
+            lock.bind(name)
+            lock.listen(1)
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise AnnounceError(f"instance {instance!r}: its name cannot be taken: {error.strerror}") from error
+            pid, uid = _find_lock_holder(name)
+            if uid in (0, os.geteuid()):
+                who = f"pid {pid}" if pid else "pid unknown"
+                raise AnnounceError(
+                    f"instance {instance!r} already runs in this network namespace ({who}), with another state "
+                    "directory: stop it, or give this one a name of its own with --instance"
+                ) from None
+            # Anybody may take a name, and nobody else may manage addresses: not a reason to hold none.
+            _logger.warning("user %d holds the name of instance=%s (pid %d)", uid, instance, pid)
+        lock.setblocking(False)
+        yield lock
+
+
+async def _answer_callers(lock: socket.socket) -> None:
+    """Accept and close connections, until cancelled: with a full queue the next caller would learn no pid."""
+    while True:
+        await wait_readable(lock)
+        with suppress(OSError):
+            lock.accept()[0].close()
+
+
+def _find_lock_holder(name: str) -> tuple[int, int]:
+    """Return pid and user of the process that listens there; 0 and root where none listens any more."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as caller:
+        caller.setblocking(False)
+        try:
+            caller.connect(name)
+            credentials = caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        except OSError:
+            return 0, 0
+    pid, uid, _ = _CREDENTIALS.unpack(credentials)
+    return pid, uid

@@ -80,10 +80,7 @@ class LocalConflicts:
     """
 
     def __init__(
-        self,
-        devices: Devices,
-        owned_addresses: OwnedAddresses,
-        look: Callable[[Collection[IPAddress]], OtherInstances],
+        self, devices: Devices, owned_addresses: OwnedAddresses, look: Callable[[Collection[IPAddress]], OtherInstances]
     ) -> None:
         self._devices, self._owned_addresses, self._look = devices, owned_addresses, look
         self._wanted: dict[IPAddress, list[_Wanted]] = {}

@@ -18,9 +18,8 @@ from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
 from kubevip_announce_arp._arp.frames import announcement, show
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
-from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy
+from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
 from kubevip_announce_arp._arp.segment import Segment, Segments
-from kubevip_announce_arp._arp.timetable import Timetable
 from kubevip_announce_arp._config import OnConflict
 from kubevip_announce_arp._netlink.devices import Devices, placed
 from kubevip_announce_arp._sizes import FEW, PER_TURN
@@ -96,13 +95,7 @@ class ArpAnnouncer:
     :param tasks: where the sockets are listened to; belongs to the instance.
     """
 
-    def __init__(
-        self,
-        config: ArpConfig,
-        devices: Devices,
-        tasks: TaskGroup,
-        host: Host,
-    ) -> None:
+    def __init__(self, config: ArpConfig, devices: Devices, tasks: TaskGroup, host: Host) -> None:
         self._config, self._devices = config, devices
         self._marks = Marks(host)
         self._announced: dict[IPAddress, _Announced] = {}

@@ -191,7 +191,5 @@ def _neighbour_message(hardware: bytes, source: bytes, group: bytes, message: by
 
 
 def _checksum(data: bytes) -> bytes:
-    total = sum(struct.unpack(f"!{len(data) // 2}H", data))
-    total = (total & 0xFFFF) + (total >> 16)
-    total = (total & 0xFFFF) + (total >> 16)
-    return struct.pack("!H", ~total & 0xFFFF)
+    """Return the Internet checksum (RFC 1071): adding with an end-around carry is adding modulo 0xFFFF."""
+    return struct.pack("!H", -sum(struct.unpack(f"!{len(data) // 2}H", data)) % 0xFFFF)

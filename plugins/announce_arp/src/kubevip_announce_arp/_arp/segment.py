@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 import socket
 from collections import Counter
-from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep, to_thread, wait_readable
@@ -24,7 +24,7 @@ from kubevip_announce_arp._arp.schedule import TokenBucket
 from kubevip_netfilter.devices import on_link
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from anyio.abc import TaskGroup
 
@@ -143,7 +143,7 @@ class Segment:
         """
         opened = self._sockets.get(ethertype_of(address))
         if opened is None:
-            raise OSError(19, f"{self.device.name} is gone")  # ENODEV
+            raise OSError(errno.ENODEV, f"{self.device.name} is gone")
         opened.send(frame)
 
     async def run(self) -> None:
@@ -245,7 +245,7 @@ class Segment:
                     _logger.debug("device=%s: the filter cannot be changed: %s", self.device.name, error)
 
 
-class Segments(Mapping[int, Segment]):
+class Segments(dict[int, Segment]):
     """The segments of one instance, by the indexes of their devices: a name may change, or become another device's.
 
     :param tasks: where the sockets are listened to; belongs to the instance.
@@ -253,30 +253,21 @@ class Segments(Mapping[int, Segment]):
     """
 
     def __init__(self, tasks: TaskGroup, make: Callable[[Device], Segment]) -> None:
+        super().__init__()
         self._tasks, self._make = tasks, make
-        self._segments: dict[int, Segment] = {}
-
-    def __getitem__(self, index: int) -> Segment:
-        return self._segments[index]
-
-    def __iter__(self) -> Iterator[int]:
-        return iter(self._segments)
-
-    def __len__(self) -> int:
-        return len(self._segments)
 
     def opened(self, device: Device) -> Segment:
         """Return the opened segment of a device; close the segments of earlier devices with its name.
 
         :raises OSError: when the device is gone, or raw sockets are not permitted.
         """
-        for index, other in tuple(self._segments.items()):
+        for index, other in tuple(self.items()):
             if not other.is_open if index == device.ifindex else other.device.name == device.name:
                 other.close()
-                del self._segments[index]
-        segment = self._segments.get(device.ifindex)
+                del self[index]
+        segment = self.get(device.ifindex)
         if segment is None:
-            segment = self._segments[device.ifindex] = self._make(device)
+            segment = self[device.ifindex] = self._make(device)
             try:
                 segment.open()
             finally:

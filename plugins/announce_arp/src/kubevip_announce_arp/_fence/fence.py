@@ -10,17 +10,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Any
 
-from attrs import asdict
-
 from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, TICK_SECONDS, FencedGroup, Keys, Renewal
-from kubevip_announce_arp._fence.tables import (
-    FAMILIES,
-    GATES,
-    LAYOUT,
-    SHARING_LAYOUT,
-    FenceTables,
-    base_rules,
-)
+from kubevip_announce_arp._fence.layouts import FIRST_LAYOUT, SHARING_LAYOUT, describe_fence, read_group
+from kubevip_announce_arp._fence.tables import FAMILIES, GATES, FenceTables, base_rules
 from kubevip_netfilter.nftables import ARP, INET, keys_of
 
 if TYPE_CHECKING:
@@ -77,15 +69,7 @@ class Fence:
 
     def describe(self) -> dict[str, object]:
         """Return the state that `adopt` needs to go on with the tables, JSON-compatible."""
-        groups = {
-            name: {**asdict(group), "addresses": [it.hex() for it in group.addresses], "dirty": [*group.dirty]}
-            for name, group in self._groups.items()
-        }
-        if not self._has_shared_chains:  # versions that know only `LAYOUT` can go on with these tables
-            for group in groups.values():
-                del group["has_chains"]
-        layout = SHARING_LAYOUT if self._has_shared_chains else LAYOUT
-        return {"layout": layout, "groups": groups, "parked": [it.hex() for it in self._parked]}
+        return describe_fence(self._groups, self._parked, SHARING_LAYOUT if self._has_shared_chains else FIRST_LAYOUT)
 
     def adopt(self, described: Mapping[str, Any]) -> bool:
         """Go on with the tables that a process before this one left open; False: they are others, and nothing changed.
@@ -95,9 +79,9 @@ class Fence:
         :raises OSError: when the kernel refuses to say what is there.
         """
         generation = self._netlink.generation() - self._netlink.commits
-        if described["layout"] not in (LAYOUT, SHARING_LAYOUT) or not self._is_whole():
+        if described["layout"] not in (FIRST_LAYOUT, SHARING_LAYOUT) or not self._is_whole():
             return False
-        groups = {name: _described(group) for name, group in described["groups"].items()}
+        groups = {name: read_group(group) for name, group in described["groups"].items()}
         first, second = GATE_NAMES
         if any(group.gate == groups[second].number for group in groups.values()):
             groups[first], groups[second] = groups[second], groups[first]  # the next lease gets the first one
@@ -404,8 +388,3 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
 
 def _gates() -> dict[str, FencedGroup]:
     return {name: FencedGroup(number=number) for name, number in zip(GATE_NAMES, GATES, strict=True)}
-
-
-def _described(group: Mapping[str, Any]) -> FencedGroup:
-    sets: dict[str, Any] = {"addresses": {*map(bytes.fromhex, group["addresses"])}, "dirty": {*group["dirty"]}}
-    return FencedGroup(**{**group, **sets})

@@ -87,10 +87,6 @@ class Keys:
 
     def renew(self, until: Mapping[str, float], longest_seconds: float) -> Renewal:
         """Let a key of each group count until its time, for `longest_seconds` at most; see `Fence.renew`."""
-        if len(until) == 1:
-            ((name, end),) = until.items()
-            if name in self._groups and self._keep_open(self._groups[name], end, longest_seconds):
-                return Renewal(frozenset(until))
         names = [name for name in until if name in self._groups]
         opened: set[str] = set()
         lapsed: set[str] = set()
@@ -118,7 +114,7 @@ class Keys:
             switched = self._switch([name for name in sound if name not in over])
             opened.update(switched)
             if len(opened) == len(names):  # nearly always
-                return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
+                break
             lapsed.update(name for name in sound if name not in switched)
         self.close(name for name in names if name not in opened and self._groups[name].slot is not None)
         return Renewal(opened=frozenset(opened), lapsed=frozenset(lapsed))
@@ -143,36 +139,6 @@ class Keys:
                 raise
             return False
         return True
-
-    def _keep_open(self, group: FencedGroup, until: float, longest_seconds: float) -> bool:
-        """Take both steps of a renewal for one open group or gate: the whole work of a heartbeat at rest.
-
-        Return False at the first surprise; `renew` then goes on from what is noted in `group`.
-        """
-        slot, spare = group.slot, group.spare
-        if slot is None or not group.is_settled or spare in group.dirty:
-            return False
-        if not (ms := _lifetime_ms(min(until - self._clock(), longest_seconds + MARGIN_SECONDS))):
-            return False
-        key = group.number, spare
-        group.dirty.add(spare)
-        if not self.commit(self._tables.begin({key: ms})):
-            return False
-        now = self._clock()
-        if not _ends_in_time(now, ms, until) or self._has_run_out(group, now):
-            return False
-        self._ends[key] = now + ms / 1000
-        group.is_settled = False
-        try:
-            self._netlink.commit(self._tables.switch([key], [(group.number, slot)]))
-        except OSError as error:
-            if error.errno != errno.ENOENT:
-                raise
-        else:
-            group.dirty.discard(slot)
-            group.slot = spare
-        group.is_settled = True
-        return group.slot == spare
 
     def _has_run_out(self, group: FencedGroup, now: float) -> bool:
         """Return whether the kernel would refuse a switch.

@@ -30,7 +30,6 @@ later) judges every element of a transaction by the time at which the transactio
 from __future__ import annotations
 
 import struct
-from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING
 
@@ -39,16 +38,10 @@ from kubevip_netfilter.netlink import attribute
 from kubevip_netfilter.nftables import ARP, INET, Change, Transaction
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+    from collections.abc import Container, Iterable, Mapping, Sequence
 
 Key = tuple[int, int]  # the number of a group, and a slot: 0 or 1
 _Memberships = dict[int, tuple[tuple[int, str, str], ...]]
-
-#: The number of the tables' layout. A version that makes them differently has another number, and replaces those it
-#: finds.
-LAYOUT = 1
-#: The same with shared chains.
-SHARING_LAYOUT = 2
 
 FAMILIES = (ARP, INET)
 #: The numbers of the gates: two, since a new lease may begin before the last group of the one before is closed.
@@ -56,7 +49,6 @@ GATES = (1 << 30, (1 << 30) + 1)
 #: The number of the shared chains that let nothing pass.
 CLOSED = (1 << 30) + 2
 PRIORITY = -400  # before raw, defragmentation, connection tracking and any destination NAT
-_CHUNK = 500
 #: While the same groups are held, a renewal is one of few steps: two switches, and a lifetime of some milliseconds for
 #: each of two keys.
 _MOST_STEPS = 100
@@ -197,17 +189,12 @@ class FenceTables:
             changes.append(self._set(INET, number, name, nft.SET_MAP, nft.TYPE_DEVICE_AND_IPV6, 20))
         for family in FAMILIES:
             for name, hook, rules in _BASE_CHAINS[family]:
-                hooked = nft.nested(4, nft.number(1, hook), nft.number(2, PRIORITY)) + nft.text(7, "filter")
-                changes += self._chain(family, name, rules, hooked)
+                changes += nft.add_chain(family, self.name, name, rules, nft.hook("filter", hook, PRIORITY))
         return changes
 
     def remove(self) -> list[Change]:
         """Remove both tables, whether they are there or not."""
-        return [
-            Change(family, kind, flags, self._table)
-            for family in FAMILIES
-            for kind, flags in ((nft.NEWTABLE, nft.CREATE), (nft.DELTABLE, 0))
-        ]
+        return [change for family in FAMILIES for change in nft.remove_table(family, self.name)]
 
     def add_group(self, group: int) -> list[Change]:
         """Add the chains of a group, closed."""
@@ -221,10 +208,10 @@ class FenceTables:
 
     def _chains(self, group: int, passes: list[bytes]) -> list[Change]:
         return [
-            *self._chain(ARP, f"g{group}", (*passes, _DROPS)),
+            *nft.add_chain(ARP, self.name, f"g{group}", (*passes, _DROPS)),
             # without `fib` a follower that routes traffic for the address would drop it
-            *self._chain(INET, f"g{group}", (*passes, _DROPS_FOR_THIS_HOST)),
-            *self._chain(INET, f"n{group}", (*passes, _DROPS)),
+            *nft.add_chain(INET, self.name, f"g{group}", (*passes, _DROPS_FOR_THIS_HOST)),
+            *nft.add_chain(INET, self.name, f"n{group}", (*passes, _DROPS)),
         ]
 
     def add_addresses(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
@@ -323,15 +310,7 @@ class FenceTables:
             body += attribute(11, struct.pack("!Q", lifetime_ms))
         return Change(family, nft.NEWSET, nft.CREATE, body + nft.number(10, identity))
 
-    def _chain(self, family: int, name: str, rules: tuple[bytes, ...], hooked: bytes = b"") -> list[Change]:
-        body = self._table + nft.text(2, name)
-        return [
-            Change(family, nft.NEWCHAIN, nft.CREATE, self._table + nft.text(3, name) + hooked),
-            *(Change(family, nft.NEWRULE, nft.CREATE | nft.APPEND, body + nft.nested(4, rule)) for rule in rules),
-        ]
-
     def _members(self, kind: int, memberships: _Memberships, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        flags = nft.CREATE if kind == nft.NEWSETELEM else 0
         alike: dict[tuple[int, int], list[bytes]] = {}
         for group, packed in members:
             alike.setdefault((group, len(packed)), []).append(packed)
@@ -342,9 +321,9 @@ class FenceTables:
                 head, _, tail = nft.element(gap, goto=chain).partition(gap)  # encoded once for all of them
                 sorted_out.setdefault((family, name), []).extend([head + key + tail for key in keys])
         return [
-            Change(family, kind, flags, self._table + nft.text(2, name) + nft.nested(3, *chunk))
+            change
             for (family, name), elements in sorted_out.items()
-            for chunk in _chunks(elements)
+            for change in nft.change_elements(kind, family, self.name, name, elements)
         ]
 
     def _led(self, kind: int, members: Iterable[tuple[int, int]]) -> list[Change]:
@@ -358,38 +337,20 @@ class FenceTables:
         ]
 
     def _keys(self, kind: int, name: str, keys: Iterable[Key]) -> list[Change]:
-        return self._elements(kind, name, [_element(key) for key in keys])
+        return self._elements(kind, name, [nft.element(_mark(group << 1 | slot)) for group, slot in keys])
 
     def _elements(self, kind: int, name: str, elements: list[bytes]) -> list[Change]:
-        flags = nft.CREATE if kind == nft.NEWSETELEM else 0
-        where = self._table + nft.text(2, name)
-        bodies = [where + nft.nested(3, *chunk) for chunk in _chunks(elements)]
-        return [Change(family, kind, flags, body) for body in bodies for family in FAMILIES]
-
-
-# The parts of a renewal are encoded once for each group: twenty renewals a second are the rule.
-
-
-@cache
-def _key_attribute(key: Key) -> bytes:
-    group, slot = key
-    return nft.nested(1, attribute(1, _mark(group << 1 | slot)))
+        return [
+            change for family in FAMILIES for change in nft.change_elements(kind, family, self.name, name, elements)
+        ]
 
 
 def _mark(number: int) -> bytes:
     return struct.pack("=I", number)
 
 
-@cache
-def _element(key: Key) -> bytes:
-    return nft.nested(1, _key_attribute(key))
-
-
 def _timed(key: Key, lifetime_ms: int) -> bytes:
-    return nft.nested(1, _key_attribute(key), attribute(4, struct.pack("!Q", lifetime_ms)))
-
-
-def _chunks(elements: list[bytes]) -> Iterator[list[bytes]]:
-    """Divide the elements that do not fit an attribute, which holds 64 KB."""
-    for start in range(0, len(elements), _CHUNK):
-        yield elements[start : start + _CHUNK]
+    """Encode the element of a key with its lifetime."""
+    group, slot = key
+    named = nft.nested(1, attribute(1, _mark(group << 1 | slot)))
+    return nft.nested(1, named, attribute(4, struct.pack("!Q", lifetime_ms)))

@@ -1,26 +1,25 @@
-"""A virtual IP that is held here, the tenure that it hangs on, and when the trouble of its link counts.
-
-Flaps shorter than a delay are not told.
-"""
+"""The virtual IPs that are held here: the state of each, and when their lifetimes are renewed."""
 
 from __future__ import annotations
 
 import logging
-import math
 from typing import TYPE_CHECKING
 
 from anyio import Event
 from attrs import define, evolve
 
 from kubevip import Health, Level
+from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterable
 
     from kubevip import Tenure, VirtualIP
     from kubevip_announce_arp._upkeep.addresses import Place
 
 _logger = logging.getLogger("kubevip.address")
+#: The parts of one round of renewals are so far apart.
+_PAUSE_SECONDS = 0.02
 
 
 @define(eq=False)
@@ -88,34 +87,36 @@ class Held:
             self.report(health)
 
 
-DOWN_DELAY_SECONDS = 0.1
-UP_DELAY_SECONDS = 1.0
+class Lifetimes:
+    """Begins a round of renewals every `renew_seconds`. The caller asks `take_due` at `due_at`.
 
+    Each renewal is work for the kernel, and an event for every program that listens. The same thread renews the fence.
+    So where a fence silences abandoned addresses, many addresses take turns, and get longer lifetimes.
 
-class CarrierFilter:
-    """Follows the trouble of one link ("" = it works), and filters short flaps out.
-
-    Trouble counts when it has lasted `down_seconds`, its end when that has lasted `up_seconds`.
+    :param ends_at: tells when the lifetime of an address ends; None without a fence: each round renews all at once.
     """
 
-    def __init__(
-        self, trouble: str, *, down_seconds: float = DOWN_DELAY_SECONDS, up_seconds: float = UP_DELAY_SECONDS
-    ) -> None:
-        self._down_seconds, self._up_seconds = down_seconds, up_seconds
-        self.told = self._seen = trouble
-        self.due_at = math.inf
-        """When `step` is to be called again although nothing was seen."""
+    def __init__(self, renew_seconds: float, ends_at: Callable[[Held], float] | None) -> None:
+        self._renew_seconds, self._ends_at = renew_seconds, ends_at
+        self._round: list[Held] = []  # what is left of it
+        self._next_round = self.due_at = 0.0
 
-    def step(self, now: float, trouble: str) -> str:
-        """Note the link's current trouble, and return the trouble that counts."""
-        if trouble != self._seen:
-            was_bad, self._seen = bool(self._seen), trouble
-            if bool(trouble) == bool(self.told):
-                self.due_at = math.inf  # back where it was
-                if trouble:
-                    self.told = trouble
-            elif bool(trouble) != was_bad:
-                self.due_at = now + (self._down_seconds if trouble else self._up_seconds)
-        if now >= self.due_at:
-            self.told, self.due_at = self._seen, math.inf
-        return self.told
+    def take_due(self, now: float, held: Iterable[Held]) -> list[Held]:
+        """Return the held addresses that are to be renewed now."""
+        if now < self.due_at:
+            return []
+        if not self._round:
+            self._next_round = now + self._renew_seconds
+            self._round = self._choose([each for each in held if not each.problem], now)
+        count = len(self._round) if self._ends_at is None else RENEWED_AT_ONCE
+        part, self._round = self._round[:count], self._round[count:]
+        self.due_at = now + _PAUSE_SECONDS if self._round else self._next_round
+        return [each for each in part if not each.problem]
+
+    def _choose(self, up: list[Held], now: float) -> list[Held]:
+        """Return the addresses that end first, and every address that might not live to see another round."""
+        if self._ends_at is None:
+            return up
+        ends, soon = {each: self._ends_at(each) for each in up}, now + 2 * self._renew_seconds
+        count = max(RENEWED_AT_ONCE, sum(end < soon for end in ends.values()))
+        return sorted(ends, key=ends.__getitem__)[:count]

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING
 from attrs import field, frozen
 
 from kubevip import IPAddress
-from kubevip_announce_arp._fence.tables import LAYOUT
+from kubevip_announce_arp._fence.layouts import PLACES_KEYS
 from kubevip_announce_arp._netlink.route import set_address
 from kubevip_announce_arp._sizes import RENEWED_AT_ONCE
 from kubevip_announce_arp._upkeep import records
@@ -204,9 +204,7 @@ class Kernel:
             (place for place in places if place.subnet is not None and place.subnet.version == 6), lifetime
         )
         described = fence.describe()
-        # A version that knows only the first layout replaces other tables. It must take the addresses off before that.
-        key = "places" if described["layout"] == LAYOUT else "places_by_shared_chains"
-        return {key: [place.describe() for place in places], "fence": described}
+        return {PLACES_KEYS[described["layout"]]: [place.describe() for place in places], "fence": described}
 
     def adopt(self, places: Iterable[Place]) -> None:
         """Treat the addresses that the previous process put up as this process's own."""

@@ -17,12 +17,11 @@ from kubevip.errors import AnnounceError
 from kubevip_announce_arp._sizes import BATCH, PER_TURN
 from kubevip_announce_arp._upkeep.addresses import Place
 from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
-from kubevip_announce_arp._upkeep.held import CarrierFilter, Held
+from kubevip_announce_arp._upkeep.held import Held, Lifetimes
 from kubevip_announce_arp._upkeep.held_groups import HeldGroups
 from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
-from kubevip_announce_arp._upkeep.lifetimes import Lifetimes
-from kubevip_announce_arp._upkeep.reports import Reports, Troubles
+from kubevip_announce_arp._upkeep.reports import CarrierFilter, Reports, Troubles
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import json
 import logging
+from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple, cast
 
 from kubevip import save_file
+from kubevip.status import items, rows, text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from pathlib import Path
 
 _logger = logging.getLogger("kubevip.address")
 
@@ -27,8 +28,7 @@ class Ownership(NamedTuple):
 def boot_id() -> str:
     """Return the identity of this boot of the kernel; "" where the kernel gives none."""
     try:
-        with open("/proc/sys/kernel/random/boot_id", encoding="ascii") as file:
-            return file.read().strip()
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     except OSError:
         return ""
 
@@ -39,7 +39,7 @@ def write_owned(directory: Path, owned: Iterable[Ownership]) -> None:
     Addresses on devices do not outlive a reboot. So the record names the boot that it is about, and it is not synced to
     the disk, because a takeover waits for it.
     """
-    content = {"boot": boot_id(), "addresses": [{"address": it.address, "device": it.device} for it in sorted(owned)]}
+    content = {"boot": boot_id(), "addresses": [it._asdict() for it in sorted(owned)]}
     _replace(directory / OWNED, content, sync=False)
 
 
@@ -48,13 +48,7 @@ def read_owned(directory: Path) -> frozenset[Ownership]:
     content = _read(directory / OWNED)
     if content.get("boot") != boot_id():
         return frozenset()
-    entries = content.get("addresses")
-    found: set[Ownership] = set()
-    for entry in cast("list[object]", entries) if isinstance(entries, list) else []:
-        if isinstance(entry, dict):
-            record = cast("dict[str, object]", entry)
-            found.add(Ownership(str(record.get("address")), str(record.get("device"))))
-    return frozenset(found)
+    return frozenset(Ownership(text(it, "address"), text(it, "device")) for it in rows(content, "addresses"))
 
 
 def write_announced(directory: Path, addresses: Iterable[str]) -> None:
@@ -64,8 +58,7 @@ def write_announced(directory: Path, addresses: Iterable[str]) -> None:
 
 def read_announced(directory: Path) -> frozenset[str]:
     """Return which addresses were announced here at some time."""
-    entries = _read(directory / ANNOUNCED).get("addresses")
-    return frozenset(map(str, cast("list[object]", entries))) if isinstance(entries, list) else frozenset()
+    return frozenset(map(str, items(_read(directory / ANNOUNCED), "addresses")))
 
 
 def _read(path: Path) -> dict[str, object]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -19,6 +20,8 @@ _PAUSE_SECONDS = 0.002
 #: A fence that was late opens with the next renewal. To report that of many addresses would move all of them away from
 #: a node that is only busy, and make the next one busy.
 PASSING_SECONDS = 0.5
+#: The trouble of a link counts when it has lasted so long, and its end when that has lasted so long.
+_DOWN_SECONDS, _UP_SECONDS = 0.1, 1.0
 
 
 class Troubles(NamedTuple):
@@ -61,3 +64,26 @@ class Reports:
                         self._report(held)
                 await sleep(_PAUSE_SECONDS)
             self._has_any, self._is_urgent = Event(), Event()
+
+
+class CarrierFilter:
+    """Follows the trouble of one link ("" = it works), and filters short flaps out."""
+
+    def __init__(self, trouble: str) -> None:
+        self.told = self._seen = trouble
+        self.due_at = math.inf
+        """When `step` is to be called again although nothing was seen."""
+
+    def step(self, now: float, trouble: str) -> str:
+        """Note the link's current trouble, and return the trouble that counts."""
+        if trouble != self._seen:
+            was_bad, self._seen = bool(self._seen), trouble
+            if bool(trouble) == bool(self.told):
+                self.due_at = math.inf  # back where it was
+                if trouble:
+                    self.told = trouble
+            elif bool(trouble) != was_bad:
+                self.due_at = now + (_DOWN_SECONDS if trouble else _UP_SECONDS)
+        if now >= self.due_at:
+            self.told, self.due_at = self._seen, math.inf
+        return self.told

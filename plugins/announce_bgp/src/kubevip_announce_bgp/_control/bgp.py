@@ -18,9 +18,8 @@ from kubevip.status import ProblemDetail
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import read_community
 from kubevip_announce_bgp._control.announcer import RouteAnnouncer
-from kubevip_announce_bgp._control.peers import make_session, read_password, try_to_listen
+from kubevip_announce_bgp._control.peers import find_neighbour, make_session, read_password, try_to_listen
 from kubevip_announce_bgp._control.process import WorkerProcess
-from kubevip_announce_bgp._control.unnumbered import find_neighbour
 from kubevip_announce_bgp._rules.session import family_of, read_session
 
 if TYPE_CHECKING:

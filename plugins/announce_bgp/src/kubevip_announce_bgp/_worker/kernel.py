@@ -7,6 +7,7 @@ import os
 import select
 import socket
 import time
+from contextlib import suppress
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
@@ -115,11 +116,8 @@ def main() -> None:
     """Run the worker."""
     die_with_parent()
     make: Any = IPRoute
-    with make(groups=0) as netlink:  # no events: nobody would read them
-        try:
-            KernelWriter(netlink).run()
-        except EOFError:
-            pass
+    with make(groups=0) as netlink, suppress(EOFError):  # no events: this process would not read them
+        KernelWriter(netlink).run()
 
 
 if __name__ == "__main__":

@@ -12,7 +12,7 @@ import sys
 from typing import Any
 
 from kubevip_announce_bgp._worker import confinement
-from kubevip_announce_bgp._worker.configuration_file import FILE_NAME, configure
+from kubevip_announce_bgp._worker.speaker import FILE_NAME, configure
 
 _SETTINGS = {
     "EXABGP_ENVFILE": os.devnull,

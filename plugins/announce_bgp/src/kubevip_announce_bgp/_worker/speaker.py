@@ -18,22 +18,29 @@ from typing import TYPE_CHECKING, Any
 
 from kubevip_announce_bgp._rules.bfd import State
 from kubevip_announce_bgp._rules.dialogue import ASK_SECONDS, Dialogue
-from kubevip_announce_bgp._rules.session import read_session
+from kubevip_announce_bgp._rules.session import read_session, write_configuration
 from kubevip_announce_bgp._rules.table import RouteTable
 from kubevip_announce_bgp._worker.bfd_sockets import BfdPath, receive_packets
-from kubevip_announce_bgp._worker.configuration_file import configure
 from kubevip_announce_bgp._worker.confinement import die_with_parent
 from kubevip_announce_bgp._worker.link import connect
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Iterable, Mapping
 
     from kubevip_announce_bgp._rules.session import Session
 
+#: ExaBGP's configuration, in the current directory, which only its owner may enter: the file has passwords.
+FILE_NAME = "exabgp.conf"
 _FROM_EXABGP, _TO_EXABGP = 0, 1
 
 #: A port of BFD that is taken is tried again after this long.
 _RETRY_SECONDS = 2.0
+
+
+def configure(sessions: Iterable[Session]) -> None:
+    """Replace ExaBGP's configuration file, which ExaBGP reads at its start and at each reload."""
+    with open(FILE_NAME, "w", encoding="utf-8") as file:
+        file.write(write_configuration(sys.executable, sessions))
 
 
 class Speaker:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, CapacityLimiter, Lock, to_thread
@@ -13,7 +12,7 @@ from kubevip_proxy_nft._kernel.conntrack import Conntrack, explain
 from kubevip_proxy_nft._rules.table import key_of
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Sequence
+    from collections.abc import Callable, Sequence
 
     from kubevip_proxy_nft._rules.balanced import Balanced
     from kubevip_proxy_nft._rules.connections import Connection
@@ -88,13 +87,3 @@ class Endings:
             if (problem := explain(error)) != self._problem:
                 self._problem = problem
                 log.warning("connections are not ended: %s", problem)
-
-
-@asynccontextmanager
-async def open_endings() -> AsyncGenerator[Endings]:
-    """Be able to end connections while the body runs."""
-    endings = Endings()
-    try:
-        yield endings
-    finally:
-        endings.close()

@@ -13,7 +13,6 @@ from anyio import CancelScope, CapacityLimiter, Event, create_task_group, sleep,
 from kubevip import Latest
 from kubevip.errors import ProxyError
 from kubevip_netfilter.nftables_socket import NftablesSocket
-from kubevip_proxy_nft._rules import flowtable
 from kubevip_proxy_nft._rules import table as rules
 
 if TYPE_CHECKING:
@@ -128,7 +127,7 @@ class Table:
 
     def _add_flowtable(self, netlink: NftablesSocket) -> None:
         try:
-            netlink.commit(flowtable.install(self.name, self._devices))
+            netlink.commit(rules.install_flowtable(self.name, self._devices))
             self.has_flowtable = True
         except OSError as error:
             self._devices, self.has_flowtable = (), False  # tried and logged once

@@ -11,11 +11,11 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip_netfilter.netlink import ACK, DUMP, REQUEST, attribute, attributes_of, each_attribute, message
+from kubevip_netfilter.netlink import ACK, DUMP, REQUEST, attribute, each_attribute, message
 from kubevip_netfilter.nftables import nested
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection
 
     from kubevip_proxy_nft._rules.balanced import Balanced
 
@@ -42,19 +42,13 @@ def provocation(source: End, destination: End) -> bytes:
     """
     tcp = struct.pack("!HHIIBBHHH", source[1], destination[1], 0, 0, 5 << 4, _ACK, 0, 0, 0)
     addresses = source[0].packed + destination[0].packed
-    checksum = _checksum(addresses + struct.pack("!II", len(tcp), _TCP) + tcp)
+    summed = addresses + struct.pack("!II", len(tcp), _TCP) + tcp
+    checksum = -sum(struct.unpack(f"!{len(summed) // 2}H", summed)) % 0xFFFF  # RFC 1071
     tcp = tcp[:16] + struct.pack("!H", checksum) + tcp[18:]
     if source[0].version == 6:
         return struct.pack("!IHBB", 6 << 28, len(tcp), _TCP, 64) + addresses + tcp
     # the kernel fills in length, identification and checksum (raw(7))
     return struct.pack("!BBHHHBBH", 0x45, 0, 0, 0, 0, 64, _TCP, 0) + addresses + tcp
-
-
-def _checksum(data: bytes) -> int:
-    total: int = sum(struct.unpack(f"!{len(data) // 2}H", data))
-    while total >> 16:
-        total = (total & 0xFFFF) + (total >> 16)
-    return ~total & 0xFFFF
 
 
 @frozen(kw_only=True)
@@ -105,8 +99,8 @@ def question_for_all(*, is_translated: bool = True) -> bytes:
 def place_of(body: bytes) -> tuple[bytes, bytes] | None:
     """Return the listener and the backend of a connection, as the keys of the table have them.
 
-    There may be a hundred thousand, so it looks where the kernel puts things: `read` takes ten times as long. None for
-    one in a zone of its own, which is not ours.
+    There may be a hundred thousand, so this module reads the fields at the offsets that they have for TCP and UDP. None
+    for a connection with another layout, such as one in a zone of its own, which is not ours.
     """
     size = _address_size(body)
     answer = 48 + 2 * size
@@ -143,35 +137,21 @@ def _address_size(body: bytes) -> int:
 
 
 def read(body: bytes) -> Connection:
-    """Return the connection that the kernel lists."""
-    found = attributes_of(body, 4)
-    client, listener, transport = _ends(found.get(_ORIGINAL, b""))
-    backend = _ends(found.get(_REPLY, b""))[0]
-    state = attributes_of(attributes_of(found.get(_PROTOINFO, b""), 0).get(1, b""), 0).get(1, b"\0")[0]
+    """Return a connection, of which `place_of` is known."""
+    size = _address_size(body)
+    answer = 48 + 2 * size
+
+    def end(address_at: int, port_at: int) -> End:
+        return ip_address(body[address_at : address_at + size]), int.from_bytes(body[port_at : port_at + 2], "big")
+
     return Connection(
-        transport=transport,
-        client=client,
-        listener=listener,
-        backend=backend,
-        is_over=state in _OVER,
-        tuple_=found[_ORIGINAL],
+        transport=body[28 + 2 * size],
+        client=end(16, 36 + 2 * size),
+        listener=end(20 + size, 44 + 2 * size),
+        backend=end(answer + 12, answer + 32 + 2 * size),
+        is_over=is_over(body),
+        tuple_=body[8:answer],
     )
-
-
-def _ends(encoded: bytes) -> tuple[End, End, int]:
-    """Return source, destination and transport of a tuple."""
-    parts = attributes_of(encoded, 0)
-    ips, proto = attributes_of(parts.get(1, b""), 0), attributes_of(parts.get(2, b""), 0)
-    source, destination = (_address(ips, kinds) for kinds in ((1, 3), (2, 4)))
-    return (source, _port(proto, 2)), (destination, _port(proto, 3)), proto.get(1, b"\0")[0]
-
-
-def _address(ips: Mapping[int, bytes], kinds: tuple[int, int]) -> IPv4Address | IPv6Address:
-    return ip_address(next(ips[kind] for kind in kinds if kind in ips))
-
-
-def _port(proto: Mapping[int, bytes], kind: int) -> int:
-    return int.from_bytes(proto.get(kind, b"\0\0"), "big")
 
 
 def _message(kind: int, flags: int, version: int, attributes: bytes) -> bytes:

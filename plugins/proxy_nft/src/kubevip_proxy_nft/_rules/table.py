@@ -48,13 +48,11 @@ if TYPE_CHECKING:
 DESTINATION_PRIORITY = -110
 #: Before kube-proxy and `iptables -t nat` (100), for the same reason.
 SOURCE_PRIORITY = 90
-_PREROUTING, _INPUT, _OUTPUT, _POSTROUTING = 0, 1, 3, 4
+_PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
+_FLOWTABLE, _NEWFLOWTABLE, _INGRESS = "established", 22, 0  # NFT_MSG_NEWFLOWTABLE, NF_NETDEV_INGRESS
 _OWNER = 0x2  # NFT_TABLE_F_OWNER
 #: When everybody has translated: the answering end is known then.
 COUNTING_PRIORITY = -90
-#: An attribute holds 64 KB.
-_CHUNK = 500
-
 _PROTOCOL, _PORT, _MARK = 12, 13, 19  # as nft(8) numbers types, so that it can print
 
 
@@ -88,18 +86,35 @@ def install(table: str) -> list[Change]:
             body += nft.number(6, to.type_of(kind for kind, _ in data)) + nft.number(7, _length(data))
         changes.append(Change(INET, nft.NEWSET, nft.CREATE, body + more + nft.number(10, number)))
     for chain, hook in (("prerouting", _PREROUTING), ("output", _OUTPUT)):
-        changes += _chain(table, chain, chains.rules_of_destinations(), hook, DESTINATION_PRIORITY)
-    changes += _chain(table, "postrouting", chains.rules_of_sources(), _POSTROUTING, SOURCE_PRIORITY)
-    changes += _chain(table, "count", chains.rules_that_count())
+        hooked = nft.hook("nat", hook, DESTINATION_PRIORITY)
+        changes += nft.add_chain(INET, table, chain, chains.rules_of_destinations(), hooked)
+    hooked = nft.hook("nat", _POSTROUTING, SOURCE_PRIORITY)
+    changes += nft.add_chain(INET, table, "postrouting", chains.rules_of_sources(), hooked)
+    changes += nft.add_chain(INET, table, "count", chains.rules_that_count())
     for chain, hook in (("count_received", _PREROUTING), ("count_sent", _OUTPUT)):
         rule = to.is_translated() + nft.verdict(nft.GOTO, "count")
-        changes += _chain(table, chain, [rule], hook, COUNTING_PRIORITY, "filter")
+        changes += nft.add_chain(INET, table, chain, [rule], nft.hook("filter", hook, COUNTING_PRIORITY))
     return changes
 
 
 def install_refusals(table: str) -> list[Change]:
     """Add the chain that uses the sets `ports`. It needs a module of its own, nft_reject_inet."""
-    return _chain(table, "input", chains.rules_that_refuse(), _INPUT, 0, "filter")
+    return nft.add_chain(INET, table, "input", chains.rules_that_refuse(), nft.hook("filter", _INPUT, 0))
+
+
+def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
+    """Add a flowtable: established connections go from one of `devices` to another, past the rules and the routing.
+
+    It takes in the connections of this table only: those that Docker or kube-proxy translate still pass their rules.
+    """
+    hooked = nft.nested(3, *(nft.text(1, device) for device in devices))
+    hook = nft.nested(3, nft.number(1, _INGRESS), nft.number(2, 0), hooked)
+    offload = nft.expression("flow_offload", nft.text(1, _FLOWTABLE))
+    rules = [to.is_translated() + rule for rule in chains.rules_that_count(offload)]
+    return [
+        Change(INET, _NEWFLOWTABLE, nft.CREATE, nft.text(1, table) + nft.text(2, _FLOWTABLE) + hook),
+        *nft.add_chain(INET, table, _FLOWTABLE, rules, nft.hook("filter", _FORWARD, 0)),
+    ]
 
 
 class TransactionDraft:
@@ -109,7 +124,8 @@ class TransactionDraft:
         self._table, self.chains = table, set(chains)
         self._new_chains: list[Change] = []
         self._old_chains: dict[str, None] = {}
-        self._size = 0
+        self.size = 0
+        """The number of elements that the transaction changes."""
         self._gone: defaultdict[str, dict[bytes, RangeEnd | None]] = defaultdict(dict)
         self._added: defaultdict[str, dict[bytes, str | bytes | RangeEnd | None]] = defaultdict(dict)
 
@@ -117,7 +133,7 @@ class TransactionDraft:
         """Replace the elements `before` of one listener by `after`."""
         for title in before.keys() | after.keys():
             old, new = before.get(title, {}), after.get(title, {})
-            self._size += len(old) + len(new)
+            self.size += len(old) + len(new)
             for key, value in old.items():
                 if key not in new or new[key] != value:
                     self._gone[title][key] = value if isinstance(value, RangeEnd) else None
@@ -133,26 +149,19 @@ class TransactionDraft:
         self._old_chains.pop(chain, None)
         if chain not in self.chains:
             self.chains.add(chain)
-            self._new_chains += _chain(self._table, chain, chains.rules_that_draw(chain))
-
-    @property
-    def size(self) -> int:
-        """The number of elements that the transaction changes."""
-        return self._size
+            self._new_chains += nft.add_chain(INET, self._table, chain, chains.rules_that_draw(chain))
 
     def changes(self) -> list[Change]:
         """Return the changes of the transaction."""
-        changes = [*self._new_chains, *self._elements(nft.DELSETELEM, 0, self._gone)]
+        changes = [*self._new_chains, *self._elements(nft.DELSETELEM, self._gone)]
         for chain in self._old_chains:
             self.chains.discard(chain)
             changes.append(Change(INET, nft.DELCHAIN, 0, nft.text(1, self._table) + nft.text(3, chain)))
-        return [*changes, *self._elements(nft.NEWSETELEM, nft.CREATE, self._added)]
+        return [*changes, *self._elements(nft.NEWSETELEM, self._added)]
 
-    def _elements(self, kind: int, flags: int, found: Mapping[str, Elements]) -> Iterator[Change]:
+    def _elements(self, kind: int, found: Mapping[str, Elements]) -> Iterator[Change]:
         for title, elements in found.items():
-            where, encoded = nft.text(1, self._table) + nft.text(2, title), list(_encode(elements))
-            for start in range(0, len(encoded), _CHUNK):
-                yield Change(INET, kind, flags, where + nft.nested(3, *encoded[start : start + _CHUNK]))
+            yield from nft.change_elements(kind, INET, self._table, title, list(_encode(elements)))
 
 
 def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence[int]]) -> dict[str, Elements]:
@@ -244,19 +253,6 @@ def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
 def _length(fields: _Fields) -> int:
     """Return how many bytes keys of such fields have: each takes whole words."""
     return sum(-(-size // 4) * 4 for _, size in fields)
-
-
-def _chain(
-    table: str, name: str, rules: Iterable[bytes], hook: int | None = None, priority: int = 0, kind: str = "nat"
-) -> list[Change]:
-    body = nft.text(1, table) + nft.text(3, name)
-    if hook is not None:
-        body += nft.nested(4, nft.number(1, hook), nft.number(2, priority)) + nft.text(7, kind)
-    changes = [Change(INET, nft.NEWCHAIN, nft.CREATE, body)]
-    for rule in rules:
-        where = nft.text(1, table) + nft.text(2, name)
-        changes.append(Change(INET, nft.NEWRULE, nft.CREATE | nft.APPEND, where + nft.nested(4, rule)))
-    return changes
 
 
 def _encode(elements: Elements) -> Iterator[bytes]:
