@@ -62,12 +62,7 @@ class Server:
 @pytest.fixture
 def server(monkeypatch):
     made = Server()
-
-    @asynccontextmanager
-    async def open_network(host):
-        yield made
-
-    monkeypatch.setattr(_agent, "open_network", open_network)
+    monkeypatch.setattr(_agent, "Network", lambda host, tasks: made)
     monkeypatch.setattr(_client, "wall_clock", current_time)
     return made
 

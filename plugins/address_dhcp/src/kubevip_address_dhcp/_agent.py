@@ -14,7 +14,7 @@ from anyio import CancelScope, Event, create_task_group, move_on_after
 from attrs import define, field
 
 from kubevip_address_dhcp._client import Client
-from kubevip_address_dhcp._network import open_network
+from kubevip_address_dhcp._network import Network
 from kubevip_address_dhcp._services import make_condition, read_service
 from kubevip_k8s import SERVICES, STRATEGIC_MERGE_PATCH, ApiError, ChangeKind, Forbidden, NotFound, Reflector
 from kubevip_k8s.fields import inner, objects, text
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
     from kubevip import Health, Host
     from kubevip_address_dhcp._config import DhcpAgentConfig
-    from kubevip_address_dhcp._network import Network
     from kubevip_address_dhcp._services import Applicant, KeptService
     from kubevip_k8s import Api, Change, JsonObject, Key
 
@@ -79,7 +78,8 @@ class DhcpAgent:
             for namespace in self._config.namespaces or (None,)
         ]
         try:
-            async with open_network(self._host) as network, create_task_group() as tg:
+            async with create_task_group() as tg:
+                network = Network(self._host, tg)
                 for reflector in self._reflectors:
                     tg.start_soon(reflector.run, partial(self._on_services, network, tg))
                 await self._write_conditions()

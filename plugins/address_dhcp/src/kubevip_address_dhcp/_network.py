@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import logging
 import socket
-from contextlib import ExitStack, asynccontextmanager
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any
 
-from anyio import Lock, create_task_group, fail_after, sleep, wait_readable
+from anyio import Lock, fail_after, sleep, wait_readable
 from pyroute2.dhcp.dhcp4socket import listen_udp_port
 from pyroute2.ext import bpf
 
@@ -23,7 +23,7 @@ from kubevip_address_dhcp._messages import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import Callable
 
     from anyio.abc import TaskGroup
 
@@ -39,16 +39,11 @@ _LARGEST_FRAME_BYTES = 2048
 _SEND_SECONDS, _READ_SECONDS = 0.005, 0.001
 
 
-@asynccontextmanager
-async def open_network(host: Host) -> AsyncGenerator[Network]:
-    """Yield the network; its sockets are opened when they are first needed, and closed at the end."""
-    async with create_task_group() as tg:
-        yield Network(host, tg)
-        tg.cancel_scope.cancel()
-
-
 class Network:
-    """The way to DHCP servers. A packet socket needs neither port 68, which the node's client has, nor an address."""
+    """The way to DHCP servers. A packet socket needs neither port 68, which the node's client has, nor an address.
+
+    :param tasks: runs the readers. A socket is opened when it is first needed, and closed when its reader ends.
+    """
 
     def __init__(self, host: Host, tasks: TaskGroup) -> None:
         self._host, self._tasks = host, tasks

@@ -11,7 +11,7 @@ from anyio import Event, create_task_group, sleep
 from kubevip import in_background, save_file
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._lease import read_lease, write_lease
-from kubevip_address_dhcp._network import open_network
+from kubevip_address_dhcp._network import Network
 from kubevip_address_dhcp._virtual_ips import identity_of, make_desired
 
 if TYPE_CHECKING:
@@ -50,7 +50,8 @@ class DhcpSource:
         stored = await in_background(partial(_load, self._folder, [it.hardware_address for it in identities.values()]))
         self._clients = [Client(name, it, known=stored[it.hardware_address]) for name, it in identities.items()]
         published: Desired | None = None
-        async with open_network(self._host) as network, create_task_group() as tg:
+        async with create_task_group() as tg:
+            network = Network(self._host, tg)
             for client in self._clients:
                 tg.start_soon(client.run, network, self._host.rng, self._note_change)
             while True:

@@ -8,11 +8,10 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kubevip import Place, Problem
 from kubevip.cli import Options, survey
 from kubevip.errors import ConfigError
 from kubevip_import._draft import Draft, Fate
-from kubevip_import._files import read_file
+from kubevip_import._files import file_error, read_file
 from kubevip_import._haproxy.format import HAPROXY
 from kubevip_import._keepalived.format import KEEPALIVED
 from kubevip_import._metallb import convert_metallb, is_metallb
@@ -74,7 +73,7 @@ def _recognize(file: File) -> Format:
         return found
     known = " or ".join(it.name for it in FORMATS)
     message = "is of MetalLB; convert it alone" if is_metallb(file.text) else f"is no configuration of {known}"
-    raise ConfigError([Problem(place=Place(file=file.name), message=message)])
+    raise file_error(file.name, message)
 
 
 def _check(text: str) -> list[str]:

@@ -33,10 +33,15 @@ def read_file(path: Path, machine: str = "") -> File:
         with open(0 if str(path) == "-" else path, "rb", closefd=str(path) != "-") as file:
             data = file.read(LARGEST_BYTES + 1)
     except OSError as error:
-        raise ConfigError([Problem(place=Place(file=str(path)), message=f"cannot be read: {error.strerror}")]) from None
+        raise file_error(str(path), f"cannot be read: {error.strerror}") from None
     if len(data) > LARGEST_BYTES:
-        raise ConfigError([Problem(place=Place(file=str(path)), message=f"is larger than {LARGEST_BYTES >> 20} MiB")])
+        raise file_error(str(path), f"is larger than {LARGEST_BYTES >> 20} MiB")
     return File(name=str(path), text=re.sub(r"\r+\n?", "\n", _decode(data)).translate(_STRAIGHT), machine=machine)
+
+
+def file_error(name: str, message: str) -> ConfigError:
+    """Return an error about a whole file."""
+    return ConfigError([Problem(place=Place(file=name), message=message)])
 
 
 def _decode(data: bytes) -> str:

@@ -7,9 +7,8 @@ from typing import TYPE_CHECKING, Any
 
 import yaml
 
-from kubevip import Place, Problem
-from kubevip.errors import ConfigError
 from kubevip.status import printable
+from kubevip_import._files import file_error
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -36,7 +35,7 @@ def convert_metallb(file: File) -> tuple[str, list[str]]:
     try:
         from kubevip_k8s.pools import convert_legacy, load_yaml, read_pools
     except ImportError:
-        raise _error(file, "is of MetalLB; to convert it, run: pip install 'kubevip[k8s]'") from None
+        raise file_error(file.name, "is of MetalLB; to convert it, run: pip install 'kubevip[k8s]'") from None
     try:
         documents = [load_yaml(it) for it in re.split(r"^---.*$", file.text, flags=re.MULTILINE)]
         found, namespace = next((it for document in documents for it in _find(document)), (None, ""))
@@ -44,7 +43,7 @@ def convert_metallb(file: File) -> tuple[str, list[str]]:
         _check_size(config)
         objects, unknown = convert_legacy(config, namespace)
     except ValueError as error:
-        raise _error(file, str(error)) from None
+        raise file_error(file.name, str(error)) from None
     remarks = [f"lost: {it}: MetalLB has no such key" for it in unknown]
     remarks = [printable(it) for it in (*remarks, *map(str, read_pools(metallb=objects).problems))]
     comments = "".join(f"# {printable(it)}\n" for it in (f"Converted from {file.name}.", *remarks))
@@ -71,7 +70,3 @@ def _check_size(config: Any) -> None:
         values += value.values() if hasattr(value, "values") else value if type(value) is list else ()
         if len(values) > _MOST_VALUES:
             raise ValueError(f"has more than {_MOST_VALUES} values")
-
-
-def _error(file: File, message: str) -> ConfigError:
-    return ConfigError([Problem(place=Place(file=file.name), message=message)])

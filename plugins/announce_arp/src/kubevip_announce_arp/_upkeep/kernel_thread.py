@@ -9,6 +9,7 @@ it is enough to wake the thread, which asks each group itself until when it may 
 
 from __future__ import annotations
 
+from functools import partial
 from queue import SimpleQueue
 from typing import TYPE_CHECKING, Literal
 
@@ -71,14 +72,11 @@ class KernelThread:
     async def run(self) -> None:
         """Run until cancelled; work that was handed over is carried out and reported before this returns."""
         async with create_task_group() as tg:
-            tg.start_soon(self._live)
+            tg.start_soon(partial(to_thread.run_sync, self._work, limiter=CapacityLimiter(1)))
             try:
                 await sleep_forever()
             finally:
                 self._queue.put("end")
-
-    async def _live(self) -> None:
-        await to_thread.run_sync(self._work, limiter=CapacityLimiter(1))
 
     def _work(self) -> None:
         while (order := self._queue.get()) != "end":

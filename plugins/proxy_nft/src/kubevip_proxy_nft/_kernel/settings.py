@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from anyio import sleep, to_thread
-from attrs import evolve
 
 from kubevip import Finding
 from kubevip_netfilter.reverse_path import strict_filter
@@ -19,7 +18,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from ipaddress import IPv4Address, IPv6Address
 
-    from kubevip import Interface, Machine
+    from kubevip import Machine
     from kubevip_proxy_nft._rules.balanced import Balanced
 
 log = logging.getLogger("kubevip.nft")
@@ -48,7 +47,7 @@ class Settings:
 
     def __init__(self, machine: Callable[[], Machine], changed: Callable[[], None]) -> None:
         self._read_machine, self._changed = machine, changed
-        self._conditions, self._machine = read_conditions(), _subnets(machine())
+        self._conditions, self._machine = read_conditions(), machine()
         self._strict: dict[str, Finding | None] = {}
         self._is_nearly_full = False
 
@@ -81,7 +80,7 @@ class Settings:
             for _ in range(LOOKS_PER_MACHINE):
                 await sleep(LOOK_SECONDS)
                 self.refresh_settings()
-            self._machine = _subnets(await to_thread.run_sync(self._read_machine))
+            self._machine = await to_thread.run_sync(self._read_machine)
             self._strict.clear()
             self._changed()
 
@@ -103,19 +102,10 @@ def subnet_devices(machine: Machine) -> tuple[str, ...]:
     """Return the devices that are up and have a subnet, but for loopback: through these clients and backends come."""
     return tuple(
         device.name
-        for device in _subnets(machine).interfaces
-        if device.is_up and device.addresses and not device.addresses[0].is_loopback
+        for device in machine.interfaces
+        if device.is_up and (subnets := [own for own in device.addresses if own.network.prefixlen < own.max_prefixlen])
+        if not subnets[0].is_loopback
     )
-
-
-def _subnets(machine: Machine) -> Machine:
-    """Return the machine without the addresses that have no subnet, as virtual IPs: there may be thousands."""
-
-    def without(device: Interface) -> Interface:
-        kept = tuple(own for own in device.addresses if own.network.prefixlen < own.max_prefixlen)
-        return evolve(device, addresses=kept)
-
-    return evolve(machine, interfaces=tuple(map(without, machine.interfaces)))
 
 
 def _read(name: str) -> int | None:
