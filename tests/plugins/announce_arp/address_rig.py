@@ -86,5 +86,5 @@ async def routes(shell: Shell) -> set[str]:
 
 
 def strip(text: str) -> list[str]:
-    """Without what changes by itself: the lifetimes, the order."""
+    """Leave out the parts that change by themselves: the lifetimes and the order."""
     return [part for part in text.replace("{", "\n").split("\n") if "fe80" not in part]

@@ -107,7 +107,7 @@ def run_inside(item: pytest.Function, output: int) -> NoReturn:
 
 
 def run(command: str) -> str:
-    """Run a command of the machine inside the namespace and return what it prints."""
+    """Run a command of the machine inside the namespace and return its output."""
     assert INSIDE in os.environ, "never outside a namespace"
     done = subprocess.run(command, shell=True, capture_output=True, text=True, timeout=20, check=False)
     assert done.returncode == 0, done.stderr
@@ -140,7 +140,7 @@ class Wire:
                 frame, (_, _, kind, *_) = self._socket.recvfrom(2048)
             except BlockingIOError:
                 return frames
-            except OSError:  # the link went down; told once
+            except OSError:  # the link went down; reported once
                 continue
             if kind != 4:  # PACKET_OUTGOING: our own
                 frames.append(frame)
@@ -184,7 +184,7 @@ class Wire:
 
     @staticmethod
     def what(frame: bytes, packed: bytes) -> str:
-        """What a frame of the machine answers about an address."""
+        """The kind of answer that a frame of the machine gives about an address."""
         return what(frame, packed)
 
     def _ipv6(self, source: bytes, target: bytes, hops: int, icmp: bytes) -> bytes:
@@ -209,7 +209,7 @@ class Wire:
 
 
 def what(frame: bytes, packed: bytes) -> str:
-    """What a frame of the machine answers about an address: "arp", "ndp", "ping" or ""."""
+    """The kind of answer that a frame of the machine gives about an address: "arp", "ndp", "ping" or ""."""
     if frame[12:14] == b"\x08\x06" and frame[20:22] == b"\0\2" and frame[28:32] == packed:
         return "arp"
     if frame[12:14] == b"\x86\xdd" and frame[54] == 136 and frame[62:78] == packed and frame[58] & 0x40:

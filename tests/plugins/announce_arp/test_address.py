@@ -1,4 +1,4 @@
-"""The end of the announcer "address": nobody waits for what will never be done."""
+"""The end of the announcer "address": no task waits for work that will never be done."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def announcer(state_dir: Path, kernel: StuckKernel) -> AddressAnnouncer:
         unfenced="",
         renew_seconds=1.0,
         conflict_probe=None,
-        look=lambda addresses: OtherInstances(frozenset(), {}),
+        find_instances=lambda addresses: OtherInstances(frozenset(), {}),
     )
 
 

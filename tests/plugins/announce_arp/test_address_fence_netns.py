@@ -113,7 +113,7 @@ async def test_instance_runs_only_once_in_a_network_namespace(wire: Wire, shell:
     (tmp_path / "a").mkdir()
     (tmp_path / "b").mkdir()
     async with leading(Recorded(tmp_path / "a", "a"), VIP4):
-        for _ in range(5):  # however often somebody tries
+        for _ in range(5):  # however often a second process tries
             with pytest.raises(AnnounceError, match=rf"'a' already runs .*\(pid {os.getpid()}\).* --instance"):
                 async with ADDRESS.open(QUIET, Recorded(tmp_path / "b", "a").host):
                     pass
@@ -136,7 +136,7 @@ async def test_will_closes_the_fence_and_removes_the_addresses(wire: Wire, shell
         ):
             payload = recorded.wills[-1]
             assert payload is not None
-            carried_out = will.withdraw(payload)  # without the loop running: what is up is what the kernel has
+            carried_out = will.withdraw(payload)  # without the loop running: only the kernel's state counts
             next(carried_out)  # from here on others may take over
             assert "elements" not in shell("nft list set inet kubevip_fence_test active")
             assert not list(carried_out)

@@ -52,7 +52,7 @@ async def until(shell: Any, count: int) -> None:
 
 @asynccontextmanager
 async def prepared(tmp_path: Any) -> AsyncGenerator[tuple[Any, Any, AsyncExitStack]]:
-    """Yield both announcers, ready for all addresses, and what to leave to unprepare them."""
+    """Yield both announcers, ready for all addresses, and the stack whose end unprepares them."""
     host = make_host(tmp_path)
     async with ADDRESS.open(AddressConfig(probes=0), host) as address, ARP.open(ArpConfig(), host) as arp:
         async with AsyncExitStack() as ready:
@@ -158,7 +158,7 @@ async def test_address_that_is_held_is_left_to_its_own_task(wire: Any, shell: An
 ADD_MANY = "seq -f 'address add 10.9.1.%g/32 dev e0' 200 | ip -batch -"
 
 
-async def test_news_of_a_link_ends_the_patience_with_addresses(wire: Any, shell: Any, monkeypatch: Any) -> None:
+async def test_event_of_a_link_ends_the_delay_of_address_events(wire: Any, shell: Any, monkeypatch: Any) -> None:
     monkeypatch.setattr(devices, "_MANY_DELAY_SECONDS", 3600)
     down = anyio.Event()
     with closing(devices.Devices()) as known, fail_after(10):
@@ -193,8 +193,10 @@ async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell
     assert known.where(ip_address("10.9.1.200"))
 
 
-async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any) -> None:
-    """The removal at the end of one tenure is told when the next one has put the address back."""
+async def test_late_event_of_a_removal_causes_no_warning(
+    wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any
+) -> None:
+    """The event of the removal at the end of one tenure comes when the next one has put the address back."""
     monkeypatch.setattr(devices, "_DELAY_SECONDS", 3600)
     async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address:
         async with address.announce(VIPS[0], make_tenure(group="g0"), lambda health: None):
@@ -205,13 +207,13 @@ async def test_old_news_of_a_removal_blames_nobody(wire: Any, tmp_path: Any, cap
 
 
 async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any, tmp_path: Any) -> None:
-    """More addresses than are taken off at once. The next lease would open the gate for those that stayed."""
+    """More addresses than are taken off at once. The next lease would open the gate for the remaining ones."""
     led = tenures_of_one_lease()
     async with prepared(tmp_path) as (address, _, _ready):
         await address.raise_all([(vip, led[vip.group]) for vip in sorted(VIPS, key=lambda vip: vip.group)])
         table = shell("nft list tables arp").split()[-1]
         assert shell(f"nft list set arp {table} led0").count("0x") == 3
-        led["g0"].lease._valid_until = 0.0  # time has passed, of which no follower is told
+        led["g0"].lease._valid_until = 0.0  # time has passed, and no follower is called
         await address._reconciler.flush()
         assert await address.silence_all(led.values())
         assert "0x" not in shell(f"nft list set arp {table} led0")

@@ -163,7 +163,7 @@ async def learn(announcer: Any, wire: Wire, vip: VirtualIP, frames: list[bytes])
 
 @BOTH
 async def test_node_takes_over_at_once_what_a_member_announced(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
-    """Each frame alone is enough: a bridge may drop what follows an IPv6 packet."""
+    """Each frame alone is enough: a bridge may drop the bytes behind an IPv6 packet."""
     frames = announced(wire, vip, mark_of("test", "api"), mark_of("test", "api", "n2"))
     for number, frame in enumerate(frames):
         (directory := tmp_path / str(number)).mkdir()
@@ -180,7 +180,7 @@ async def test_node_takes_over_at_once_what_a_member_announced(wire: Wire, tmp_p
 
 @BOTH
 async def test_late_announcement_of_a_member_is_no_conflict(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
-    """A busy node may read only now what the last holder said."""
+    """A busy node may read the last holder's announcement only now."""
     async with ADDRESS.open(SHORT, host_of(tmp_path, "n1", "n2")) as announcer, create_task_group() as tg:
         tg.start_soon(squat, wire, vip, mark_of("test", "api"), mark_of("test", "api", "n2"))
         await claim(announcer, vip, 7)
@@ -189,7 +189,7 @@ async def test_late_announcement_of_a_member_is_no_conflict(wire: Wire, tmp_path
 
 @BOTH
 async def test_node_asks_quickly_where_only_the_group_is_marked(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
-    """So older members announce, and those of another cluster may be such."""
+    """Older members announce with the group's mark alone, and so may the nodes of another cluster."""
     frame = announced(wire, vip, mark_of("test", "api"))[0]
     async with ADDRESS.open(AddressConfig(), host_of(tmp_path, "n1", "n2")) as announcer:
         await learn(announcer, wire, vip, [frame])
@@ -255,7 +255,7 @@ async def test_standby_asks_the_holder_to_announce(wire: Wire, tmp_path: Path, v
 
 
 async def test_bridge_with_netfilter_leaves_the_mark_inside(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    """Such a bridge cuts off what follows the IPv6 packet in its frame."""
+    """Such a bridge cuts off the bytes behind the IPv6 packet in its frame."""
     for line in BRIDGE.strip().splitlines():
         shell(line)
     far = socket.socket(socket.AF_PACKET, socket.SOCK_RAW)

@@ -53,7 +53,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Generator[socket.socket]:
         yield speaks
 
 
-async def test_devices_take_in_all_events_before_they_tell_any(kernel: socket.socket) -> None:
+async def test_devices_apply_all_events_before_listeners_run(kernel: socket.socket) -> None:
     devices, heard = Devices(), list[tuple[bool, bool]]()
     done = Event()
 

@@ -1,4 +1,4 @@
-"""What `kubevip doctor` finds out about addresses and their announcements."""
+"""The findings of `kubevip doctor` about addresses and their announcements."""
 
 from __future__ import annotations
 

@@ -291,7 +291,7 @@ def play(kind: type[Fence], delays: list[float], renewals: list[tuple[float, flo
     fence, model = make(delays, kind)
     latest = 0.0
 
-    def hold() -> None:  # at each commit: what counts now must end by the latest time that was ever promised
+    def hold() -> None:  # at each commit: the key that counts now must end by the latest time that was ever promised
         for end in (model.alive.get(key, 0.0) for key in model.active):
             assert end <= latest, "passes after its time"
 
@@ -312,7 +312,7 @@ def test_fence_passes_nothing_late_whatever_is_delayed(
 
 
 class _RenewsWhatRanOut(Fence):
-    """One element a group, made anew whether the one before lives or not; what came too late is closed afterwards."""
+    """One element a group, made anew whether the one before lives or not; a late element is closed afterwards."""
 
     def renew(self, until: Mapping[str, float]) -> Renewal:
         ((name, end),) = until.items()
@@ -328,7 +328,7 @@ class _RenewsWhatRanOut(Fence):
 
 
 class _LooksAtTheClockOnce(Fence):
-    """What begins is made to count without another look at how late it has become."""
+    """A new key is made to count without another reading of the clock."""
 
     def renew(self, until: Mapping[str, float]) -> Renewal:
         now = self._clock()
@@ -340,7 +340,7 @@ class _LooksAtTheClockOnce(Fence):
 
 @pytest.mark.parametrize("broken", [_RenewsWhatRanOut, _LooksAtTheClockOnce])
 def test_model_finds_a_fence_that(broken: type[Fence]) -> None:
-    """Without delays each does what it should; a process that stands still at the wrong moment is what it fails."""
+    """Each design works without delays, and fails when the process stands still at the wrong moment."""
     play(broken, [0.0], [(0.05, 0.15)] * 10)
 
     @settings(max_examples=400, derandomize=True, database=None, phases=[Phase.generate], report_multiple_bugs=False)

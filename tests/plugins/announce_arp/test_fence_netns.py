@@ -143,7 +143,7 @@ def make_fence(instance: str = "test", others: int = 0) -> Fence:
 def test_kernel_refuses_a_late_renewal(wire: Wire, shell: Shell) -> None:
     fence = make_fence()
     assert fence.renew({"api": time.monotonic() + 0.08}).opened == {"api"}
-    time.sleep(0.12)  # noqa: TID251 the kernel's own clock is what is tested
+    time.sleep(0.12)  # noqa: TID251 this tests the kernel's own clock
     fence._keys._ends.clear()  # as if the process had been frozen after its last look at the clock
     renewal = fence.renew({"api": time.monotonic() + 0.5})
     assert renewal == Renewal(opened=frozenset({"api"}), lapsed=frozenset({"api"}))
@@ -183,7 +183,7 @@ def test_follower_does_not_claim_the_address_when_it_asks(wire: Wire, shell: She
 
 
 def claims(frame: bytes) -> bool:
-    """Whether a frame tells where one of the addresses is."""
+    """Whether a frame claims one of the addresses."""
     if frame[12:14] == b"\x08\x06":
         return frame[28:32] == PACKED["10.9.0.100"]
     return frame[12:14] == b"\x86\xdd" and frame[54] == 135 and frame[22:38] == PACKED["2001:db8:9::100"]
@@ -221,12 +221,12 @@ def test_kernel_renews_other_groups_when_one_ran_out(wire: Wire) -> None:
     fence.add([("web", socket.inet_aton("10.9.0.101"))])
     now = time.monotonic()
     fence.renew({"api": now + 0.06, "web": now + 5})
-    time.sleep(0.1)  # noqa: TID251 the kernel's own clock is what is tested
+    time.sleep(0.1)  # noqa: TID251 this tests the kernel's own clock
     renewal = fence.renew({"api": time.monotonic() - 1, "web": time.monotonic() + 5})
     assert renewal.opened == {"web"}
     now = time.monotonic()
     fence.renew({"api": now + 0.06, "web": now + 5})
-    time.sleep(0.1)  # noqa: TID251 the kernel's own clock is what is tested
+    time.sleep(0.1)  # noqa: TID251 this tests the kernel's own clock
     fence._keys._ends.clear()
     now = time.monotonic()
     renewal = fence.renew({"api": now + 5, "web": now + 5})
@@ -270,7 +270,7 @@ def test_one_renewal_opens_all_groups_of_a_lease(wire: Wire, shell: Shell, other
     assert fence.renew({"api": time.monotonic() + 5}).opened == {"api"}  # by itself, after another election
     assert wire.answers("10.9.0.100") == {"arp", "ping"}
     fence.renew({GATE: time.monotonic() + 0.1})
-    time.sleep(0.15)  # noqa: TID251 the kernel's own clock is what is tested
+    time.sleep(0.15)  # noqa: TID251 this tests the kernel's own clock
     assert wire.answers("10.9.0.101") == set()
 
 

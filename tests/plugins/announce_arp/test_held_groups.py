@@ -1,4 +1,4 @@
-"""The tenures that addresses hang on: what is renewed at once, what is planned, what is closed."""
+"""The tenures of held addresses: renewals by the thread, planned renewals, and closings."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def anyio_backend(virtual_time: tuple[str, dict[str, Any]]) -> tuple[str, dict[s
 
 
 class FakeThread:
-    """Takes note of what is to be renewed, and how often that was asked for."""
+    """Records the keys to renew, and counts the renewals."""
 
     def __init__(self) -> None:
         self.renewing: Mapping[str, Callable[[], float]] = {}
@@ -55,7 +55,7 @@ class Rig:
         self.woken += 1
 
     def open(self) -> set[str]:
-        """Carry out the next turn; return what was renewed."""
+        """Carry out the next turn; return the renewed keys."""
         turn = self.held_groups.plan(current_time(), ())
         self.held_groups.note_opened(turn.renew, turn.renew, turn.until)
         return turn.renew
@@ -121,7 +121,7 @@ async def test_leaders_close_a_group_with_its_last_address(rig: Rig) -> None:
 
 
 async def test_leaders_plan_a_silent_group_until_it_opens(rig: Rig) -> None:
-    """The thread renews what is open; it would be asked in vain to renew what nobody knows to be shut."""
+    """The thread renews only open keys, so the planner has to learn of a shut one."""
     tenure = make_tenure(group="g", seconds=60)
     rig.held_groups.join(tenure)
     assert rig.open() == {"g"}

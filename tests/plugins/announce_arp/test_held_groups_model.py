@@ -24,7 +24,7 @@ def anyio_backend(virtual_time):
 
 
 class ModelThread:
-    """The kernel's thread and the fence. It takes one step when it is told to, however late that is."""
+    """The kernel's thread and the fence. It takes one step for each call, however late that is."""
 
     def __init__(self):
         self.steps, self.renewing = deque(), {}

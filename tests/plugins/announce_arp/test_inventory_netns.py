@@ -1,4 +1,4 @@
-"""What is read of a real kernel, beside what a library reads of it."""
+"""The devices and addresses of a real kernel, compared with pyroute2's reading."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is done to the kernel while time passes: the process may be frozen between any two sends."""
+"""Changes in the kernel while time passes: the process may be frozen between any two sends."""
 
 from __future__ import annotations
 

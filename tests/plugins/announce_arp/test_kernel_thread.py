@@ -1,4 +1,4 @@
-"""The thread that works on the kernel: in order, told in the event-loop thread, and never left behind."""
+"""The thread that works on the kernel: it keeps the order, reports to the event loop, and always ends."""
 
 from __future__ import annotations
 

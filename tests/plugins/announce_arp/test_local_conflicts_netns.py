@@ -1,4 +1,4 @@
-"""Whose address it is, against a real kernel: what somebody else on this machine has is neither fenced nor raised."""
+"""Local conflicts in a real kernel: another owner's address on this machine is neither fenced nor raised."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def answered(wire: Wire, vip: VirtualIP) -> Callable[[], bool]:
 
 
 async def standing_by(announcer: Any, vip: VirtualIP, *, task_status: Any) -> None:
-    """Be a follower; says what refused it."""
+    """Stand by for an address, and report its refusal."""
     try:
         async with announcer.prepare(vip):
             task_status.started()
@@ -122,7 +122,7 @@ async def test_follower_lets_go_of_what_the_machine_gets_later(
         await sleep(0.1)
         assert str(vip.address) in await run_sync(shell, "nft list ruleset")
         shell(f"ip address add {vip.address}/{length} dev {device} {'nodad' if vip.address.version == 6 else ''}")
-        with fail_after(2):  # what is on e2 is not in the group to which a neighbour solicitation goes
+        with fail_after(2):  # an address on e2 is not in the group to which a neighbour solicitation goes
             while "ping" not in await run_sync(wire.answers, str(vip.address)):
                 await sleep(0.01)
         assert f"{vip.address} is already on {device}" in announcer.refusal
@@ -155,7 +155,7 @@ async def test_holder_lets_go_of_what_the_machine_gets_later(wire: Wire, shell: 
 
 
 async def test_node_stands_by_for_an_address_that_it_gave_up(wire: Wire, shell: Shell, tmp_path: Path) -> None:
-    """What the kernel tells of one's own address comes late, and is nobody else's doing."""
+    """The kernel's event about this instance's own address comes late, and is no conflict."""
     async with instance(tmp_path) as announcer, announcer.prepare(VIP4):
         for _ in range(5):
             async with announcer.announce(VIP4, make_tenure(group="api"), tell):

@@ -175,7 +175,7 @@ def test_device_says_what_it_is_good_for(device: Device, trouble: str, unfit: st
     assert bool(device.unfit_for_arp) == bool(unfit)
 
 
-def test_devices_follow_what_the_kernel_tells() -> None:
+def test_devices_follow_the_events_of_the_kernel() -> None:
     devices = Devices()
     own, vip = ip_address("10.9.0.1"), ip_address("10.9.0.100")
     devices.apply_event(Device(4, "e0", 0x11043, 1, bytes(6), 0, "veth", False))

@@ -1,4 +1,4 @@
-"""What is recorded about addresses before they are put up: without it a leftover would not be known for one's own."""
+"""The record that is written before addresses are put up: an instance recognizes its leftovers by it."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ async def announcer(state_dir: Path) -> AsyncGenerator[AddressAnnouncer]:
         unfenced="not needed here",
         renew_seconds=1.0,
         conflict_probe=None,
-        look=lambda addresses: OtherInstances(frozenset(), {}),
+        find_instances=lambda addresses: OtherInstances(frozenset(), {}),
     )
     async with create_task_group() as tg:  # all of `run` that needs no kernel
         tg.start_soon(address._local_conflicts.run)

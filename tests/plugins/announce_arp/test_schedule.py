@@ -70,7 +70,7 @@ def test_bucket_lets_no_more_than_the_rate_pass(takes: list[tuple[float, int]]) 
 
 def test_holder_answers_a_conflict_once_in_ten_seconds() -> None:
     policy = ConflictPolicy(may_defend=True)
-    seen = {now: policy.saw(now) for now in (0.0, 0.1, 9.9, 10.0, 15.0, 20.0)}
+    seen = {now: policy.note_claim(now) for now in (0.0, 0.1, 9.9, 10.0, 15.0, 20.0)}
     assert seen == {
         0.0: (True, True),
         0.1: (False, False),
@@ -84,7 +84,7 @@ def test_holder_answers_a_conflict_once_in_ten_seconds() -> None:
 
 def test_polite_holder_reports_a_conflict_without_an_answer() -> None:
     policy = ConflictPolicy(may_defend=False)
-    assert policy.saw(0.0) == (True, False)
+    assert policy.note_claim(0.0) == (True, False)
 
 
 DOWN = "link e0 has no carrier"

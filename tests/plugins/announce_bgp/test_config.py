@@ -1,4 +1,4 @@
-"""Bad settings, and what `kubevip check`, `plan` and `doctor` say of good ones."""
+"""Bad settings, and the output of `kubevip check`, `plan` and `doctor` for good ones."""
 
 from ipaddress import ip_address, ip_interface
 

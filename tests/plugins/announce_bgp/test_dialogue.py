@@ -31,14 +31,14 @@ class Bench:
 
     def event(self, session, kind, **fields):
         ends = {"local": session.source, "peer": session.address}
-        self.dialogue.take_line(json.dumps({"type": kind, "neighbor": {"address": ends, **fields}}))
+        self.dialogue.apply_line(json.dumps({"type": kind, "neighbor": {"address": ends, **fields}}))
 
     def establish(self, session, families=("ipv4 unicast", "ipv6 unicast")):
         self.event(session, "negotiated", negotiated={"families": families, "nexthop": []})
         self.event(session, "state", state="up")
 
     def order(self, do, **fields):
-        self.table.obey(json.loads(json.dumps({"do": do, **fields})), self.now)
+        self.table.apply_order(json.loads(json.dumps({"do": do, **fields})), self.now)
 
     def hold(self, tenure=1, lease=1, until=10.0, rank=None, is_draining=False):
         self.order("hold", tenure=tenure, lease=lease, until=until, rank=rank, is_draining=is_draining)
@@ -50,10 +50,10 @@ class Bench:
         self.dialogue.note_changes(self.table.take_changes(self.now))
         while most > 0 and (command := self.dialogue.next_command(self.now)):
             self.commands.append(command)
-            self.dialogue.take_line("done" if self.obey(command) else "error")
+            self.dialogue.apply_line("done" if self.apply_order(command) else "error")
             most -= 1
 
-    def obey(self, command):
+    def apply_order(self, command):
         if command == "reload" and not self.skips_reloads:
             self.routers = {it.selector: self.routers.get(it.selector, {}) for it in self.file}
         if not command.startswith("neighbor"):

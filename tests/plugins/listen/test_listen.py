@@ -129,14 +129,14 @@ def test_listen_refuses_what_is_no_capture_file(tmp_path, capsys, content) -> No
 def test_listen_sends_only_when_an_address_is_named(tmp_path, capsys) -> None:
     def body():
         with open_network() as network:
-            ear, other = (network.add_host(name, ip_address(f"10.77.0.{it}")) for it, name in enumerate("ab", 1))
+            receiver, other = (network.add_host(name, ip_address(f"10.77.0.{it}")) for it, name in enumerate("ab", 1))
             network.add_ipv6("a"), network.add_ipv6("b")
             asked = (str(other.address), str(other.ipv6_address), "10.77.0.9")
             said = []
             for name, options in (("quiet", ("--interface", "e0")), ("asking", asked)):
                 command = [sys.executable, "-m", "kubevip", "listen", *options, "--seconds", "0.5", "--json"]
                 command += ["--write", str(tmp_path / name)]
-                with ear.start(command, output=subprocess.PIPE, errors=subprocess.DEVNULL) as process:
+                with receiver.start(command, output=subprocess.PIPE, errors=subprocess.DEVNULL) as process:
                     said.append(json.loads(process.stdout.read()))
             return said
 

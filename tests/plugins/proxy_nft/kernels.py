@@ -76,7 +76,7 @@ class Scene:
     servers: dict[str, list[socket.socket]] = field(factory=dict)
 
     def start(self, name: str, port: int = 9000) -> None:
-        """Have a backend answer everybody with its name and the address that it sees."""
+        """Start a backend that answers every client with its name and the address that it sees."""
         with self.backends[name].entered():
             for kind, work in ((socket.SOCK_STREAM, _serve_tcp), (socket.SOCK_DGRAM, _serve_udp)):
                 server = socket.socket(socket.AF_INET6, kind)
@@ -110,7 +110,7 @@ class Scene:
 
 
 def say(sock: socket.socket) -> str:
-    """Return who answers, and whom it sees; "reset" or "refused" as the case may be."""
+    """Return the backend's name and the client that it sees; "reset" or "refused" as the case may be."""
     try:
         sock.send(b"?")
         return sock.recv(99).decode().replace("::ffff:", "") or "end"
@@ -153,7 +153,7 @@ def scene() -> Generator[Scene]:
 
 
 def play(act: Callable[[Scene, Proxy], Awaitable[Any]], **config: Any) -> Any:
-    """Return what `act` does beside a proxy on the node."""
+    """Return the result of `act`, which runs beside a proxy on the node."""
 
     async def main(made: Scene, folder: str) -> Any:
         async with NFT.open(NftConfig(**config), evolve(make_host(Path(folder)), machine=read_machine)) as proxy:

@@ -13,14 +13,14 @@ from attrs import evolve
 from tests.plugins.proxy_nft.kernels import PORT, VIPS, Scene, ignore, listener, play, run, say, say_soon, until
 
 from kubevip.abc import Proxy
-from kubevip_proxy_nft._kernel.endings import Endings
+from kubevip_proxy_nft._kernel.closer import ConnectionCloser
 from kubevip_proxy_nft._rules.balanced import Balanced
 
 pytestmark = pytest.mark.netns
 
 
 def test_connections_of_many_listeners_are_listed_at_once() -> None:
-    """Each gets what it would get alone: also one that drains, and its successor at the same place."""
+    """Each listener gets the same list as alone: also one that drains, and its successor at the same place."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[int]:
         tcp, udp = (Balanced(transport=number, address=VIPS[4], port=PORT) for number in (6, 17))
@@ -28,12 +28,12 @@ def test_connections_of_many_listeners_are_listed_at_once() -> None:
         found = [-1] * len(asked)
         backend = scene.backend("a")
         async with proxy.serve(listener("tcp", 4, backend), ignore):
-            endings = proxy._endings
+            closer = proxy._closer
             clients = [scene.connect(protocol, 4) for protocol in ("tcp", "tcp", "udp")]
             assert [say(client)[0] for client in clients] == ["a", "a", "r"]
 
             async def look(index: int, place: Balanced, is_translated: bool) -> None:
-                found[index] = len(await endings.connections(place, is_translated=is_translated))
+                found[index] = len(await closer.connections(place, is_translated=is_translated))
 
             async with anyio.create_task_group() as tg:
                 for index, question in enumerate(asked):
@@ -59,15 +59,15 @@ def test_udp_client_gets_a_backend_that_comes_late(version: int, is_bound: bool)
             await until(lambda: say_soon(client), "refused")
             serving.set_backends([b])
             await until(lambda: say_soon(client)[:1], "b")
-        with closing(Endings()) as endings:
+        with closing(ConnectionCloser()) as closer:
             elsewhere = Balanced(transport=17, address=ip_address(b.address), port=PORT)
-            return [first, len(await endings.connections(elsewhere, is_translated=False))]
+            return [first, len(await closer.connections(elsewhere, is_translated=False))]
 
     assert play(act) == ["refused", 1]
 
 
 def test_connections_in_a_flowtable_end_with_their_listener() -> None:
-    """Those that another program translates stay out of it. A kernel without a flowtable balances all the same."""
+    """Connections that another program translates stay out. A kernel without a flowtable balances all the same."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         a = scene.backend("a")

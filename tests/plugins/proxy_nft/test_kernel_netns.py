@@ -60,7 +60,7 @@ time.sleep(60)
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("protocol", ["tcp", "udp"])
 def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
-    """Scenario 83: by weight; who is connected stays where it is, whatever changes, until the listener goes."""
+    """Scenario 83: by weight; a connection keeps its backend through all changes, until the listener goes."""
 
     async def act(scene: Scene, proxy: Proxy) -> dict[str, Any]:
         a, b = scene.backend("a", version, weight=3), scene.backend("b", version)
@@ -85,7 +85,7 @@ def test_kernel_shares_out_new_connections(protocol: str, version: int) -> None:
 
 
 def test_connections_outlive_changes_of_backends() -> None:
-    """Scenarios 85, 90, 91, 92 and 105: each client is told of its own end, and of no other one's."""
+    """Scenarios 85, 90, 91, 92 and 105: each client learns of its own end, and of no other one's."""
 
     async def act(scene: Scene, proxy: Proxy) -> dict[str, Any]:
         seen: dict[str, Any] = {}
@@ -185,7 +185,7 @@ def test_listener_on_every_address_has_affinity() -> None:
 
 @pytest.mark.parametrize("place", ["bound", "everywhere"])
 def test_backends_take_turns(place: str) -> None:
-    """Scenario 83: also beside another listener, which has its own turns; who connects is counted."""
+    """Scenario 83: also beside another listener, which has its own turns; each connection is counted."""
 
     async def act(scene: Scene, proxy: Proxy) -> list[Any]:
         said: list[ListenerHealth] = []

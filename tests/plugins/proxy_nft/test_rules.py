@@ -1,4 +1,4 @@
-"""What the kernel is told, without a kernel."""
+"""The messages to the kernel, without a kernel."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ CHECK = BackendCheck(type="tcp", interval=Duration(0.1), timeout=Duration(0.1), 
 
 
 async def serve_a_while(scene: Scene, proxy: Proxy, rng: Random) -> None:
-    """Have a listener whose backends change and flap, and whose clients leave with a reset."""
+    """Run a listener whose backends change and flap, and whose clients leave with a reset."""
     protocol, version = rng.choice(("tcp", "udp")), rng.choice((4, 6))
     backends = [scene.backend(name, version) for name in "ab"]
     options = NftOptions(balance="roundRobin")

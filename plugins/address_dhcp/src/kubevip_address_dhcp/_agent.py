@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
     from kubevip import Health, Host
     from kubevip_address_dhcp._config import DhcpAgentConfig
-    from kubevip_address_dhcp._services import Applicant, KeptService
+    from kubevip_address_dhcp._services import KeptService, LeaseRequest
     from kubevip_k8s import Api, Change, JsonObject, Key
 
 log = logging.getLogger("kubevip.dhcp")
@@ -89,24 +89,24 @@ class DhcpAgent:
     def _on_services(self, network: Network, tg: TaskGroup, changes: Sequence[Change[KeptService]]) -> None:
         for change in changes:
             key = change.key
-            applicant = None if change.kind is ChangeKind.DELETED else change.object.applicant
-            if change.kind is not ChangeKind.DELETED and (applicant is not None or key in self._services):
+            request = None if change.kind is ChangeKind.DELETED else change.object.request
+            if change.kind is not ChangeKind.DELETED and (request is not None or key in self._services):
                 self._services[key] = change.object
                 self._touch(key)
             else:
                 self._services.pop(key, None)
             self._waiting.pop(key, None)
-            self._apply(network, tg, key, applicant)
+            self._apply(network, tg, key, request)
         while self._waiting and len(self._running) < self._config.most_leases:
             del self._waiting[key := next(iter(self._waiting))]
-            self._apply(network, tg, key, self._services[key].applicant)
+            self._apply(network, tg, key, self._services[key].request)
 
-    def _apply(self, network: Network, tg: TaskGroup, key: Key, applicant: Applicant | None) -> None:
+    def _apply(self, network: Network, tg: TaskGroup, key: Key, request: LeaseRequest | None) -> None:
         """Start, replace or end the client of a Service. An invalid annotation leaves a running client as it is."""
-        known = applicant.lease if applicant is not None else None
+        known = request.lease if request is not None else None
         if (running := self._running.get(key)) is not None:
             before = running.client
-            now = applicant if applicant is not None and applicant.uid == running.uid else None
+            now = request if request is not None and request.uid == running.uid else None
             if now is not None and (now.refusal or now.identity == before.identity):
                 return
             self._running.pop(key).scope.cancel()
@@ -114,13 +114,13 @@ class DhcpAgent:
                 known = before.lease
             else:
                 tg.start_soon(self._release, network, before)
-        if applicant is None or (applicant.refusal and known is None):
+        if request is None or (request.refusal and known is None):
             return
         if len(self._running) >= self._config.most_leases and known is None:
             self._waiting[key] = None
             return
-        client = Client(f"Service {'/'.join(key)}", applicant.identity, known=known, wish=applicant.wish)
-        running = self._running[key] = _Running(applicant.uid, client)
+        client = Client(f"Service {'/'.join(key)}", request.identity, known=known, requested=request.requested)
+        running = self._running[key] = _Running(request.uid, client)
         tg.start_soon(self._keep, network, key, running)
 
     async def _keep(self, network: Network, key: Key, running: _Running) -> None:
@@ -167,7 +167,7 @@ class DhcpAgent:
             return make_condition(running.client.lease, running.client.problem, now)
         if key in self._waiting:
             return make_condition(None, f"{self._config.most_leases} Services have leases; raise mostLeases", now)
-        return make_condition(None, kept.applicant.refusal if kept.applicant is not None else "", now)
+        return make_condition(None, kept.request.refusal if kept.request is not None else "", now)
 
     async def _write_condition(self, key: Key) -> None:
         if (kept := self._services.get(key)) is None:

@@ -46,17 +46,17 @@ class Client:
 
     :param name: names the virtual IP in the log and in problems.
     :param known: a stored lease, which counts at once if it is this identity's and has not ended.
-    :param wish: the address to ask for when there is no lease.
+    :param requested: the address to ask for when there is no lease.
     """
 
     def __init__(
-        self, name: str, identity: Identity, *, known: Lease | None = None, wish: IPv4Address | None = None
+        self, name: str, identity: Identity, *, known: Lease | None = None, requested: IPv4Address | None = None
     ) -> None:
         self.name, self.identity, self.problem = name, identity, ""
         if known is not None and known.hardware_address != identity.hardware_address:
             known = None
         self.lease = known if known is not None and known.ends_at > wall_clock() else None
-        self._wish = known.address if known is not None else wish
+        self._requested = known.address if known is not None else requested
         self._ends_at = current_time() + (known.ends_at - wall_clock() if known is not None else 0.0)
 
     def describe_problem(self) -> ProblemDetail:
@@ -82,14 +82,14 @@ class Client:
                     backoff.reset()
                 due_at = renewal_at or current_time() + backoff.next(rng.random())
             if lease_time.cancelled_caught:
-                self._note_problem(f"the lease of {self._wish} has ended without a renewal")
+                self._note_problem(f"the lease of {self._requested} has ended without a renewal")
                 self.lease, due_at = None, current_time()
             on_change()
 
     async def _attempt(self, network: Network, xid: int) -> float | None:
         """Ask once for a lease or a renewal; return when the next renewal is due, None after a failure."""
         asked_at = current_time()  # the lease counts from before the request (RFC 2131 4.4.1)
-        question = Question(kind=Kind.REQUEST, identity=self.identity, address=self._wish)
+        question = Question(kind=Kind.REQUEST, identity=self.identity, address=self._requested)
         try:
             if self.lease is None:
                 offer = await network.ask(evolve(question, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
@@ -103,7 +103,7 @@ class Client:
             return None
         if answer.kind is Kind.NAK:
             self._note_problem(f"the DHCP server {answer.server} refuses {question.address}")
-            self.lease = self._wish = None
+            self.lease = self._requested = None
             return None
         self._accept(answer, asked_at)
         return asked_at + answer.renewal_seconds
@@ -111,7 +111,7 @@ class Client:
     def _accept(self, answer: Answer, asked_at: float) -> None:
         if self.lease is None or self.problem:
             log.info("%s: leased %s from %s for %d s", self.name, answer.address, answer.server, answer.lease_seconds)
-        self._wish, self._ends_at, self.problem = answer.address, asked_at + answer.lease_seconds, ""
+        self._requested, self._ends_at, self.problem = answer.address, asked_at + answer.lease_seconds, ""
         self.lease = Lease(
             address=answer.address,
             ends_at=wall_clock() + self._ends_at - current_time(),

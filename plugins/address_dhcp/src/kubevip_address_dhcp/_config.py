@@ -34,17 +34,17 @@ class LeasedIPConfig:
     """One virtual IP whose address the DHCP server chooses."""
 
     name: str = field(validator=_check_name)
-    """Its name in the status, and in `bindTo`."""
+    """The virtual IP's name in the status, and in `bindTo`."""
     host_name: str = field(validator=_check_host_name)
     """The name that the server gets, and may put into DNS. No other client of the network may have it."""
     group: str | None = None
-    """The group that holds it; default: one of its name."""
+    """The group of the virtual IP; default: a group with the same name."""
     interface: str = field(default="auto", validator=_check_interface)
     """The device on which the server is asked, and the address is held; auto: that of the default route."""
     announce: tuple[str, ...] = ("address", "arp")
     """The announcers, as for `virtualIPs`."""
     hardware_address: str | None = field(default=None, validator=_check_hardware_address)
-    """The MAC address by which the server knows it; default: one made from `hostName`."""
+    """The MAC address by which the server knows the virtual IP; default: one made from `hostName`."""
 
 
 @frozen(kw_only=True)
@@ -74,7 +74,7 @@ class DhcpAgentConfig(ApiOptions):
     namespaces: tuple[str, ...] = ()
     """The namespaces to read; default: all."""
     load_balancer_class: str = "kube-vip.io/kube-vip-class"
-    """The `loadBalancerClass` of Services that are meant."""
+    """The `loadBalancerClass` of the Services that get leases."""
     only_class: bool = False
     """Whether Services without a class are left alone."""
     trust_annotations: bool = False

@@ -122,7 +122,7 @@ def _payload(frame: bytes) -> bytes:
 def read_answer(frame: bytes) -> Answer:
     """Return the answer in a frame to the client's port.
 
-    :raises ValueError: when it is malformed, or gives an address or a time that nobody can use.
+    :raises ValueError: when it is malformed, or gives an address or a time that is unusable.
     """
     try:
         message: Any = dhcp4msg(buf=_payload(frame)).decode()

@@ -40,7 +40,7 @@ _SEND_SECONDS, _READ_SECONDS = 0.005, 0.001
 
 
 class Network:
-    """The way to DHCP servers. A packet socket needs neither port 68, which the node's client has, nor an address.
+    """The sockets to DHCP servers. A packet socket needs neither port 68, which the node's client has, nor an address.
 
     :param tasks: runs the readers. A socket is opened when it is first needed, and closed when its reader ends.
     """
@@ -99,7 +99,7 @@ class Network:
             while True:
                 await wait_readable(opened)
                 try:
-                    self._hand_out(opened.recv(_LARGEST_FRAME_BYTES))
+                    self._dispatch(opened.recv(_LARGEST_FRAME_BYTES))
                 except BlockingIOError:
                     continue
                 except OSError as error:
@@ -107,7 +107,7 @@ class Network:
                     return
                 await sleep(_READ_SECONDS)
 
-    def _hand_out(self, frame: bytes) -> None:
+    def _dispatch(self, frame: bytes) -> None:
         if (waiting := self._waiting.get(peek_xid(frame))) is None:
             return
         question, cell = waiting

@@ -1,4 +1,4 @@
-"""Reads what a Service asks of the DHCP server, and makes the condition that holds its lease. Pure."""
+"""Reads a Service's request for a lease, and makes the condition that holds its lease. Pure."""
 
 from __future__ import annotations
 
@@ -28,16 +28,16 @@ _PREFIX = "kube-vip.io/"
 
 
 @frozen(kw_only=True)
-class Applicant:
+class LeaseRequest:
     """A Service that asks for a lease. `refusal` names an invalid annotation, for which it gets none.
 
-    `lease` is the one in its status, and `wish` the address to ask for without one.
+    `lease` is the one in its status, and `requested` the address to ask for without one.
     """
 
     uid: str
     identity: Identity
     lease: Lease | None = None
-    wish: IPv4Address | None = None
+    requested: IPv4Address | None = None
     refusal: str = ""
 
 
@@ -46,18 +46,18 @@ class KeptService:
     """The needed part of any Service: whether it asks for a lease, and the message of its condition."""
 
     uid: str
-    applicant: Applicant | None
+    request: LeaseRequest | None
     message: str
 
 
 def read_service(service: JsonObject, config: DhcpAgentConfig) -> KeptService:
     """Return the needed part of a Service of any type."""
     uid, message = text(service, "metadata", "uid"), text(condition_of(service, LEASED), "message")
-    applicant = _read_applicant(service, config, uid, message) if _is_meant(service, config) else None
-    return KeptService(uid=uid, applicant=applicant, message=message)
+    request = _read_request(service, config, uid, message) if _wants_lease(service, config) else None
+    return KeptService(uid=uid, request=request, message=message)
 
 
-def _is_meant(service: JsonObject, config: DhcpAgentConfig) -> bool:
+def _wants_lease(service: JsonObject, config: DhcpAgentConfig) -> bool:
     if text(service, "spec", "type") != "LoadBalancer" or inner(service, "metadata").get("deletionTimestamp"):
         return False
     wanted = text(service, "spec", "loadBalancerClass")
@@ -65,9 +65,9 @@ def _is_meant(service: JsonObject, config: DhcpAgentConfig) -> bool:
     return is_of_class and _annotation(service, "ignore").lower() != "true" and asks_for_dhcp(service)
 
 
-def _read_applicant(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> Applicant:
+def _read_request(service: JsonObject, config: DhcpAgentConfig, uid: str, message: str) -> LeaseRequest:
     trusted: JsonObject = service if config.trust_annotations else {}
-    hardware_address, host_name, refusal, wish = make_hardware_address(uid), "", "", None
+    hardware_address, host_name, refusal, requested = make_hardware_address(uid), "", "", None
     name = "hwaddr"
     try:  # kube-vip lists a value for each address
         hardware_address = read_hardware_address(_annotation(trusted, name).partition(",")[0] or hardware_address)
@@ -76,10 +76,10 @@ def _read_applicant(service: JsonObject, config: DhcpAgentConfig, uid: str, mess
     except ValueError as error:
         refusal = f"annotation {_PREFIX}{name}: {error}"
     with suppress(ValueError):
-        wish = IPv4Address(_annotation(trusted, "requestedIP").partition(",")[0])
+        requested = IPv4Address(_annotation(trusted, "requestedIP").partition(",")[0])
     interface = _annotation(trusted, "serviceInterface")[:40] or config.interface
     identity = Identity(hardware_address=hardware_address, host_name=host_name, interface=interface)
-    return Applicant(uid=uid, identity=identity, lease=read_lease(message), wish=wish, refusal=refusal)
+    return LeaseRequest(uid=uid, identity=identity, lease=read_lease(message), requested=requested, refusal=refusal)
 
 
 def _annotation(service: JsonObject, name: str) -> str:
@@ -87,7 +87,7 @@ def _annotation(service: JsonObject, name: str) -> str:
 
 
 def make_condition(lease: Lease | None, problem: str, now: str) -> JsonObject | None:
-    """Return the condition that holds a lease, or says why there is none; None if there is nothing to say.
+    """Return the condition that holds a lease, or says why there is none; None without a lease or a problem.
 
     :param now: wall-clock time as "2026-11-22T10:15:02Z".
     """

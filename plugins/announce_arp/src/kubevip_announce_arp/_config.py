@@ -40,7 +40,7 @@ class AddressConfig:
     lifetime: Duration = field(default=Duration(10.0))
     """How long an address stays when kubevip does not renew it, in whole seconds; 2 s when there is no fence."""
     renew: Duration = field(default=Duration(3.0))
-    """How often it is renewed; 0.5 s when there is no fence."""
+    """How often the lifetime is renewed; 0.5 s when there is no fence."""
     probes: int = 3
     """How often to ask the network for an address before the first claim; 0 = do not ask. An address that a member of
     its group has announced is claimed without this."""
@@ -69,7 +69,7 @@ class ArpConfig:
     count: int = 3
     """How many announcements follow a takeover. Neighbours that run Linux ignore a second one within 1 s."""
     interval: Duration = field(default=Duration(1.1))
-    """How far they are apart."""
+    """The time between these announcements."""
     refresh: Duration = field(default=Duration(60.0))
     """How often to announce after that, so that no switch forgets where the address is (300 s); 0 = never."""
     on_conflict: OnConflict = OnConflict.DEFEND

@@ -27,13 +27,13 @@ if TYPE_CHECKING:
 #: How long a machine has to answer that it has an address; one on the same network needs a millisecond.
 ANSWER_SECONDS = 0.4
 
-#: So many addresses are asked for; of thousands the first tell enough.
+#: So many addresses are asked for; of thousands the first are a sufficient sample.
 MOST_ASKED = 20
 _LOST = "clients reach one or the other, by chance"
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at the devices of the addresses, and, where no daemon runs that says so itself, at rights and fence."""
+    """Check the devices of the addresses; also rights and fence, unless a running daemon reports these."""
     findings = list(_links(outlook))
     if outlook.status is None:
         lacking = list(_rights(CAP_NET_ADMIN))
@@ -44,7 +44,7 @@ async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[F
 
 
 async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
-    """Look at the settings of the kernel that change who answers, and ask the network for the addresses."""
+    """Check the kernel's settings that decide which device answers, and ask the network for the addresses."""
     findings = [*settings(outlook, SYSCTLS)]
     if outlook.status is None:
         findings += _rights(CAP_NET_RAW)
@@ -60,7 +60,7 @@ async def examine_arp(config: object, outlook: Outlook) -> Sequence[Finding]:
 def _rights(needed: int) -> Iterator[Finding]:
     for name in find_missing(needed):
         lack = f"needs {name}, which this process lacks"
-        if os.geteuid():  # a user's shell says nothing of what a unit grants to that user
+        if os.geteuid():  # a user's shell lacks the capabilities that a unit grants to that user
             yield Finding(fact=f"{lack}; a daemon that is not root gets it by AmbientCapabilities= in its unit")
         else:
             yield Finding(

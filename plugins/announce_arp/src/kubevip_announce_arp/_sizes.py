@@ -10,7 +10,7 @@ PER_TURN = 64
 #: kernel goes through all addresses of a device for each new one; beside three thousand a batch takes 10 ms.
 BATCH = 128
 
-#: So many addresses have their lifetime renewed at a time, where a fence keeps silent what nobody renews.
+#: So many addresses have their lifetime renewed at a time, where a fence silences abandoned addresses.
 RENEWED_AT_ONCE = 100
 
 #: A node on standby asks for so many addresses in a row; the holder announces an address for each question.

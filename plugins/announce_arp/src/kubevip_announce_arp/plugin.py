@@ -31,14 +31,14 @@ def open_arp(config: ArpConfig, host: Host) -> AbstractAsyncContextManager[Annou
 
 
 async def examine_address(config: AddressConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at links, rights and the fence."""
+    """Check links, rights and the fence."""
     from kubevip_announce_arp._examination import examine_address
 
     return await examine_address(config, outlook)
 
 
 async def examine_arp(config: ArpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at settings of the kernel, and for other machines with the addresses."""
+    """Check settings of the kernel, and search for other machines with the addresses."""
     from kubevip_announce_arp._examination import examine_arp
 
     return await examine_arp(config, outlook)
@@ -74,6 +74,6 @@ ARP = Provider(
 
 @hookimpl
 def kubevip_announcers() -> Iterable[AnnouncerProvider]:
-    """Provide both."""
+    """Provide both announcers."""
     yield ADDRESS
     yield ARP

@@ -34,8 +34,8 @@ _RENEWALS_PER_LEASE, _LONGEST_PAUSE_SECONDS = 4, 0.25
 _terms = count(1)
 
 
-class _Stand:
-    """One candidacy. `term` is 0 while it does not lead."""
+class _GroupState:
+    """The state of one candidacy. `term` is 0 while it does not lead."""
 
     def __init__(self, candidacy: Candidacy) -> None:
         self.candidacy, self.term = candidacy, 0
@@ -55,7 +55,7 @@ class AnycastElection:
     def __init__(self, config: AnycastConfig) -> None:
         self._config, self._lease_seconds = config, float(config.lease)
         self._lease = Lease(current_time() + config.lease)
-        self._stands: set[_Stand] = set()
+        self._groups: set[_GroupState] = set()
         self._leading = Latest(0)  # how many groups
         self._is_stopping = False
 
@@ -74,17 +74,17 @@ class AnycastElection:
 
     async def campaign(self, candidacy: Candidacy) -> None:
         """Lead the group while this node is fit for it; see `kubevip.abc.Election`."""
-        stand = _Stand(candidacy)
-        stops = candidacy.fitness.follow(stand.wake), candidacy.is_drained.follow(stand.wake)
-        self._stands.add(stand)
+        group = _GroupState(candidacy)
+        stops = candidacy.fitness.follow(group.wake), candidacy.is_drained.follow(group.wake)
+        self._groups.add(group)
         try:
             while True:
-                stand.changed = Event()
-                with CancelScope(deadline=self._report(stand)):
-                    await stand.changed.wait()
+                group.changed = Event()
+                with CancelScope(deadline=self._report(group)):
+                    await group.changed.wait()
         finally:
-            self._stands.remove(stand)
-            self._set_term(stand, 0)
+            self._groups.remove(group)
+            self._set_term(group, 0)
             for stop in stops:
                 stop()
 
@@ -108,50 +108,50 @@ class AnycastElection:
         until = current_time() + self._lease_seconds
         if not self._lease.renew(until):  # this process was held up, and every tenure has ended
             self._lease = Lease(until)
-        for stand in self._stands:
-            if stand.term and (stand.lease is not self._lease or not stand.candidacy.shares_lease):
-                stand.wake()
+        for group in self._groups:
+            if group.term and (group.lease is not self._lease or not group.candidacy.shares_lease):
+                group.wake()
 
     def _wake_all(self) -> None:
-        for stand in self._stands:
-            stand.wake()
+        for group in self._groups:
+            group.wake()
 
-    def _report(self, stand: _Stand) -> float:
+    def _report(self, group: _GroupState) -> float:
         """Report the state of one group; return the time at which it changes by itself."""
-        candidacy, now = stand.candidacy, current_time()
+        candidacy, now = group.candidacy, current_time()
         if self._lease.valid_until <= now:
             self._renew()
         is_fit = candidacy.fitness.value > 0
         is_wanted = is_fit or self._config.when_unfit is WhenUnfit.DEMOTE
         if is_wanted and not candidacy.is_drained.value and not self._is_stopping:
-            stand.leaving_since = math.inf
-            if not stand.term or stand.lease is not self._lease:
-                self._set_term(stand, next(_terms))
-            self._report_leading(stand, None if is_fit else 0)
+            group.leaving_since = math.inf
+            if not group.term or group.lease is not self._lease:
+                self._set_term(group, next(_terms))
+            self._report_leading(group, None if is_fit else 0)
             return math.inf
-        stand.leaving_since = min(stand.leaving_since, now)
+        group.leaving_since = min(group.leaving_since, now)
         linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger
-        withdraw_at, end_at = stand.leaving_since + _DEMOTED_SHARE * linger, stand.leaving_since + linger
-        if stand.term and stand.lease is self._lease and now < end_at:
-            self._report_leading(stand, 0, is_draining=now >= withdraw_at)
+        withdraw_at, end_at = group.leaving_since + _DEMOTED_SHARE * linger, group.leaving_since + linger
+        if group.term and group.lease is self._lease and now < end_at:
+            self._report_leading(group, 0, is_draining=now >= withdraw_at)
             return end_at if now >= withdraw_at else withdraw_at
         candidacy.report(Following(valid_until=self._lease.valid_until))
-        self._set_term(stand, 0)
+        self._set_term(group, 0)
         return math.inf
 
-    def _report_leading(self, stand: _Stand, rank: int | None, *, is_draining: bool = False) -> None:
+    def _report_leading(self, group: _GroupState, rank: int | None, *, is_draining: bool = False) -> None:
         """Report leadership. Fit nodes have no rank, so that routers count their routes as equal."""
-        stand.lease = self._lease
+        group.lease = self._lease
         leading = Leading(
-            term=stand.term,
+            term=group.term,
             valid_until=self._lease.valid_until,
             cause=Cause(why="anycast"),
-            lease=self._lease if stand.candidacy.shares_lease else None,
+            lease=self._lease if group.candidacy.shares_lease else None,
             rank=rank,
             is_draining=is_draining,
         )
-        stand.candidacy.report(leading)
+        group.candidacy.report(leading)
 
-    def _set_term(self, stand: _Stand, term: int) -> None:
-        self._leading.set(self._leading.value + bool(term) - bool(stand.term))
-        stand.term = term
+    def _set_term(self, group: _GroupState, term: int) -> None:
+        self._leading.set(self._leading.value + bool(term) - bool(group.term))
+        group.term = term

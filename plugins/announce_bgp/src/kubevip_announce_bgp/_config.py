@@ -116,27 +116,27 @@ class PeerConfig:
     """One router."""
 
     name: str = ""
-    """Its name in the status and in the `peers` of an address; default: its address, or its interface."""
+    """The peer's name in the status and in the `peers` of an address; default: its address, or its interface."""
     address: IPAddress | None = None
-    """Its address. Without one the peering is unnumbered: the router is the neighbour on `interface`."""
+    """The router's address. Without one the peering is unnumbered: the router is the neighbour on `interface`."""
     interface: str = ""
-    """The device, or the VRF, through which it is reached; default: as the routes say."""
+    """The device, or the VRF, through which the router is reached; default: as the routes say."""
     asn: int | Literal["internal", "external"] = field(validator=_check_asn)
-    """Its AS. internal: that of this node. external: whichever it names."""
+    """The router's AS. internal: that of this node. external: whichever it names."""
     port: Port = field(default=Port(179))
-    """Its TCP port; with `passive`, this node's."""
+    """The router's TCP port; with `passive`, this node's."""
     nodes: tuple[str, ...] = ()
-    """The nodes that peer with it; default: all."""
+    """The nodes that peer with the router; default: all."""
     node_selector: Mapping[str, str] = field(factory=dict[str, str])
-    """Only nodes with all these `labels` peer with it."""
+    """Only nodes with all these `labels` peer with the router."""
     local_asn: int | None = field(default=None, validator=_check_asn)
-    """This node's AS towards it; default: the announcer's `asn`."""
+    """This node's AS towards the router; default: the announcer's `asn`."""
     router_id: IPv4Address | None = field(default=None, validator=_check_router_id)
-    """This node's router ID towards it; default: the announcer's."""
+    """This node's router ID towards the router; default: the announcer's."""
     source: IPAddress | None = None
     """This node's address in the peering; default: the one that the kernel chooses."""
     families: tuple[Family, ...] = ()
-    """The families of routes that it gets; default: that of its address, and both if it is unnumbered."""
+    """The families of routes that the router gets; default: that of its address, and both if it is unnumbered."""
     next_hops: tuple[IPAddress, ...] = ()
     """The next hop of routes, one for each family. Default: the source, and for the other family an address of the
     source's device. IPv4 routes get the IPv6 next hop where that device has no IPv4 address (RFC 8950)."""
@@ -145,7 +145,7 @@ class PeerConfig:
     password_file: Path | None = None
     """A file with that password. A change takes effect within seconds."""
     multihop: int | None = None
-    """How many hops away it may be; default: one, and any number within one AS."""
+    """How many hops away the router may be; default: one, and any number within one AS."""
     hold_time: Duration = field(default=Duration(30.0))
     """The silence after which the peering ends, in whole seconds; keepalives take a third of it."""
     passive: bool = False
@@ -186,7 +186,7 @@ class PeerConfig:
 
     @property
     def title(self) -> str:
-        """The name by which it is known."""
+        """The peer's name, else its address or its interface."""
         return self.name or str(self.address or self.interface)
 
     @property
@@ -201,7 +201,7 @@ class PeerConfig:
 
     @property
     def carried(self) -> tuple[str, ...]:
-        """The families of its routes, as "ipv4" and "ipv6"."""
+        """The families of the peer's routes, as "ipv4" and "ipv6"."""
         default = ("ipv4", "ipv6") if self.address is None else (f"ipv{self.version}",)
         return tuple(sorted({it.value for it in self.families})) or default
 
@@ -247,13 +247,13 @@ class Advertisement:
     """One route to a virtual IP."""
 
     communities: tuple[str, ...] = field(default=(), validator=_check_communities)
-    """Its communities, beside the announcer's: "65000:100", large ones as "65000:1:2", or a name such as no-export."""
+    """Communities beside the announcer's: "65000:100", large ones as "65000:1:2", or a name such as no-export."""
     local_preference: int | None = None
-    """Its LOCAL_PREF, which only peers in the same AS get; default 100."""
+    """The route's LOCAL_PREF, which only peers in the same AS get; default 100."""
     peers: tuple[str, ...] = ()
-    """The names of the peers that get it; default: all."""
+    """The names of the peers that get the route; default: all."""
     aggregation_length: int | None = None
-    """The length of its prefix; default: the address alone. All addresses of an aggregate must be in one group."""
+    """The length of the prefix; default: the address alone. All addresses of an aggregate must be in one group."""
 
     def __attrs_post_init__(self) -> None:
         _check_range("localPreference", self.local_preference, 0, _LARGEST)
@@ -279,7 +279,7 @@ class RouteConfig:
     route_type: RouteType = RouteType.UNICAST
     """The type of the routes; unicast ones lead to the address's device."""
     metric: int | None = None
-    """Tells these routes from those of other programs and instances; default: made from the instance's name."""
+    """Distinguishes these routes from those of other programs and instances; default: made from the instance's name."""
     clean: bool = False
     """Whether a start deletes all routes with this table and protocol, such as those that kube-vip left."""
     watchdog: Duration = field(default=Duration(1.0))

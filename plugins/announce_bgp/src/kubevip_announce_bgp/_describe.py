@@ -1,4 +1,4 @@
-"""Says in `kubevip check` and `kubevip plan` what the providers would do here, and warns of what would go wrong."""
+"""Describes the providers' actions for `kubevip check` and `kubevip plan`, and warns of faults."""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ async def open_anycast(config: AnycastConfig, host: Host) -> AsyncGenerator[Elec
 
 
 async def examine_bgp(config: BgpConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at each peering."""
+    """Check each peering."""
     from kubevip_announce_bgp._examination import examine_bgp
 
     return list(examine_bgp(config, outlook))

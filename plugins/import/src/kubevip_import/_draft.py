@@ -35,7 +35,7 @@ class Fate(enum.Enum):
 
 @frozen(kw_only=True)
 class Remark:
-    """Tells why a line was not kept as it is. `text` is the line, without secrets."""
+    """The reason why a line was not kept as it is. `text` is the line, without secrets."""
 
     fate: Fate
     reason: str
@@ -68,14 +68,14 @@ class Draft:
     _ports: dict[tuple[bool, int], set[str]] = field(factory=dict[tuple[bool, int], set[str]])
 
     def remark(self, fate: Fate, statement: Statement, reason: str) -> None:
-        """Say why one line is not kept as it is."""
+        """Record why one line is not kept as it is."""
         statement.is_handled = True
         text = " ".join(json.dumps(it) if " " in it or not it.isprintable() else it for it in statement.words)
         text = _SECRET.sub(r"\1 ...", text[:_LONGEST_SHOWN])
         self.remarks.append(Remark(fate=fate, reason=reason, file=statement.file, line=statement.line, text=text))
 
     def drop(self, fate: Fate, block: Statement, reason: str) -> None:
-        """Say why a line and all lines of its block are not kept."""
+        """Record why a line and all lines of its block are not kept."""
         for statement in block.walk():
             self.remark(fate, statement, reason)
 
@@ -84,7 +84,7 @@ class Draft:
         self.drop(Fate.LOST, block, reason)
 
     def drop_the_rest(self, block: Statement, reasons: Mapping[str, str], otherwise: str = "") -> None:
-        """Remark on every line inside a block that nobody has handled.
+        """Remark on every line inside a block that no reader has handled.
 
         :param reasons: why a line is left out, by a pattern for its first words.
         :param otherwise: the same for all other lines; empty: they are lost.
@@ -110,7 +110,7 @@ class Draft:
         return None
 
     def read_integer(self, statement: Statement | None, low: int, high: int, *, at: int = -1) -> int | None:
-        """Do the same for a whole number."""
+        """Return a word of a line as a whole number; see `read_number`."""
         return None if (number := self.read_number(statement, low, high, at=at)) is None else int(number)
 
     def limit_timeout(self, statement: Statement | None, seconds: float | None, interval: float) -> float | None:

@@ -36,11 +36,11 @@ class Statement:
         return found
 
     def last(self, *phrases: str) -> Statement | None:
-        """Return the last such line, which overrides the others; mark all of them."""
+        """Return the last line that begins with one of the phrases, which overrides the others; mark all of them."""
         return next(reversed(self.take(*phrases)), None)
 
     def value(self, phrase: str) -> str:
-        """Return the word after the phrase in the last such line; "" if there is none."""
+        """Return the word after the phrase in the last line that begins with it; "" if there is none."""
         return found.word(phrase.count(" ") + 1) if (found := self.last(phrase)) else ""
 
     def entries(self, phrase: str) -> list[Statement]:

@@ -53,7 +53,7 @@ def write_draft(draft: Draft) -> str:
 
 
 def summarize(draft: Draft) -> list[str]:
-    """Return the lines that say what was converted, and what was not."""
+    """Return the summary: the numbers of converted items, and the lost lines."""
     counts = [_count(len(draft.sections[key]), noun) for key, noun in {"groups": "group", **_LISTS}.items()]
     lost, changed, left_out = (len({(it.file, it.line) for it in draft.remarks if it.fate is fate}) for fate in Fate)
     lines = [

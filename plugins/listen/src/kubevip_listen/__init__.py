@@ -1,1 +1,1 @@
-"""The command `kubevip listen`: shows who claims which address on a segment."""
+"""The command `kubevip listen`: shows which machines claim which addresses on a segment."""

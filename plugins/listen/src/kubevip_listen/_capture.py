@@ -49,27 +49,30 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
     :raises KubevipError: when the device is missing, is no Ethernet, or fails.
     """
     try:
-        with socket.socket(_AF_PACKET, socket.SOCK_RAW) as ear, socket.socket(_AF_PACKET, socket.SOCK_RAW) as mouth:
+        with (
+            socket.socket(_AF_PACKET, socket.SOCK_RAW) as receiver,
+            socket.socket(_AF_PACKET, socket.SOCK_RAW) as sender,
+        ):
             program = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *it) for it in _FILTER))
-            ear.setsockopt(
+            receiver.setsockopt(
                 socket.SOL_SOCKET, _ATTACH_FILTER, struct.pack("HP", len(_FILTER), ctypes.addressof(program))
             )
-            ear.bind((device, _EVERY_PROTOCOL))
-            _, _, _, kind, hardware_address = ear.getsockname()
+            receiver.bind((device, _EVERY_PROTOCOL))
+            _, _, _, kind, hardware_address = receiver.getsockname()
             if kind != _ETHERNET:
                 raise KubevipError(f"{device} is no Ethernet device; name one with --interface")
             membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
-            ear.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
+            receiver.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
             questions = [make_question(device, hardware_address.hex(":"), address) for address in ask]
             ask_at, end = time.monotonic(), time.monotonic() + seconds
             while (now := time.monotonic()) < end:
                 if now >= ask_at:
                     ask_at = now + _ASK_EVERY_SECONDS
                     for question in questions:
-                        mouth.sendto(question, (device, 0))  # another socket, so that the first one hears it
-                ear.settimeout(min(ask_at, end) - now)
+                        sender.sendto(question, (device, 0))  # another socket, so that the first one hears it
+                receiver.settimeout(min(ask_at, end) - now)
                 try:
-                    data = ear.recv(_LONGEST_BYTES)
+                    data = receiver.recv(_LONGEST_BYTES)
                 except TimeoutError:
                     continue
                 yield dissect(data, time.time())  # noqa: TID251 -- for people, and for the capture file

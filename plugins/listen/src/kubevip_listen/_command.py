@@ -1,4 +1,4 @@
-"""Runs `kubevip listen`: prints the news of a segment as they come, and a summary at the end."""
+"""Runs `kubevip listen`: prints the changes on a segment as they come, and a summary at the end."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def listen(options: argparse.Namespace) -> int:
 
 
 def summarize(segment: Segment, asked: Sequence[IPAddress]) -> dict[str, Any]:  # Any: JSON
-    """Return all that was heard, as JSON."""
+    """Return the addresses, routers and conflicts of a segment, as JSON."""
     addresses = sorted(segment.claimants, key=lambda it: (":" in it, ip_address(it).packed))
     return {
         "addresses": [
@@ -63,7 +63,7 @@ def summarize(segment: Segment, asked: Sequence[IPAddress]) -> dict[str, Any]:  
         "routers": [
             asdict(it.advert, filter=lambda key, _: key.name != "password")
             | {"has_password": bool(it.advert.password), "adverts": it.adverts}
-            for _, it in sorted(segment.speakers.items())
+            for _, it in sorted(segment.routers.items())
         ],
         "conflicts": [asdict(conflict) for conflict in segment.conflicts],
         "unanswered": [str(it) for it in asked if str(it) not in segment.claimants],
@@ -78,7 +78,7 @@ def _render(summary: dict[str, Any], segment: Segment) -> Iterator[str]:
     yield from _align(("ADDRESS", "HARDWARE ADDRESS", "ANSWERS", "ANNOUNCEMENTS"), claims)
     routers = [
         (it.router_id, it.source, it.version, f"{it.interval_seconds:g} s", it.priority, " ".join(it.addresses))
-        for it in (speaker.advert for _, speaker in sorted(segment.speakers.items()))
+        for it in (router.advert for _, router in sorted(segment.routers.items()))
     ]
     yield from _align(("VRRP ID", "SOURCE", "VERSION", "INTERVAL", "PRIORITY", "ADDRESSES"), routers)
     yield from (f"no other machine answers for {address}" for address in summary["unanswered"])

@@ -1,4 +1,4 @@
-"""Everything that needs scapy: dissects frames, builds questions, and reads and writes capture files."""
+"""The code that needs scapy: dissects frames, builds questions, and reads and writes capture files."""
 
 from __future__ import annotations
 

@@ -74,7 +74,7 @@ class Claimant:
 
 
 @define
-class Speaker:
+class Router:
     """A VRRP router: its newest advert, how many it sent, and since when without a pause."""
 
     advert: Advert
@@ -96,18 +96,18 @@ class Conflict:
 
 
 class Segment:
-    """All that was heard. `hear` yields the news for people; `dropped` counts what the tables had no room for."""
+    """The claims and adverts heard on a segment. `dropped` counts the messages that the tables had no room for."""
 
     def __init__(self) -> None:
         self.claimants: dict[str, dict[str, Claimant]] = {}
         """By address, then by hardware address; the newest is last."""
-        self.speakers: dict[tuple[int, str], Speaker] = {}
+        self.routers: dict[tuple[int, str], Router] = {}
         self.conflicts: dict[Conflict, None] = {}
         self.dropped = 0
         self._answers: dict[str, Claim] = {}  # to the newest question for each address
 
     def hear(self, heard: Claim | Advert) -> Iterator[str]:
-        """Take note of a message; yield a line for each thing that is new."""
+        """Record a message; yield a line for each new claimant, router or conflict."""
         if isinstance(heard, Advert):
             yield from self._hear_advert(heard)
         elif heard.verb == "asks":
@@ -143,23 +143,23 @@ class Segment:
 
     def _hear_advert(self, advert: Advert) -> Iterator[str]:
         key = advert.router_id, advert.source
-        if key not in self.speakers and len(self.speakers) >= MOST_ROUTERS:
+        if key not in self.routers and len(self.routers) >= MOST_ROUTERS:
             self.dropped += 1
             return
-        speaker = self.speakers.setdefault(key, Speaker(advert, since=advert.time))
-        is_resumed = not _is_speaking(speaker.advert, advert.time)
-        if is_resumed or not speaker.adverts or str(advert) != str(speaker.advert):
+        router = self.routers.setdefault(key, Router(advert, since=advert.time))
+        is_resumed = not _is_advertising(router.advert, advert.time)
+        if is_resumed or not router.adverts or str(advert) != str(router.advert):
             yield str(advert)
-        speaker.since = advert.time if is_resumed else speaker.since
-        speaker.advert, speaker.adverts = advert, speaker.adverts + 1
-        for other in self.speakers.values():
+        router.since = advert.time if is_resumed else router.since
+        router.advert, router.adverts = advert, router.adverts + 1
+        for other in self.routers.values():
             rival = other.advert
             is_same = rival.router_id == advert.router_id and (":" in rival.source) == (":" in advert.source)
             if rival.source == advert.source or not (is_same or set(rival.addresses) & set(advert.addresses)):
                 continue
             # At a takeover each sends an advert or two after the other's first.
-            together = min(rival.time, advert.time) - max(other.since, speaker.since)
-            if advert.priority and _is_speaking(rival, advert.time) and together >= 1.5 * advert.interval_seconds:
+            together = min(rival.time, advert.time) - max(other.since, router.since)
+            if advert.priority and _is_advertising(rival, advert.time) and together >= 1.5 * advert.interval_seconds:
                 first, second = sorted((rival, advert), key=lambda it: it.source)
                 subject, machines = f"VRRP router {first.router_id}", (first.source, second.source)
                 differing = tuple(first.find_differences(second))
@@ -171,5 +171,5 @@ class Segment:
             yield str(conflict)
 
 
-def _is_speaking(newest: Advert, now: float) -> bool:
+def _is_advertising(newest: Advert, now: float) -> bool:
     return newest.priority > 0 and now - newest.time <= 3 * newest.interval_seconds

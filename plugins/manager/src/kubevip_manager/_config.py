@@ -73,7 +73,7 @@ class Leftovers:
     retry_period: Duration = field(default=Duration(2.0))
     """How often kube-vip renews its Lease."""
     prefixes: tuple[int, ...] = ()
-    """The lengths of the prefixes that it gives its addresses, beside 32 and 128."""
+    """The lengths of the prefixes that kube-vip gives its addresses, beside 32 and 128."""
 
 
 @frozen(kw_only=True)

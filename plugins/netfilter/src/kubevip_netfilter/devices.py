@@ -88,14 +88,14 @@ class Device(NamedTuple):
 
     @property
     def trouble(self) -> str:
-        """Why nothing gets through it at the moment; "" when it works."""
+        """Why the device passes no traffic at the moment; "" when it works."""
         if not self.is_up:
             return f"link {self.name} is down"
         return "" if self.flags & _LOWER_UP else f"link {self.name} has no carrier"
 
     @property
     def unfit_for_arp(self) -> str:
-        """Why neither ARP nor NDP can announce an address on it; "" when they can."""
+        """Why neither ARP nor NDP can announce an address on the device; "" when they can."""
         for flag, what in ((_LOOPBACK, "a loopback"), (_POINT_TO_POINT, "a point-to-point"), (_NOARP, "a NOARP")):
             if self.flags & flag:
                 return f"{self.name} is {what} device, on which nobody asks for an address by ARP or NDP"
@@ -225,7 +225,7 @@ def _link_event(body: bytes, *, is_gone: bool) -> Device | None:
     if len(body) < 16:
         return None
     family, _, hardware_type, index, flags, _ = struct.unpack_from("=BBHiII", body)
-    if family != 0:  # a bridge speaking of its port: not the device itself
+    if family != 0:  # a bridge's message about its port, not about the device
         return None
     found = attributes_of(body, 16)
     name = _text(found.get(_LINK_NAME, b""))

@@ -51,7 +51,7 @@ def message(kind: int, flags: int, sequence: int, body: bytes) -> bytes:
 def numbered(encoded: Sequence[bytes], first: int) -> bytes:
     """Join messages for one write, numbered from `first`; only the last one asks to be acknowledged.
 
-    The kernel handles them in order, and tells of each that it refuses.
+    The kernel handles them in order, and answers each one that it refuses.
     """
     places = list(accumulate(map(len, encoded), initial=0))[:-1]
     data = with_numbers(b"".join(encoded), places, first)

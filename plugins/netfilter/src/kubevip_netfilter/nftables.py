@@ -1,7 +1,7 @@
 """nf_tables messages as bytes: attributes, expressions, batches. Pure, standard library only.
 
-Layouts and numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. Only
-what some plugin needs is here.
+Layouts and numbers are those of include/uapi/linux/netlink.h, netfilter/nfnetlink.h and netfilter/nf_tables.h. It has
+only the parts that the plugins need.
 """
 
 from __future__ import annotations
@@ -210,14 +210,14 @@ def query(kind: int, family: int, sequence: int, attributes: bytes = b"", *, is_
 def batch(changes: Iterable[Change], first: int) -> tuple[bytes, int]:
     """Encode a transaction whose messages are numbered from `first`; return it and the number of its last change.
 
-    Only the last change asks for an acknowledgement: errors are reported anyway, and one success tells of all.
+    Only the last change asks for an acknowledgement: errors are reported anyway, and one success stands for all.
     """
     encoded, places = changes.encoded if isinstance(changes, Transaction) else _encode(tuple(changes))
     return bytes(with_numbers(encoded, places, first)), first + len(places) - 2
 
 
 def _encode(changes: Sequence[Change]) -> tuple[bytes, tuple[int, ...]]:
-    """Return the messages of a transaction, all with the number 0, and where each of them begins."""
+    """Return the messages of a transaction, all with the number 0, and the offset of each."""
     parts = [message(BATCH_BEGIN, REQUEST, 0, _OF_A_BATCH)]
     for left, (family, kind, flags, attributes) in zip(range(len(changes), 0, -1), changes, strict=True):
         asked = REQUEST | flags if left > 1 else REQUEST | flags | ACK

@@ -1,4 +1,4 @@
-"""One open nf_tables socket: transactions and a few questions. Blocks only while the kernel works; thread-bound."""
+"""One open nf_tables socket: transactions and a few queries. Blocks only while the kernel works; thread-bound."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ class NftablesSocket(NetlinkSocket):
     def has_element(self, family: int, table: str, name: str, key: bytes) -> bool:
         """Return whether a set or map has an element for `key`; False also where there is no such table.
 
-        :raises OSError: when the kernel refuses; before Linux 4.15 it answers no such question (EOPNOTSUPP).
+        :raises OSError: when the kernel refuses; before Linux 4.15 it has no such query (EOPNOTSUPP).
         """
         element = nft.nested(3, nft.element(key))
         return self._get(nft.GETSETELEM, family, nft.text(1, table) + nft.text(2, name) + element) is not None

@@ -24,9 +24,9 @@ _CT_STATE, _STATE_NEW, _EQUAL = 0, 0x8, 0
 _TCP_RESET, _ICMP_OF_EITHER_VERSION, _PORT_UNREACHABLE = 1, 2, b"\1"  # NFT_REJECT_...
 _LENGTH = struct.Struct("=H")
 _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes, then packets
-#: Of the packet that began a connection (ct original): where it went to, by the version of IP, and its port.
+#: The destination of a connection's first packet (ct original), by the version of IP, and its port.
 CT_DESTINATION, CT_DESTINATION_PORT = {4: 20, 6: 22}, 12
-#: The same for where a packet came from.
+#: The same for the source.
 CT_SOURCE, CT_SOURCE_PORT = {4: 19, 6: 21}, 11
 
 
@@ -51,13 +51,13 @@ def load_answering(word: int, key: int) -> bytes:
 
 
 def draw(word: int, count: int, *, is_random: bool = True) -> bytes:
-    """Load a random number below `count`, or one after the other, which the rule counts itself."""
+    """Load a number below `count`: a random one, or the next one of the rule's own counter."""
     kind = _RANDOM if is_random else _IN_TURN
     return expression("numgen", number(1, _WORD_0 + word), number(2, count), number(3, kind))
 
 
 def digest(word: int, source: int, length: int, count: int, seed: int) -> bytes:
-    """Load a number below `count` that `length` bytes from word `source` on always have."""
+    """Load a hash, below `count`, of the `length` bytes from word `source` on."""
     return expression(
         "hash",
         number(1, _WORD_0 + source),

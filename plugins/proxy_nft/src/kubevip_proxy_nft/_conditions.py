@@ -12,7 +12,7 @@ from kubevip import Finding
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator
 
-#: The setting that has packets passed on to other machines, by the version of IP.
+#: The setting that switches forwarding on, by the version of IP.
 FORWARDING = {4: "net.ipv4.ip_forward", 6: "net.ipv6.conf.all.forwarding"}
 
 #: The share of the table of connections from which on it counts as nearly full, and below which as empty enough again.

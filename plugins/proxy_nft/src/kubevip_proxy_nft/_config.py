@@ -30,4 +30,4 @@ class NftOptions:
     """Whether backends see this machine as the client. With `false` they see the client's own address, and have to send
     their answers through this machine: it is their router."""
     source_ranges: tuple[IPv4Network | IPv6Network, ...] = ()
-    """Networks whose clients are let in; all others are refused. Default: everybody."""
+    """Networks whose clients are let in; all others are refused. Default: all clients."""

@@ -25,25 +25,25 @@ if TYPE_CHECKING:
 
     from kubevip import Listener, ListenerHealth, Machine, Serving
     from kubevip_dataplane.pool import WorkerPool
-    from kubevip_proxy_nft._kernel.endings import Endings
+    from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.table import Table
 
 _IP_FREEBIND, _IPV6_FREEBIND = 15, 78  # linux/in.h, linux/in6.h
 
-#: Addresses that no server asks for (RFC 5737, RFC 3849): one that has a port there has it on every address.
+#: Addresses that no server asks for (RFC 5737, RFC 3849): a server that has a port there has it on every address.
 _UNUSED = {4: "203.0.113.254", 6: "2001:db8:ffff::ffff"}
 
 log = logging.getLogger("kubevip.nft")
 
-#: How often is read what the kernel counted. With many listeners or connections that takes longer, and the pause is so
+#: How often the kernel's counters are read. With many listeners or connections that takes longer, and the pause is so
 #: many times as long: a hundredth of a processor, however many there are.
 COUNT_SECONDS, COUNT_PAUSE = 5.0, 100
 
 
 def refuse_own_server(listener: Listener, place: str) -> None:
-    """Refuse a listener of TCP if a server listens on exactly its address. One on every address keeps the others.
+    """Refuse a listener of TCP if a server listens on exactly its address. A server on every address is no conflict.
 
-    :raises ProxyError: naming the place and what to do.
+    :raises ProxyError: naming the place and the remedy.
     """
     assert listener.address is not None
     address = str(listener.address).partition("%")[0]
@@ -69,10 +69,10 @@ def _is_taken(address: str, port: int) -> bool:
 def reserve_datagrams(listener: Listener, place: str) -> None:
     """Check that no process has the port of `listener`, which is on every address.
 
-    No socket stays: it would swallow what comes while there is no backend, and clients would wait in vain. Without one
-    the kernel tells them.
+    No socket stays: it would swallow datagrams while there is no backend, and clients would wait in vain. Without one
+    the kernel refuses them.
 
-    :raises ProxyError: naming the place and what to do.
+    :raises ProxyError: naming the place and the remedy.
     """
     try:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as probe:
@@ -89,12 +89,14 @@ def reserve_datagrams(listener: Listener, place: str) -> None:
 class NftProxy:
     """A `kubevip.abc.Proxy` for TCP and UDP.
 
-    :param pool: asks backends how they are.
-    :param machine: reads the devices of this one.
+    :param pool: checks the backends.
+    :param machine: reads the devices of this machine.
     """
 
-    def __init__(self, table: Table, endings: Endings, pool: WorkerPool, machine: Callable[[], Machine]) -> None:
-        self._table, self._endings, self._pool = table, endings, pool
+    def __init__(
+        self, table: Table, closer: ConnectionCloser, pool: WorkerPool, machine: Callable[[], Machine]
+    ) -> None:
+        self._table, self._closer, self._pool = table, closer, pool
         self._settings = Settings(machine, self._notify_all)
         self._served: dict[KernelListener, None] = {}
 
@@ -146,9 +148,9 @@ class NftProxy:
                     refuse_own_server(listener, place)
             elif listener.protocol == "udp":
                 reserve_datagrams(listener, place)
-            else:  # nobody listens: the kernel refuses clients while there is no backend
+            else:  # the socket does not listen: the kernel refuses clients while there is no backend
                 stack.callback(close_sockets, await reserve_port(listener))
-            served = KernelListener(self._table, self._endings, self._pool, listener, options, self._settings, report)
+            served = KernelListener(self._table, self._closer, self._pool, listener, options, self._settings, report)
             self._served[served] = None
             try:
                 await served.enter()

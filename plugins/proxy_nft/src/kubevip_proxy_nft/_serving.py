@@ -1,4 +1,4 @@
-"""One listener in the kernel: its backends, the connections that have to end, and how it does."""
+"""One listener in the kernel: its backends, the connections that have to end, and its health."""
 
 from __future__ import annotations
 
@@ -27,15 +27,15 @@ if TYPE_CHECKING:
     from kubevip import Backend, Listener, ListenerHealth
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_proxy_nft._config import NftOptions
+    from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.counters import Counted
-    from kubevip_proxy_nft._kernel.endings import Endings
     from kubevip_proxy_nft._kernel.settings import Settings
     from kubevip_proxy_nft._kernel.table import Table
     from kubevip_proxy_nft._rules.connections import Connection, End
 
 log = logging.getLogger("kubevip.nft")
 
-#: How often is looked whether connections that drain are over.
+#: How often a listener checks whether its draining connections are over.
 LOOK_SECONDS = 0.2
 #: How long a listener that is left waits for the kernel: a transaction takes milliseconds.
 SETTLE_SECONDS = 5.0
@@ -50,14 +50,14 @@ class KernelListener:
     def __init__(
         self,
         table: Table,
-        endings: Endings,
+        closer: ConnectionCloser,
         pool: WorkerPool,
         listener: Listener,
         options: NftOptions,
         settings: Settings,
         report: Callable[[ListenerHealth], None],
     ) -> None:
-        self._table, self._endings, self._listener, self._settings = table, endings, listener, settings
+        self._table, self._closer, self._listener, self._settings = table, closer, listener, settings
         self._health = HealthTeller(listener.name, report)
         check = listener.health_check
         if check is None and listener.protocol == "tcp":
@@ -106,7 +106,7 @@ class KernelListener:
     async def enter(self) -> None:
         """Put the listener into the kernel; return when it balances.
 
-        :raises ProxyError: when it refuses.
+        :raises ProxyError: when the kernel refuses.
         """
         self._watch.enter()
         self._update()
@@ -129,8 +129,8 @@ class KernelListener:
                     del self._ends_at[end]
                     self._had.discard(end)  # until it is used again
                 await self._table.settle()  # or they would get the same backend again
-                connections = await self._endings.connections(self._balanced)
-                await self._endings.end([one for one in connections if one.backend in over])
+                connections = await self._closer.connections(self._balanced)
+                await self._closer.end([one for one in connections if one.backend in over])
                 continue
             with move_on_after(min(self._ends_at.values(), default=math.inf) - now):
                 await self._has_changed.wait()
@@ -141,11 +141,11 @@ class KernelListener:
         The kernel translates a flow at its first datagram only, and remembers it for as long as datagrams come.
         """
         await self._table.settle()
-        refused = await self._endings.connections(self._balanced, is_translated=False)
+        refused = await self._closer.connections(self._balanced, is_translated=False)
         if self._balanced.address is None:  # flows to the same port of other machines are listed, too
             own = await to_thread.run_sync(lambda: {*filter(is_local, {one.listener[0] for one in refused})})
             refused = [one for one in refused if one.listener[0] in own]
-        await self._endings.end(refused)
+        await self._closer.end(refused)
 
     async def leave(self) -> None:
         """Balance no more, and end the connections or let them drain; returns when it is done, also when cancelled."""
@@ -163,12 +163,12 @@ class KernelListener:
                     await self._has_changed.wait()
                 began = {one.tuple_ for one in mine}  # a successor may have others
                 mine = [one for one in await self._connections() if one.tuple_ in began]
-            await self._endings.end(mine)
+            await self._closer.end(mine)
             log.info("closed listener=%r on=%s", self._listener.name, self._on)
 
     async def _connections(self) -> list[Connection]:
         """Return the connections that this listener led: on every address, others lead some, too."""
-        return [one for one in await self._endings.connections(self._balanced) if one.backend in self._had]
+        return [one for one in await self._closer.connections(self._balanced) if one.backend in self._had]
 
     # Updates of the kernel
 
@@ -191,7 +191,8 @@ class KernelListener:
     def _note_ends(self, used: set[End]) -> None:
         """Note when the connections to backends end that were removed, or that are down.
 
-        In UDP they always end with their backend: a client with one port for all it sends would keep it for ever.
+        In UDP they always end with their backend: a client that always sends from one port would keep the backend for
+        ever.
         """
         now = current_time()
         known: dict[End, Backend] = {}

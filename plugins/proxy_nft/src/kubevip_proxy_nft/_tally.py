@@ -32,13 +32,13 @@ class Tally:
 
     @property
     def connections(self) -> int:
-        """How many are open now."""
+        """The number of open connections."""
         return sum(self._open.values())
 
     def add(self, counts: Mapping[bytes, Counted]) -> bool:
         """Record the kernel's counters; return whether they have changed.
 
-        Backends that it does not name are gone.
+        Backends without a counter are gone.
         """
         if counts == self._counts:
             return False
@@ -72,7 +72,7 @@ class Tally:
     def of(self, backend: bytes, *, has_bytes: bool) -> Traffic:
         """Return the traffic of one backend.
 
-        :param has_bytes: whether all of them are counted.
+        :param has_bytes: whether all bytes are counted.
         """
         accepted, transferred = self._totals.get(backend, (0, 0))
         return Traffic(

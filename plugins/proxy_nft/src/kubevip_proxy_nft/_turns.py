@@ -13,9 +13,9 @@ MOST_TURNS = 256
 
 
 def share_out(weights: Sequence[int]) -> list[int]:
-    """Return whose turn each of some turns is, as indexes of `weights`: each has as many as its weight says.
+    """Return the backend of each turn, as an index of `weights`: each backend has as many turns as its weight says.
 
-    Where that would be more than MOST_TURNS, shares are rounded, and everybody has one turn at least.
+    Where that would be more than MOST_TURNS, shares are rounded, and each backend has one turn at least.
     """
     if not weights:
         return []
@@ -28,7 +28,7 @@ def share_out(weights: Sequence[int]) -> list[int]:
 
 
 def order_at_random(targets: Sequence[Target]) -> list[int]:
-    """Return whose turn each one is when they are drawn: as many as the weights say."""
+    """Return the backend of each turn, for turns that are drawn at random."""
     return share_out([target.weight for target in targets])
 
 
@@ -48,7 +48,7 @@ def order_by_client(targets: Sequence[Target]) -> list[int]:
     return [chosen for turn in range(MOST_TURNS) if (chosen := own.choose(range(len(targets)), str(turn))) is not None]
 
 
-#: By what decides whose turn it is.
+#: The order for each value of `Balanced.draws`.
 ORDERS: Mapping[str, Callable[[Sequence[Target]], list[int]]] = {
     "random": order_at_random,
     "turns": order_in_turns,

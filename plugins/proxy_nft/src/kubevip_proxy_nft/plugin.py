@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
 @asynccontextmanager
 async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
-    """Make the table, and start the worker that asks backends how they are; both are gone when this is left."""
+    """Make the table, and start the worker that checks the backends; both are gone when this is left."""
     from anyio import create_task_group
 
     from kubevip_dataplane.pool import open_pool
-    from kubevip_proxy_nft._kernel.endings import Endings
+    from kubevip_proxy_nft._kernel.closer import ConnectionCloser
     from kubevip_proxy_nft._kernel.settings import subnet_devices
     from kubevip_proxy_nft._kernel.table import open_table
     from kubevip_proxy_nft._proxy import NftProxy
@@ -32,8 +32,8 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
         open_pool("kubevip_dataplane.tcp", 1, host.rng) as pool,
         create_task_group() as tg,
     ):
-        with closing(Endings()) as endings:
-            proxy = NftProxy(table, endings, pool, host.machine)
+        with closing(ConnectionCloser()) as closer:
+            proxy = NftProxy(table, closer, pool, host.machine)
             tg.start_soon(proxy.run)
             try:
                 yield proxy
@@ -49,7 +49,7 @@ def describe_nft(config: NftConfig, outlook: Outlook) -> Description:
 
 
 async def examine_nft(config: NftConfig, outlook: Outlook) -> Sequence[Finding]:
-    """Look at the kernel's settings, and whether the ports are free."""
+    """Check the kernel's settings, and whether the ports are free."""
     from kubevip_proxy_nft._examination import examine
 
     return await examine(outlook)

@@ -41,7 +41,7 @@ class _Prepared:
 
     place: Place
     deferred_in: Tenure | None = None
-    """The tenure in which `raise_all` left it out, to ask the network for it the next time."""
+    """The tenure in which `raise_all` left the address out, so that the next call probes for it."""
     refusal: tuple[Tenure, AnnounceError] | None = None
     """The network's answer in a tenure, until `announce` raises it."""
 
@@ -54,19 +54,19 @@ _logger = logging.getLogger("kubevip.address")
 _LOWER_SECONDS, _FIRST_PAUSE_SECONDS = 1.0, 0.01  # how long to try to take an address off; pauses double
 _RAISE_SECONDS = 1.0  # how long to try to put an address up that came too late each time
 _ASK_AGAIN_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
-_ADOPTION_SECONDS = 30.0  # after which an address of the process before this one goes that is not held here
+_ADOPTION_SECONDS = 30.0  # an adopted address that is not held here goes after this time
 _EXPIRY_SECONDS = 2.0  # by how much the kernel may be late to remove an address: it looks about once a second
 
 
 class AddressAnnouncer:
-    """Puts virtual IPs on devices. One thread does everything in the kernel; `announce` and `run` hand it over.
+    """Puts virtual IPs on devices. One thread does everything in the kernel; `announce` and `run` queue its work.
 
-    :param kernel: its fence is the one that `fence_state` speaks of.
+    :param kernel: makes the changes, in that thread.
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
     :param renew_seconds: how often to renew the lifetime of addresses.
-    :param conflict_probe: asks the network whether somebody has an address that is new; None: nobody is asked.
-    :param look: as in `LocalConflicts`.
+    :param conflict_probe: asks the network whether another machine has a new address; None: there are no probes.
+    :param find_instances: as in `LocalConflicts`.
     :param silenced: addresses that a process before this one fenced, and that are still parked on this machine.
     """
 
@@ -80,7 +80,7 @@ class AddressAnnouncer:
         unfenced: str,
         renew_seconds: float,
         conflict_probe: ConflictProbe | None,
-        look: Callable[[Collection[IPAddress]], OtherInstances],
+        find_instances: Callable[[Collection[IPAddress]], OtherInstances],
         silenced: Collection[IPAddress] = (),
     ) -> None:
         self._devices, self._kernel, self._owned_addresses = devices, kernel, OwnedAddresses(host, table)
@@ -92,13 +92,13 @@ class AddressAnnouncer:
             unfenced=unfenced,
             renew_seconds=renew_seconds,
         )
-        self._local_conflicts = LocalConflicts(devices, self._owned_addresses, look)
+        self._local_conflicts = LocalConflicts(devices, self._owned_addresses, find_instances)
         self._parked = ParkedAddresses(devices, self._reconciler.guards, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
         self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
-        self._silenced: WeakSet[Tenure] = WeakSet()  # in which nothing is raised any more
+        self._silenced: WeakSet[Tenure] = WeakSet()  # tenures in which no address is raised any more
 
     def status(self) -> Mapping[str, object]:
         """Return the state of the fence, and the addresses for which this node hears no holder."""
@@ -113,7 +113,9 @@ class AddressAnnouncer:
 
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
-        stop_listening = [self._devices.listen(it.see) for it in (self._local_conflicts, self._parked, self._standby)]
+        stop_listening = [
+            self._devices.listen(it.on_event) for it in (self._local_conflicts, self._parked, self._standby)
+        ]
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._local_conflicts.run)
@@ -157,9 +159,9 @@ class AddressAnnouncer:
         """Fence the address, and record that this instance is to own it, so that a takeover has less to do.
 
         An address that another program on this machine has is left alone. A prepared address is let go when another
-        program gets it. The cell says whether its device could carry it now.
+        program gets it. The yielded value says whether its device could carry it now.
 
-        :raises AnnounceError: when there is no device for it, somebody else has it, or nothing can be recorded.
+        :raises AnnounceError: when the address has no device or another owner, or the record cannot be written.
         """
         device = await self._devices.find(vip)
         vip = placed(vip, device)
@@ -173,9 +175,11 @@ class AddressAnnouncer:
                 self._conflict_probe.following(vip, device) if self._conflict_probe is not None else nullcontext()
             )
             guarding = self._reconciler.guards.guarding(place.guarded)
-            with following, self._parked.watching(vip.address), guarding as told:
-                if self._local_conflicts.has_neighbours:  # one of which may have begun to fence it at the same time
-                    await told.wait()
+            with following, self._parked.watching(vip.address), guarding as fenced:
+                if (
+                    self._local_conflicts.has_other_instances
+                ):  # one of which may have begun to fence it at the same time
+                    await fenced.wait()
                     await self._local_conflicts.refuse_of_instances(vip)
                 self._kernel.prepare(vip.address, device)
                 self._prepared[vip.address] = _Prepared(place)
@@ -194,7 +198,7 @@ class AddressAnnouncer:
 
         An address that `raise_all` left out is a batch of its own, and its failure is an error.
 
-        :raises AnnounceError: when there is no device for it, it is there already, or somebody else has it.
+        :raises AnnounceError: when the address has no device, is there already, or has another owner.
         """
         held = self._reconciler.held.get(vip.address)
         if held is not None and held in self._reconciler.unclaimed and held.tenure is tenure:
@@ -211,7 +215,7 @@ class AddressAnnouncer:
         try:
             if held.problem:
                 await self._raise(held)
-                if held.problem and self._reconciler.carriers[held.place.index].told != held.problem:
+                if held.problem and self._reconciler.carriers[held.place.index].reported != held.problem:
                     raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
                 _logger.log(
                     self._log_level,
@@ -232,9 +236,9 @@ class AddressAnnouncer:
             await self._withdraw(held)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
-        """Put up all addresses against which nothing stands; see `kubevip.abc.SupportsBatches`.
+        """Put up all addresses that are free; see `kubevip.abc.SupportsBatches`.
 
-        Those that the network has to be asked for are left out the first time.
+        Addresses that need probes are left out the first time.
         """
         free, to_ask = list[_Raising](), list[_Raising]()
         for vip, tenure in led:
@@ -279,7 +283,7 @@ class AddressAnnouncer:
         return [held.vip.name for held in raising if not held.problem]
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
-        """Close the fence for all of these; see `kubevip.abc.SupportsBatches`.
+        """Close the fence for all these tenures; see `kubevip.abc.SupportsBatches`.
 
         The addresses stay until `announce` is left for each, so that connections to them can still be reset. Without a
         fence they are taken off now.
@@ -339,7 +343,7 @@ class AddressAnnouncer:
         return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
     def _is_free(self, vip: VirtualIP) -> bool:
-        """Return whether nothing on this machine has an address."""
+        """Return whether an address is neither held nor on a device of this machine."""
         if vip.address in self._reconciler.held:
             return False
         try:
@@ -351,7 +355,7 @@ class AddressAnnouncer:
     async def _raise(self, held: Held) -> None:
         """Try to put an address up; again, for a while, when it took too long and this node leads on.
 
-        That says nothing against this node: a busy machine is late once, and in time at the next renewal.
+        Being late does not make this node unfit: a busy machine is late once, and in time at the next renewal.
         """
         give_up_at = current_time() + _RAISE_SECONDS
         while True:
@@ -365,7 +369,7 @@ class AddressAnnouncer:
         self._reconciler.let_go(held)
         with CancelScope(shield=True):  # bounded: by _LOWER_SECONDS, without a fence by the address's lifetime
             await self._lower(held)
-        if held.problem:  # fenced, and with a lifetime that nobody renews
+        if held.problem:  # it is fenced, and its lifetime runs out
             _logger.error("not withdrawn vip=%s address=%s: %s", held.vip.name, held.vip.address, held.problem)
         elif held.is_entered:
             _logger.log(
@@ -377,26 +381,26 @@ class AddressAnnouncer:
             )
 
     async def _lower(self, held: Held) -> None:
-        """Try to take an address off until it is; give up after _LOWER_SECONDS if a fence keeps it silent.
+        """Try to take an address off until that works; give up after _LOWER_SECONDS if a fence keeps it silent.
 
         Without a fence, give up only after the address's lifetime: the caller then lets another node take over.
         """
-        give_up_at, pause, told, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
+        give_up_at, pause, logged, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
         while True:
             if not held.is_lowering or held.lowered is None:
                 held.lowered = Event()
-                self._reconciler.ask(self._reconciler.lowering, held)
+                self._reconciler.enqueue(self._reconciler.lowering, held)
             held.is_lowering = False
             if not held.lowered.is_set():
                 await held.lowered.wait()
-            is_fenced = is_fenced and not self._reconciler.fence.problem  # as it was when it was to close
+            is_fenced = is_fenced and not self._reconciler.fence.problem  # a fence that failed once may be open
             dies_at = self._reconciler.lives_until(held)
             if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
                 held.problem = ""  # by itself
                 self._owned_addresses.remove([held.place.address], self._reconciler.held)
-            if held.problem and held.problem != told:
-                told = held.problem
-                _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, told)
+            if held.problem and held.problem != logged:
+                logged = held.problem
+                _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, logged)
             left = (give_up_at if is_fenced else max(give_up_at, dies_at + _EXPIRY_SECONDS)) - current_time()
             if not held.problem or left <= 0 or (self._reconciler.is_over and is_fenced):
                 return

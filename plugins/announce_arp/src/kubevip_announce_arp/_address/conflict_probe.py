@@ -1,7 +1,7 @@
-"""Asking the network whether a machine has an address, before this node claims it (RFC 5227 2.1).
+"""Asks the network whether a machine has an address, before this node claims it (RFC 5227 2.1).
 
-The answer takes time, which an ordinary takeover does not have. So a node that stands by finds out before, from the
-marks of announcements, who holds the address:
+The answer takes time, which an ordinary takeover does not have. So a node that stands by learns the holder of the
+address beforehand, from the marks of announcements:
 
 | who announced it last | before the claim |
 |---|---|
@@ -13,7 +13,7 @@ marks of announcements, who holds the address:
 A tenure that `needs_probes` always has the two quick probes, whoever announced the address last.
 
 A node that begins to stand by sends one question with its mark, and a holder that runs kubevip announces the address
-again. Which node leads, and in which term, says nothing: the one that led before may have been refused.
+again. The election's leader and term prove nothing: the former leader may have been refused the address.
 """
 
 from __future__ import annotations
@@ -53,9 +53,9 @@ _RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
 _STANDBY_DELAY_SECONDS, _STANDBY_PAUSE_SECONDS = 0.5, 0.01
 #: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
 _UNHEARD_SECONDS = 0.2
-#: The record is written whole. While thousands of addresses are learned, it rests for so long for each that it has.
+#: The record is written whole. After a write, the next one waits this long for each address in the record.
 _RECORD_PAUSE_SECONDS = 0.001
-#: Where a member has most likely announced the address: a machine that has it answers within a millisecond.
+#: The probes for an address that a member has most likely announced. Its holder answers within a millisecond.
 _QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
 #: How long `look_for_holder` waits for the answers.
 _LOOK_SECONDS = 0.2
@@ -64,7 +64,7 @@ _LOOK_SECONDS = 0.2
 class ConflictProbe:
     """Knows which addresses were announced before, and asks for others. In the event-loop thread only.
 
-    :param tasks: where the sockets are listened to; belongs to the instance.
+    :param tasks: the instance's task group, which reads the sockets.
     :param recorded: the addresses that were announced at some time, as the record has them.
     """
 
@@ -75,7 +75,7 @@ class ConflictProbe:
         self._announced = set(recorded)  # at some time, perhaps by a member
         self._certain: set[IPAddress] = set()  # a member announced them last; none at the start
         self._segments = Segments(
-            tasks, lambda device: Segment(device, _RATE_HZ, self._heard, host.keep_open, with_marked=True)
+            tasks, lambda device: Segment(device, _RATE_HZ, self._on_claim, host.keep_open, with_marked=True)
         )
         self._followed: dict[IPAddress, Counter[str]] = {}  # the groups that this node stands by for
         self._holders: dict[str, Sender] = {}  # by group: a member was heard, or perhaps one
@@ -95,13 +95,13 @@ class ConflictProbe:
 
     @contextmanager
     def following(self, vip: VirtualIP, device: Device) -> Generator[None]:
-        """Hear while the body runs whether another member of the group announces the address."""
+        """Listen for other members' announcements of the address while the body runs."""
         groups = self._followed.setdefault(vip.address, Counter())
         groups[vip.group] += 1
         if not device.unfit_for_arp:
             try:
                 self._segments.opened(device)
-            except OSError as error:  # asking says so, should it come to that
+            except OSError as error:  # a probe reports that, if one is needed
                 _logger.debug("device=%s: no raw socket: %s", device.name, error)
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
@@ -122,7 +122,7 @@ class ConflictProbe:
     def unheard(self) -> tuple[str, ...]:
         """Return the addresses without a holder, although a member holds others of their group.
 
-        So it is with an address that is new in this node's file and missing in the holder's.
+        This happens to an address that is new in this node's file and missing in the holder's.
         """
         return tuple(
             str(address)
@@ -131,15 +131,15 @@ class ConflictProbe:
         )
 
     def has_to_ask(self, vip: VirtualIP, tenure: Tenure, device: Device) -> bool:
-        """Return whether `ask` would ask."""
+        """Return whether `ask` would probe for an address."""
         is_certain = vip.address in self._certain and not tenure.needs_probes
         return not (self._count == 0 or is_certain or device.trouble or device.unfit_for_arp)
 
     async def ask(self, wanted: Iterable[tuple[VirtualIP, Tenure, Device]]) -> Mapping[IPAddress, AnnounceError]:
         """Ask whether machines have these addresses, unless a member announced them last; return why some are refused.
 
-        However many there are, it takes (probes + 1) x probeInterval where no member ever announced one, and less than
-        a tenth of a second where one may have.
+        For any number of addresses it takes (probes + 1) x probeInterval where no member ever announced one, and less
+        than a tenth of a second where one may have.
         """
         wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, tenure, device)]
         if not wanted:
@@ -249,7 +249,7 @@ class ConflictProbe:
         except OSError as error:  # the next first claim asks once more
             _logger.warning("record=%s cannot be written: %s", error.filename, error.strerror)
 
-    def _heard(self, claim: Claim) -> None:
+    def _on_claim(self, claim: Claim) -> None:
         if claim.is_probe and claim.marks:  # of a node that stands by
             return
         groups = self._followed.get(claim.address, ()) if claim.marks else ()

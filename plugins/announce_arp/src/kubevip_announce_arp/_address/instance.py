@@ -1,4 +1,4 @@
-"""Opening and closing an instance of "address": leftovers, fence, sockets, in that order; cleaning up without one."""
+"""Opens and closes an instance of "address": lock, leftovers, fence and sockets. Also cleans up after a dead one."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                         unfenced=reason,
                         renew_seconds=renew,
                         conflict_probe=conflict_probe,
-                        look=partial(other_instances, table_name(host.instance)),
+                        find_instances=partial(other_instances, table_name(host.instance)),
                         silenced=parked,
                     )
                     lost = LostAddresses(devices, announcer.owns, [ip_address(entry.address) for entry in left - kept])
@@ -116,7 +116,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
 
 
 async def _clear(kernel: Kernel, host: Host) -> None:
-    """Leave nothing behind, and withdraw the will that would see to it."""
+    """Remove the instance's addresses and fence, and then its last will."""
     problems = await to_thread.run_sync(kernel.clear)
     for problem in problems:
         _logger.error("not removed: %s", problem)
@@ -189,8 +189,8 @@ def remove_leftovers(
 ) -> list[str]:
     """Remove the addresses that a process of this instance left behind; return a line for each.
 
-    Only what its record names is touched, and of that only what has a lifetime and bears no other program's mark: two
-    instances on one machine use the same mark.
+    An address goes only if the record names it, it has a lifetime, and it bears no other program's mark. The mark alone
+    is not enough: two instances on one machine use the same one.
 
     :param kept: the addresses that must stay.
 
@@ -254,13 +254,13 @@ def _remove_tables(name: str) -> list[str]:
 
 @contextmanager
 def lock_instance(instance: str) -> Generator[socket.socket]:
-    """Be the one process of `instance` in this network namespace while the body runs; yield the lock's socket.
+    """Lock `instance` in this network namespace while the body runs; yield the lock's socket.
 
     Two would share a fence, and take each other's addresses for leftovers. The lock of the state directory does not
     see a process that was given another directory. An abstract Unix socket does: its name belongs to the network
     namespace, as addresses and tables do, and goes with the process.
 
-    :raises AnnounceError: when there is another one.
+    :raises AnnounceError: when another process has the lock.
     """
     name = f"\0kubevip-address/{instance}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
@@ -277,7 +277,7 @@ def lock_instance(instance: str) -> Generator[socket.socket]:
                     f"instance {instance!r} already runs in this network namespace ({who}), with another state "
                     "directory: stop it, or give this one a name of its own with --instance"
                 ) from None
-            # Anybody may take a name, and nobody else may manage addresses: not a reason to hold none.
+            # Any user may take the name. That user cannot manage addresses, so this process goes on.
             _logger.warning("user %d holds the name of instance=%s (pid %d)", uid, instance, pid)
         lock.setblocking(False)
         yield lock
@@ -292,7 +292,7 @@ async def _answer_callers(lock: socket.socket) -> None:
 
 
 def _find_lock_holder(name: str) -> tuple[int, int]:
-    """Return pid and user of the process that listens there; 0 and root where none listens any more."""
+    """Return pid and user of the process that listens on a name; 0 and root where none listens any more."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as caller:
         caller.setblocking(False)
         try:

@@ -35,7 +35,7 @@ _logger = logging.getLogger("kubevip.address")
 
 
 class OtherInstances(NamedTuple):
-    """The other instances that have a fence on this machine, and which of them has each address that was asked for."""
+    """The other instances that have a fence on this machine, and the instance of each address that they fence."""
 
     names: frozenset[str]
     having: Mapping[IPAddress, str]
@@ -76,25 +76,28 @@ class _Wanted:
 class LocalConflicts:
     """Refuses virtual IPs that another owner on this machine has or gets. In the event-loop thread only.
 
-    :param look: tells which other instances there are, and which have one of the addresses it is given; may block.
+    :param find_instances: returns the other instances, and which of them fence the given addresses; may block.
     """
 
     def __init__(
-        self, devices: Devices, owned_addresses: OwnedAddresses, look: Callable[[Collection[IPAddress]], OtherInstances]
+        self,
+        devices: Devices,
+        owned_addresses: OwnedAddresses,
+        find_instances: Callable[[Collection[IPAddress]], OtherInstances],
     ) -> None:
-        self._devices, self._owned_addresses, self._look = devices, owned_addresses, look
+        self._devices, self._owned_addresses, self._search = devices, owned_addresses, find_instances
         self._wanted: dict[IPAddress, list[_Wanted]] = {}
         self._limiter, self._looking = CapacityLimiter(1), Batches(self._find_instances)
-        self.has_neighbours = False
-        """Whether there was another instance on this machine when it was looked at last."""
+        self.has_other_instances = False
+        """Whether there was another instance on this machine at the last search."""
 
     async def run(self) -> None:
         """Look for other instances whenever `refuse_of_instances` asks, until cancelled."""
         await self._looking.run()
 
     async def _find_instances(self, addresses: Collection[IPAddress]) -> Mapping[IPAddress, str]:
-        found = await to_thread.run_sync(self._look, addresses, limiter=self._limiter)
-        self.has_neighbours = bool(found.names)
+        found = await to_thread.run_sync(self._search, addresses, limiter=self._limiter)
+        self.has_other_instances = bool(found.names)
         return found.having
 
     def refuse_on_devices(self, vip: VirtualIP) -> None:
@@ -130,7 +133,7 @@ class LocalConflicts:
     async def give_way(self, vip: VirtualIP) -> AsyncGenerator[None]:
         """Run the body unless another owner on this machine has the address; cancel the body when one gets it.
 
-        :raises AnnounceError: then; names who has the address, and the remedy.
+        :raises AnnounceError: in both cases; names the owner, and the remedy.
         """
         wanted = _Wanted(vip, CancelScope())
         self._wanted.setdefault(vip.address, []).append(wanted)  # first, so that nothing is missed while asking
@@ -146,15 +149,15 @@ class LocalConflicts:
         if wanted.scope.cancelled_caught and wanted.refusal is not None:
             raise wanted.refusal
 
-    def see(self, event: AddressEvent | Device | None) -> None:
+    def on_event(self, event: AddressEvent | Device | None) -> None:
         """Check for conflicts after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             for address in self._wanted:
-                self._see_on_devices(address)
+                self._check_devices(address)
         elif isinstance(event, AddressEvent) and not event.is_gone and event.address in self._wanted:
-            self._see_on_devices(event.address)
+            self._check_devices(event.address)
 
-    def _see_on_devices(self, address: IPAddress) -> None:
+    def _check_devices(self, address: IPAddress) -> None:
         for wanted in self._wanted[address]:
             try:
                 self.refuse_on_devices(wanted.vip)

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: An address that comes back sooner keeps its connections. Nobody who takes over needs this machine's processors then.
+#: An address that comes back sooner keeps its connections. By then a takeover no longer needs the processors.
 GRACE_SECONDS = 0.5
 
 _UNABLE = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, errno.EPERM)
@@ -35,7 +35,7 @@ _UNABLE = (errno.EOPNOTSUPP, errno.ENOENT, errno.EPROTONOSUPPORT, errno.EINVAL, 
 class LostAddresses:
     """Follows which addresses of an instance leave this machine. In the event-loop thread only.
 
-    :param is_ours: tells whether this instance put an address where the kernel says that it is or was.
+    :param is_ours: returns whether this instance put an address where the kernel says that it is or was.
     :param left: addresses that a process before this one had.
     """
 
@@ -50,7 +50,7 @@ class LostAddresses:
 
     async def run(self) -> None:
         """End the connections of each address that has been away for GRACE_SECONDS, until cancelled."""
-        stop_listening = self._devices.listen(self._see)
+        stop_listening = self._devices.listen(self._on_event)
         try:
             while True:
                 with move_on_at(min(self._lost.values(), default=math.inf)):
@@ -74,7 +74,7 @@ class LostAddresses:
         with CancelScope(shield=True):
             await self._end(lost)
 
-    def _see(self, event: AddressEvent | Device | None) -> None:
+    def _on_event(self, event: AddressEvent | Device | None) -> None:
         if event is None:  # some events are missing
             self._lose({address for address in self._up if not self._devices.where(address)})
         elif isinstance(event, AddressEvent) and self._is_ours(event):

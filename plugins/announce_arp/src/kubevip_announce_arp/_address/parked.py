@@ -3,7 +3,7 @@
 kube-proxy in IPVS mode has the address of each Service on `kube-ipvs0`; direct routing has it on `lo`. Linux answers
 ARP for them on all its devices, so every node would say that it has the address. The fence keeps this machine from
 saying so unless it holds the address, as `strictARP` does for a whole cluster, and lets the packets pass. It does that
-as long as the address is parked, also when nobody stands by for it any more.
+as long as the address is parked, also when this node no longer stands by for it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _IPVS_DEVICE = "kube-ipvs0"
 
 
 def is_parked(devices: Devices, entry: AddressEvent) -> bool:
-    """Say whether an address is where no network is, as a host address."""
+    """Return whether an address is a host address on `lo` or `kube-ipvs0`."""
     device = devices.device(entry.ifindex)
     is_apart = device is not None and (device.is_loopback or device.name == _IPVS_DEVICE)
     return is_apart and entry.is_host_address
@@ -36,7 +36,7 @@ def is_parked(devices: Devices, entry: AddressEvent) -> bool:
 class ParkedAddresses:
     """Reports to the fence which addresses on standby are parked. In the event-loop thread only.
 
-    :param owns: tells whether this instance put an address where it is.
+    :param owns: returns whether this instance put an address on its device.
     """
 
     def __init__(self, devices: Devices, guards: Guards, owns: Callable[[AddressEvent], bool]) -> None:
@@ -46,7 +46,7 @@ class ParkedAddresses:
 
     @contextmanager
     def watching(self, address: IPAddress) -> Generator[None]:
-        """Follow while the body runs whether an address is parked; one that is then is followed until it is not."""
+        """Watch whether an address is parked while the body runs, and afterwards for as long as it stays parked."""
         self._wanted[address] += 1
         self._check_address(address)
         try:
@@ -56,7 +56,7 @@ class ParkedAddresses:
             if not self._wanted[address]:
                 del self._wanted[address]
 
-    def see(self, event: AddressEvent | Device | None) -> None:
+    def on_event(self, event: AddressEvent | Device | None) -> None:
         """Check an address after an event of the kernel, which `Devices` saw first; None: any address may differ."""
         if event is None:
             self.check_addresses({*self._wanted, *self._parked})
@@ -64,7 +64,7 @@ class ParkedAddresses:
             self._check_address(event.address)
 
     def check_addresses(self, addresses: Iterable[IPAddress]) -> None:
-        """See which of these addresses are parked now."""
+        """Check which of these addresses are parked now."""
         for address in addresses:
             self._check_address(address)
 

@@ -1,4 +1,4 @@
-"""Asking a network whether its machines have some addresses (RFC 5227 2.1.1, RFC 4862 5.4): thousands as one."""
+"""Sends the probes for some addresses (RFC 5227 2.1.1, RFC 4862 5.4); thousands take as long as one."""
 
 from __future__ import annotations
 
@@ -24,15 +24,15 @@ if TYPE_CHECKING:
     from kubevip_announce_arp._arp.segment import Segment, Segments
     from kubevip_netfilter.devices import Device
 
-#: After each turn of questions others have the processor for a moment.
+#: The pause after each turn of probes, in which other tasks get the processor.
 _PAUSE_SECONDS = 0.001
 
 
 @define(eq=False)
 class Question:
-    """Whether a machine has the address of a virtual IP, as a frame for the network of a device.
+    """A probe for the address of a virtual IP on the network of a device.
 
-    `refusal` says why this node cannot have it, once that is known; `refused` is called then.
+    `refusal` says why this node cannot have the address, once that is known; `refused` is called then.
     """
 
     vip: VirtualIP
@@ -69,7 +69,7 @@ class Question:
 async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
     """Send the questions before each of `pauses`, in seconds; return after the last, or when all are answered.
 
-    :param turn: held while sending. A dozen that send side by side would make each turn of the event loop long.
+    :param turn: held while sending. A dozen callers that send side by side would make each turn of the event loop long.
     """
     asked: list[tuple[Segment, list[Question]]] = []
     by_device: defaultdict[Device, list[Question]] = defaultdict(list)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-#: The pause between the kernel's news and the look at it. A link that is back by then was never reported.
+#: The pause between an event of the kernel and the check of the devices. A link that is back by then is not reported.
 SETTLE_SECONDS = 0.5
 
 
@@ -39,7 +39,7 @@ class StandbyWatch:
 
     @contextmanager
     def watching(self, vip: VirtualIP, device: Device) -> Generator[Latest[Health]]:
-        """Yield a cell that says, while the body runs, whether `vip` could be raised."""
+        """Yield a health that says, while the body runs, whether `vip` could be raised."""
         standby_health = Latest(Health())
         self._watched[standby_health] = vip, device
         self._indexes.add(device.ifindex)
@@ -58,15 +58,15 @@ class StandbyWatch:
             if it[0].group == group and not standby_health.value.reason
         ]
 
-    def see(self, event: AddressEvent | Device | None) -> None:
-        """Look again soon if the kernel's news may matter: on a node of Kubernetes devices come and go all the time."""
+    def on_event(self, event: AddressEvent | Device | None) -> None:
+        """Check the devices soon if an event may matter: on a node of Kubernetes devices come and go all the time."""
         if isinstance(event, AddressEvent) and event.is_host_address:
             return
         if event is None or self._has_trouble or event.ifindex in self._indexes:
             self._changed.set()
 
     async def run(self) -> None:
-        """Keep the cells up to date, until cancelled."""
+        """Keep the health of the addresses up to date, until cancelled."""
         while True:
             await self._changed.wait()
             await sleep(SETTLE_SECONDS)

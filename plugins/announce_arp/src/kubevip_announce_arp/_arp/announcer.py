@@ -1,4 +1,4 @@
-"""The announcer "arp": tells the neighbours where an address is, and notices other machines that claim it."""
+"""The announcer "arp": announces addresses to the neighbours, and notices other machines that claim it."""
 
 from __future__ import annotations
 
@@ -37,8 +37,8 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.arp")
 
-# An address that is put back sooner is not reported: its owner does so at once, and what is told at the beginning of
-# a tenure may still be about the end of the one before.
+# An address that is put back sooner is not reported: its owner puts it back at once, and an event at the beginning of a
+# tenure may still be about the end of the one before.
 _GONE_SECONDS = 0.1
 
 #: Frames are built once, at best long before a takeover.
@@ -62,7 +62,7 @@ class _Announced:
     is_gone: bool = False
     """Whether the address went from its device and has not come back."""
     report_gone_at: float = math.inf
-    """When to report that it is gone; infinite when that is done."""
+    """When to report that the address is gone; infinite when that is done."""
     health: Health | None = None
 
     def due_at(self) -> float:
@@ -92,7 +92,7 @@ async def open_instance(config: ArpConfig, host: Host) -> AsyncGenerator[ArpAnno
 class ArpAnnouncer:
     """Announces addresses on the devices that they are on.
 
-    :param tasks: where the sockets are listened to; belongs to the instance.
+    :param tasks: the instance's task group, which reads the sockets.
     """
 
     def __init__(self, config: ArpConfig, devices: Devices, tasks: TaskGroup, host: Host) -> None:
@@ -106,13 +106,13 @@ class ArpAnnouncer:
         self._segments = Segments(
             tasks,
             lambda device: Segment(
-                device, config.rate, self._heard, host.keep_open, is_interested=lambda: bool(self._announced)
+                device, config.rate, self._on_claim, host.keep_open, is_interested=lambda: bool(self._announced)
             ),
         )
         self._advice: dict[IPAddress, str] = {}  # advice for addresses that can be announced all the same
         self._bursts = Bursts(self._is_wanted)
         tasks.start_soon(self._bursts.run)
-        self._stop_listening = devices.listen(self._see)
+        self._stop_listening = devices.listen(self._on_event)
         self._conflict_count = 0
 
     def status(self) -> Mapping[str, object]:
@@ -137,7 +137,7 @@ class ArpAnnouncer:
                 await self._changed.wait()
             self._changed = Event()
             for number, announced in enumerate(self._timetable.take_due(current_time()), start=1):
-                await self._do_what_is_due(announced)
+                await self._handle_due(announced)
                 if number % PER_TURN == 0:
                     await sleep(PAUSE_SECONDS)
 
@@ -235,7 +235,7 @@ class ArpAnnouncer:
                 del self._announced[vip.address]
 
     async def _placed(self, vip: VirtualIP) -> tuple[Device, VirtualIP]:
-        """Return the device of a virtual IP, and the virtual IP as it is called there."""
+        """Return the device of a virtual IP, and the virtual IP with the scope that its address has there."""
         device = await self._devices.find(vip)
         if problem := device.unfit_for_arp:
             raise AnnounceError(f"virtual IP {vip.name}: {problem}; set its `interface`, or do not announce it by arp")
@@ -245,12 +245,12 @@ class ArpAnnouncer:
     def _log_level(self) -> int:
         return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
-    def _look_at(self, announced: _Announced) -> None:
+    def _make_due(self, announced: _Announced) -> None:
         """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
         self._changed.set()
 
-    async def _do_what_is_due(self, announced: _Announced) -> None:
+    async def _handle_due(self, announced: _Announced) -> None:
         now = current_time()
         if announced.rival and now >= announced.conflict.settled_at:
             announced.rival = b""
@@ -302,7 +302,7 @@ class ArpAnnouncer:
             ) from error
         return segment
 
-    def _heard(self, claim: Claim) -> None:
+    def _on_claim(self, claim: Claim) -> None:
         """Handle a frame of another machine that claims a held address (RFC 5227 2.4), or asks for it."""
         announced = self._announced.get(claim.address)
         if announced is None or announced.tenure.remaining_seconds <= 0:
@@ -316,9 +316,9 @@ class ArpAnnouncer:
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
         before, announced.rival_name = announced.rival_name, self._name_rival(announced, claim)
         announced.rival = claim.hardware_address
-        tell, defend = announced.conflict.saw(now)
+        should_log, defend = announced.conflict.note_claim(now)
         self._conflict_count += not is_own
-        if tell and not (is_own and announced.rival_name == before):
+        if should_log and not (is_own and announced.rival_name == before):
             _logger.warning(
                 "conflict vip=%s address=%s device=%s: %s",
                 announced.vip.name,
@@ -328,7 +328,7 @@ class ArpAnnouncer:
             )
         if defend and not is_own:
             announced.schedule.restart(now)
-        self._look_at(announced)
+        self._make_due(announced)
 
     def _name_rival(self, announced: _Announced, claim: Claim) -> str:
         """Describe the machine that claims an address too, with a remedy where one is known."""
@@ -342,7 +342,7 @@ class ArpAnnouncer:
             return f"{who}, a member of this cluster, claims it too"
         return f"{who} claims it too"
 
-    def _see(self, event: AddressEvent | Device | None) -> None:
+    def _on_event(self, event: AddressEvent | Device | None) -> None:
         """Announce again after a link or an address came back, or a hardware address changed."""
         if isinstance(event, AddressEvent):
             announced = self._announced.get(event.address)
@@ -361,14 +361,14 @@ class ArpAnnouncer:
                 self._check_presence(announced)
 
     def _check_presence(self, announced: _Announced) -> None:
-        """See whether an address that was on its device still is, or is again."""
+        """Check whether an address has left its device, or is back on it."""
         if not self._devices.has(announced.segment.device.ifindex, announced.vip.address):
             if not announced.is_gone:
                 announced.is_gone, announced.report_gone_at = True, current_time() + _GONE_SECONDS
-                self._look_at(announced)
+                self._make_due(announced)
         elif announced.is_gone or announced.trouble:
             announced.is_gone, announced.report_gone_at = False, math.inf
-            self._again(announced)
+            self._restart_schedule(announced)
 
     def _follow(self, segment: Segment, device: Device) -> None:
         old = segment.device
@@ -385,11 +385,11 @@ class ArpAnnouncer:
             return
         if old.trouble or old.hardware_address != device.hardware_address or old.ifindex != device.ifindex:
             for announced in mine:
-                self._again(announced)
+                self._restart_schedule(announced)
 
-    def _again(self, announced: _Announced) -> None:
+    def _restart_schedule(self, announced: _Announced) -> None:
         announced.schedule.restart(current_time())
-        self._look_at(announced)
+        self._make_due(announced)
 
     def _report_health(self, announced: _Announced) -> None:
         if announced.is_gone and announced.report_gone_at == math.inf:

@@ -39,7 +39,7 @@ class Announcement(NamedTuple):
 class Bursts:
     """Sends the first frame of every address before the second of any: the first is enough for most neighbours.
 
-    :param is_wanted: tells whether an announcement that had to wait is still true.
+    :param is_wanted: returns whether a delayed announcement is still true.
     """
 
     def __init__(self, is_wanted: Callable[[Announcement], bool]) -> None:
@@ -50,7 +50,7 @@ class Bursts:
         """Tenures that were given away: their frames would draw clients away from the next holder."""
 
     async def send(self, burst: Sequence[Announcement]) -> set[str]:
-        """Announce addresses; return the names of the failed ones. Of many, `run` sends the second frames."""
+        """Announce addresses; return the names of the failed ones. `run` sends the second frames of a large burst."""
         refused = await _send(burst, 0, self.silenced)
         if len(burst) <= PER_TURN:
             return refused | await _send(burst, 1, self.silenced)

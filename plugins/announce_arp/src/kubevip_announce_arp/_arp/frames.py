@@ -23,7 +23,7 @@ _ICMPV6, _SOLICITATION, _ADVERTISEMENT = 58, 135, 136
 _SOURCE_OPTION, _TARGET_OPTION = 1, 2
 _ALL_NODES = IPv6Address("ff02::1").packed
 _SOLICITED_NODE = IPv6Address("ff02::1:ff00:0").packed[:13]  # the last 24 bits are the address's (RFC 4291 2.7.1)
-#: The option that bears a mark: a type for experiments (RFC 4727 5.1.3), which everybody else ignores (RFC 4861 4.6).
+#: The option that bears a mark: a type for experiments (RFC 4727 5.1.3), which other receivers ignore (RFC 4861 4.6).
 MARK_OPTION = 253
 _ROUTER, _OVERRIDE = 0x80, 0x20  # flags of an advertisement (RFC 4861 4.4)
 
@@ -36,7 +36,7 @@ _MOST_MARKS = 2
 
 
 class Claim(NamedTuple):
-    """A machine at a hardware address says that it has an address, or (a probe) asks whether anybody has it.
+    """A machine at a hardware address says that it has an address, or (a probe) asks whether another has it.
 
     `marks` are there when that machine runs kubevip. A probe with a mark is a question of a node that stands by; one
     without is of a machine that wants the address.

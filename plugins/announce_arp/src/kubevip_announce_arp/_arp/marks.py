@@ -1,7 +1,7 @@
 """Marks in announcements: a holder adds them, and nodes on standby recognize their own cluster by them.
 
 The names of a group and an instance are no proof that it is the same cluster: two that were set up alike have the same.
-So a holder also sends a mark of its own, made of what its election alone knows (`kubevip.abc.SupportsMarks`).
+So a holder also sends a mark of its own, made of a name that only its election knows (`kubevip.abc.SupportsMarks`).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ class Sender(enum.Enum):
 
     MEMBER = enum.auto()
     UNKNOWN = enum.auto()
-    """It marks the group alone: its election knows no marks, or it is older than marks of members."""
+    """The sender marks the group alone: its election knows no marks, or it is older than marks of members."""
     STRANGER = enum.auto()
 
 

@@ -49,7 +49,7 @@ def claims_filter(
         return every_claim_filter(ethertype)
     for key in keys:
         program += [(_JUMP_IF_EQUAL, 0, 1, key), _TAKE]
-    if with_marked:  # last, as the kernel drops what is too short to be looked at
+    if with_marked:  # last, as the kernel drops a frame that is too short for a load
         for offset in MARK_OFFSETS[ethertype]:
             program += [(_LOAD_WORD, 0, 0, offset), (_JUMP_IF_EQUAL, 0, 1, int.from_bytes(MARK_BEGIN, "big")), _TAKE]
     return (*program, _DROP)

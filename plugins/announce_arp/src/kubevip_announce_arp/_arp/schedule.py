@@ -36,7 +36,7 @@ class AnnouncementSchedule:
         self.due_at = min(self.due_at, max(now, self._sent_at + self.ANSWER_INTERVAL))
 
     def restart(self, now: float) -> None:
-        """Begin again: the address is new to the network, or the network to it."""
+        """Begin the schedule again: the address or its link is back, or the address must be defended."""
         self._sent, self.due_at = 0, now
 
 
@@ -65,18 +65,18 @@ class ConflictPolicy:
 
     def __init__(self, *, may_defend: bool) -> None:
         self._may_defend = may_defend
-        self._defended_at = self._told_at = self._seen_at = -math.inf
+        self._defended_at = self._logged_at = self._seen_at = -math.inf
 
-    def saw(self, now: float) -> tuple[bool, bool]:
+    def note_claim(self, now: float) -> tuple[bool, bool]:
         """Note a foreign claim; return whether to log it, and whether to announce the address again."""
         self._seen_at = now
-        tell = now - self._told_at >= self.DEFEND_INTERVAL
-        if tell:
-            self._told_at = now
+        should_log = now - self._logged_at >= self.DEFEND_INTERVAL
+        if should_log:
+            self._logged_at = now
         defend = self._may_defend and now - self._defended_at >= self.DEFEND_INTERVAL
         if defend:
             self._defended_at = now
-        return tell, defend
+        return should_log, defend
 
     @property
     def settled_at(self) -> float:

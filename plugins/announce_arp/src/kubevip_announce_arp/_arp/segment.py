@@ -39,13 +39,13 @@ _BURST_FRAMES, _BURST_SECONDS = 256, 0.1
 _READS = 32  # frames in a row before others get a turn
 #: More frames than _READS within this time are another node that takes many addresses over. They are left to wait for
 #: as long, since this node may have its own share to raise.
-_PATIENCE_SECONDS = 0.4
-#: Between two turns of them, as in real time nothing else would get this processor; longer if nobody waits for them.
-_PAUSE_SECONDS, _LEISURE_SECONDS = 0.001, 0.006
+_DEFER_SECONDS = 0.4
+#: The pause between two turns of such frames, for other real-time work; longer if no task waits for them.
+_PAUSE_SECONDS, _IDLE_PAUSE_SECONDS = 0.001, 0.006
 _ROOMY_BYTES = 4 << 20  # a socket with less would drop frames meanwhile
 _MOST_WAITING = 20_000  # frames; so a flood cannot keep `catch_up` from returning
 _FEW = 64  # addresses that the kernel's filter is compiled for at once
-_SETTLE_SECONDS = 0.1  # for how long nothing must change before it is compiled for more
+_SETTLE_SECONDS = 0.1  # for more, it is compiled when the addresses have not changed for this time
 
 
 class Segment:
@@ -69,20 +69,20 @@ class Segment:
     ) -> None:
         self.device = device
         self._with_marked, self._is_interested = with_marked, is_interested
-        self._heard, self._keep_open = heard, keep_open
+        self._on_claim, self._keep_open = heard, keep_open
         self._let_go: list[Callable[[], None]] = []
         self._bucket = TokenBucket(rate, max(min(rate, _BURST_FRAMES), rate * _BURST_SECONDS), current_time())
         self._watched: dict[int, Counter[IPAddress]] = {ETHERTYPE_ARP: Counter(), ETHERTYPE_IPV6: Counter()}
         self._sockets: dict[int, socket.socket] = {}
         self._unsettled: set[int] = set()  # ethertypes of which more is heard than is watched
-        self._behind: set[socket.socket] = set()  # in which frames were left to wait
+        self._behind: set[socket.socket] = set()  # sockets in which frames were left to wait
         self._changed = Event()
         self._catching_up = Lock(fast_acquire=True)
         self._scope = CancelScope()
 
     @property
     def is_open(self) -> bool:
-        """Whether all its sockets are."""
+        """Whether all sockets of the segment are open."""
         return len(self._sockets) == len(self._watched)
 
     def open(self) -> None:
@@ -149,8 +149,8 @@ class Segment:
     async def run(self) -> None:
         """Hear claims until closed; then close the sockets.
 
-        In a thread, because the kernel waits some 30 ms until no processor uses them. So a segment also stays open
-        when nothing is announced on it any more.
+        They are closed in a thread, because the kernel waits some 30 ms until no processor uses them. So a segment also
+        stays open when nothing is announced on it any more.
         """
         opened = tuple(self._sockets.values())
         try:
@@ -183,13 +183,13 @@ class Segment:
         count, since = 0, -math.inf
         while True:
             await wait_readable(opened)
-            if (now := current_time()) > since + _PATIENCE_SECONDS:
+            if (now := current_time()) > since + _DEFER_SECONDS:
                 count, since = 0, now
             count += self._hear_some(opened)
             if count >= _READS:
                 self._behind.add(opened)
-                await sleep(_PATIENCE_SECONDS if has_room else 0)
-                await self._hear_all(opened, _LEISURE_SECONDS if has_room else _PAUSE_SECONDS)
+                await sleep(_DEFER_SECONDS if has_room else 0)
+                await self._hear_all(opened, _IDLE_PAUSE_SECONDS if has_room else _PAUSE_SECONDS)
                 self._behind.discard(opened)
 
     def _hear_some(self, opened: socket.socket) -> int:
@@ -199,7 +199,7 @@ class Segment:
                 frame = opened.recv(256)
             except BlockingIOError:
                 return count
-            except OSError as error:  # the device went down or away; there is news of it by netlink
+            except OSError as error:  # the device went down or away; netlink reports that
                 _logger.debug("device=%s: %s", self.device.name, error)
                 return count
             claim = read_claim(frame) if self._is_interested() else None
@@ -208,14 +208,14 @@ class Segment:
             if claim.address.version == 6:
                 claim = claim._replace(address=on_link(claim.address, self.device.ifindex))
             if (self._with_marked and claim.marks) or claim.address in self._watched[ethertype_of(claim.address)]:
-                self._heard(claim)
+                self._on_claim(claim)
         return _READS
 
     def _filter(self, ethertype: int) -> None:
         """Set the kernel's filter to pass the claims of the watched addresses.
 
-        It compiles each new filter, which takes time. So nothing is compiled in a takeover, nor for each of many
-        addresses that come or go: meanwhile the kernel passes all claims, and this class ignores the others.
+        The kernel compiles each new filter, which takes time. So nothing is compiled in a takeover, nor for each of
+        many addresses that come or go: meanwhile the kernel passes all claims, and this class ignores the others.
         """
         if ethertype not in self._sockets:
             return
@@ -248,7 +248,7 @@ class Segment:
 class Segments(dict[int, Segment]):
     """The segments of one instance, by the indexes of their devices: a name may change, or become another device's.
 
-    :param tasks: where the sockets are listened to; belongs to the instance.
+    :param tasks: the instance's task group, which reads the sockets.
     :param make: makes the segment of a device, not opened.
     """
 

@@ -2,7 +2,7 @@
 
 Guarantee: an element that counts never outlives the `valid_until` it was made for, whatever stops the process and for
 how long; `tables.py` says how. Not guaranteed: that it lives until then. It ends early by up to `MARGIN_SECONDS`.
-When somebody removes the tables nothing is fenced until `check` or the next renewal has put them back.
+When another program removes the tables, nothing is fenced until `check` or the next renewal has put them back.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ GATE_NAMES = ("lease #1", "lease #2")
 #: So many groups get chains of their own from the start; the others when they are first renewed without a gate.
 GROUPS_WITH_CHAINS = 16
 _PROBE = "probe"
-#: The group of what a process before this one fenced. Nobody opens it; no configured group can have such a name.
+#: The group of the addresses that the previous process fenced. It is never opened; no configured group can have such a
+#: name.
 _LEFT = "left #1"
 _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
 
@@ -53,9 +54,9 @@ class Fence:
         self._parked: set[bytes] = set()
         self._generation = 0
         self.installs = 0
-        """How often the tables were put in place. New tables are closed for everybody."""
+        """How often the tables were put in place. New tables are closed for all groups."""
         self.restores = 0
-        """How often that was because somebody had removed them."""
+        """How often the tables were put back after another program had removed them."""
 
     def inherit(self, parked: Iterable[bytes]) -> None:
         """Begin with addresses that a process before this one fenced, and another program keeps on this machine.
@@ -72,11 +73,11 @@ class Fence:
         return describe_fence(self._groups, self._parked, SHARING_LAYOUT if self._has_shared_chains else FIRST_LAYOUT)
 
     def adopt(self, described: Mapping[str, Any]) -> bool:
-        """Go on with the tables that a process before this one left open; False: they are others, and nothing changed.
+        """Go on with the tables that a process before this one left open; return False if the tables are not these.
 
         To be called in the place of `install`. An open group closes by itself when it was meant to, unless renewed.
 
-        :raises OSError: when the kernel refuses to say what is there.
+        :raises OSError: when the kernel refuses to list the tables.
         """
         generation = self._netlink.generation() - self._netlink.commits
         if described["layout"] not in (FIRST_LAYOUT, SHARING_LAYOUT) or not self._is_whole():
@@ -103,7 +104,7 @@ class Fence:
             if group.has_chains and group.number not in GATES:
                 changes += self._tables.add_group(group.number)
         members = [(group.chains, packed) for group in self._groups.values() for packed in group.addresses]
-        changes += self._take_in(members)
+        changes += self._add_members(members)
         led = [(it.number, it.gate) for it in self._groups.values() if it.has_chains and it.gate is not None]
         if led:
             changes += self._tables.lead(led)
@@ -162,14 +163,14 @@ class Fence:
                         old.append((former.chains, packed))
                 group.addresses.add(packed)
                 self._group_of[packed], new[packed] = group, group.chains
-        changes += self._take_out(old) + self._take_in([(chains, packed) for packed, chains in new.items()])
+        changes += self._remove_members(old) + self._add_members([(chains, packed) for packed, chains in new.items()])
         if changes:
             self._keys.commit(changes)
 
     def park(self, changes: Mapping[bytes, bool]) -> None:
         """Let packets to addresses pass that another program keeps on this machine (True), or not any more (False).
 
-        That this machine has such an address is still said only while its group is open.
+        This machine still answers ARP and NDP for such an address only while its group is open.
 
         :raises OSError: when the kernel refuses.
         """
@@ -224,7 +225,7 @@ class Fence:
                 group.addresses.discard(packed)
                 self._group_of.pop(packed, None)
                 old.append((group.chains, packed))
-        if changes := self._take_out(old):
+        if changes := self._remove_members(old):
             self._keys.commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
@@ -261,7 +262,7 @@ class Fence:
         """
         generation = self._netlink.generation() - self._netlink.commits
         if generation == self._generation:
-            return  # nobody but this process changed any rule
+            return  # no other process changed a rule
         if not self._restore():
             self._generation = generation
 
@@ -282,11 +283,11 @@ class Fence:
             self._netlink.commit(self._tables.remove())
 
     def fileno(self) -> int:
-        """Return the descriptor of its socket."""
+        """Return the descriptor of the fence's socket."""
         return self._netlink.fileno()
 
     def close_socket(self) -> None:
-        """Let go of the kernel; the tables stay."""
+        """Close the fence's socket; the tables stay."""
         self._netlink.close()
 
     def _close_again(self) -> None:
@@ -305,15 +306,15 @@ class Fence:
                 raise
             self._unclosed = ()
 
-    def _take_in(self, members: list[tuple[int, bytes]]) -> list[Change]:
+    def _add_members(self, members: list[tuple[int, bytes]]) -> list[Change]:
         """Return the changes that fence addresses, the parked ones without the packets to them."""
         changes = self._tables.add_addresses(member for member in members if member[1] not in self._parked)
         if parked := [member for member in members if member[1] in self._parked]:
             changes += self._tables.silence(parked)
         return changes
 
-    def _take_out(self, members: list[tuple[int, bytes]]) -> list[Change]:
-        """Return the changes that undo `_take_in`."""
+    def _remove_members(self, members: list[tuple[int, bytes]]) -> list[Change]:
+        """Return the changes that undo `_add_members`."""
         parked = [member for member in members if member[1] in self._parked]
         changes = self._tables.unsilence(parked) if parked else []
         if others := [member for member in members if member[1] not in self._parked]:

@@ -32,7 +32,7 @@ _TRIES = 3
 class FencedGroup:
     """A group: its number, its addresses, the slot that counts (None: closed), the slots that may have an element.
 
-    `is_settled` is false while it is not known what the kernel made of the last switch.
+    `is_settled` is false while the result of the last switch is unknown.
     """
 
     number: int
@@ -41,9 +41,9 @@ class FencedGroup:
     dirty: set[int] = field(factory=set[int])
     is_settled: bool = True
     gate: int | None = None
-    """The gate that opens it, too; None: it has to be renewed itself."""
+    """The gate that opens the group, too; None: the group has to be renewed itself."""
     has_chains: bool = True
-    """Whether it has chains of its own. Without them only a gate can open it."""
+    """Whether the group has chains of its own. Without them only a gate can open it."""
 
     @property
     def chains(self) -> int:
@@ -143,7 +143,7 @@ class Keys:
     def _has_run_out(self, group: FencedGroup, now: float) -> bool:
         """Return whether the kernel would refuse a switch.
 
-        It is better not asked: after a refusal it waits for an RCU grace period, for up to 350 ms on a busy machine.
+        A refusal is costly: the kernel then waits for an RCU grace period, for up to 350 ms on a busy machine.
         """
         return group.slot is not None and self._ends.get((group.number, group.slot), math.inf) <= now
 
@@ -157,7 +157,7 @@ class Keys:
         return self.commit([*self._tables.discard(dirty), *changes] if dirty else changes)
 
     def _switch(self, names: list[str]) -> list[str]:
-        """Make the spare keys count; return whose did. One transaction for all, singly where one of them ran out."""
+        """Make the spare keys count in one transaction, or singly if one ran out; return the groups that switched."""
         if not names:
             return []
         groups = [self._groups[name] for name in names]

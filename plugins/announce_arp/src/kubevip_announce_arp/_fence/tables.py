@@ -52,7 +52,7 @@ PRIORITY = -400  # before raw, defragmentation, connection tracking and any dest
 #: While the same groups are held, a renewal is one of few steps: two switches, and a lifetime of some milliseconds for
 #: each of two keys.
 _MOST_STEPS = 100
-DEFAULT_LIFETIME_MS = 1000  # of an element added without one, by whomever: none is ever permanent
+DEFAULT_LIFETIME_MS = 1000  # of an element that any program adds without one: none is ever permanent
 
 ARP_REQUEST = b"\0\1"
 ARP_SENDER, ARP_TARGET, ARP_OPERATION = 14, 24, 6  # offsets for Ethernet and IPv4 (RFC 826)
@@ -284,7 +284,7 @@ class FenceTables:
         )
 
     def _keep(self, step: tuple[tuple[object, ...], tuple[object, ...]], changes: list[Change]) -> Transaction:
-        """Return the changes of a step; they are kept, to be encoded once."""
+        """Return the changes of a step, and keep them: encoding them again would make a renewal a third slower."""
         if len(self._steps) >= _MOST_STEPS:
             self._steps.clear()
         self._steps[step] = transaction = Transaction(changes)

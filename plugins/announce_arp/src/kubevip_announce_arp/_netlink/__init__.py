@@ -1,1 +1,1 @@
-"""Speaks to the kernel: messages, sockets, devices."""
+"""Netlink for addresses: their messages, the devices with their events, and local sockets."""

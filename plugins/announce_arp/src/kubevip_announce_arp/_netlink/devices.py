@@ -34,7 +34,7 @@ _READS = 32  # messages in a row before others get a turn
 #: so it goes first. More than one turn's worth means that many addresses move: their announcements go first, too.
 #: An event of a link ends that delay.
 _DELAY_SECONDS, _MANY_DELAY_SECONDS = 0.005, 0.4
-_MOST_TURNS = 400  # before listeners are told, if events never stop coming
+_MOST_TURNS = 400  # before listeners are called, if events never stop coming
 _GROUP_LINK, _GROUP_IPV4_ADDRESS, _GROUP_IPV6_ADDRESS = 0x1, 0x10, 0x100
 _BUFFER_BYTES = 8 << 20  # for events of thousands of addresses: each takes up to two kilobytes there
 
@@ -110,7 +110,7 @@ class Devices:
     ) -> list[AddressEvent | Device] | None:
         """Apply all events that wait, and return the changes among them; None if some are lost.
 
-        All of them first: an older one is not to be judged by what a newer one has ended.
+        Listeners are called only afterwards, so that they do not act on an event that a newer one has undone.
         """
         changes: list[AddressEvent | Device] = []
         is_urgent = link_events.discard_waiting()
@@ -176,7 +176,7 @@ class Devices:
         return self._machine
 
     async def machine_with_routes(self) -> Machine:
-        """Return the same, with the devices of the default routes. Routes can be many: ask only where they matter."""
+        """Return the machine with the devices of its default routes. Routes can be many: ask only where they matter."""
         if self._defaults == ("", ""):
             self._defaults = await to_thread.run_sync(read_default_devices, limiter=self._limiter)
             self._machine = None

@@ -1,6 +1,6 @@
-"""Ending the TCP connections of addresses that have left this machine, through sock_diag(7).
+"""Ends the TCP connections of addresses that have left this machine, through sock_diag(7).
 
-A program that spoke to the address on its own machine would otherwise wait: nobody answers it, and what it sends cannot
+A program that spoke to the address on its own machine would otherwise wait: it gets no answer, and its packets cannot
 leave any more. The layouts are those of include/uapi/linux/inet_diag.h; ports and addresses are in network byte order.
 """
 
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 NETLINK_SOCK_DIAG = 4
 _BY_FAMILY, _DESTROY, _BYTECODE = 20, 21, 1
-#: TCP states of a connection: all but LISTEN (10), CLOSE (7) and TIME_WAIT (6), after which nobody waits for anything.
+#: TCP states of a connection: all but LISTEN (10), CLOSE (7) and TIME_WAIT (6), in which no program waits.
 _CONNECTIONS = sum(1 << state for state in (1, 2, 3, 4, 5, 8, 9, 11))
 _REQUEST = struct.Struct("=BBBBI48s")  # struct inet_diag_req_v2; the last is struct inet_diag_sockid
 _OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct inet_diag_bc_op and inet_diag_hostcond
@@ -43,7 +43,7 @@ class _Socket(NamedTuple):
 def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     """End all connections to and from `addresses` on this machine; return how many sockets that were.
 
-    Where both ends are here both are told: their next call fails with ECONNABORTED. Listening sockets stay, and so do
+    Where both ends are here, the next call of each fails with ECONNABORTED. Listening sockets stay, and so do
     connections to the same address on another machine. Blocks while the kernel looks through its connections.
 
     :raises OSError: EOPNOTSUPP or ENOENT where the kernel cannot do that, EPERM without CAP_NET_ADMIN.
@@ -78,8 +78,8 @@ def _address(family: int, data: bytes) -> bytes:
 def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     """Return a program that accepts a socket if one of its ends is one of `addresses`.
 
-    A comparison that fails skips the jump behind it. The kernel accepts what comes to the very end; the last comparison
-    leads past it.
+    A comparison that fails skips the jump behind it. The kernel accepts a socket when the program reaches its very end;
+    the last comparison leads past it.
     """
     program = b""
     for address in addresses:

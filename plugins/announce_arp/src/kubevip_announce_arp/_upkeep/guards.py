@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 class Guards:
     """Collects the addresses to add to the fence and to remove from it, for the next turn of the work.
 
-    :param wake: called when there is something.
+    :param wake: called when there are changes.
     """
 
     def __init__(self, wake: Callable[[], None]) -> None:
@@ -40,12 +40,12 @@ class Guards:
     @contextmanager
     def guarding(self, guarded: Guarded) -> Generator[Event]:
         """Keep an address fenced while the body runs; yields an event that is set when the kernel has it."""
-        told = Event()
+        fenced = Event()
         self._wanted[guarded] += 1  # more than one while a virtual IP is replaced
-        self._adding.append((guarded, told))
+        self._adding.append((guarded, fenced))
         self._wake()
         try:
-            yield told
+            yield fenced
         finally:
             self._wanted[guarded] -= 1
             if not self._wanted[guarded]:
@@ -54,7 +54,7 @@ class Guards:
                 self._wake()
 
     def park(self, key: bytes, *, is_parked: bool) -> None:
-        """Say whether another program keeps an address on this machine: then packets to it pass the fence."""
+        """Note whether another program keeps an address on this machine: then packets to it pass the fence."""
         self._parked[key] = is_parked
         self._wake()
 
@@ -78,8 +78,8 @@ class Guards:
 
     def done(self) -> None:
         """Wake the tasks whose addresses were sent to the fence."""
-        for _, told in self._in_progress:
-            told.set()
+        for _, fenced in self._in_progress:
+            fenced.set()
         self._in_progress.clear()
 
     def stop(self) -> None:
@@ -112,7 +112,7 @@ class FenceState:
 
     @property
     def problem(self) -> str:
-        """Why nothing may be fenced, for good or at the moment; "" while all is."""
+        """Why addresses may be unfenced, for good or at the moment; "" while all are fenced."""
         return self.unfenced or self._passing
 
     def __str__(self) -> str:
@@ -123,7 +123,7 @@ class FenceState:
         """Log and keep the fence's faults in an outcome. The work looked at the tables if it `was_checked`."""
         if outcome.lapsed:
             self.late_renewals += 1
-            has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # its name would tell people nothing
+            has_gate = not outcome.lapsed.isdisjoint(GATE_NAMES)  # a gate's name means nothing to people
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
             _logger.warning("fence: %s was silent for a moment, its renewal came late", whose)
         if outcome.was_removed:

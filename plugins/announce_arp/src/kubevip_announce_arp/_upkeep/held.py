@@ -32,16 +32,16 @@ class Held:
     report: Callable[[Health], None] = lambda health: None
     """The core's callback, once `announce` is entered."""
     lowered: Event | None = None
-    """Set when taking it off has been tried; None until that is asked for."""
+    """Set after an attempt to take the address off; None until that is requested."""
     is_entered: bool = False
     is_leaving: bool = False
-    """Whether it is no longer to be up, and its group needs no open fence for it."""
+    """Whether the address is no longer to be up, and its group needs no open fence for it."""
     is_lowering: bool = False
-    """Whether it is being taken off together with others."""
+    """Whether the address is being taken off together with others."""
     problem: str = "not up yet"
-    """Why it is not on its device; "" when it is."""
+    """Why the address is not on its device; "" when it is."""
     put_in_reading: int = -1
-    """`Devices.readings` when it was put up last: only a later reading is sure to know of that."""
+    """`Devices.readings` when the address was put up last: only a later reading is sure to know of that."""
     advice: str = ""
     """A change to recommend although all is well; "" for nothing."""
     health: Health | None = None
@@ -52,7 +52,7 @@ class Held:
             self.lowered.set()
 
     def rename(self, device: str, other_names: Collection[str] = ()) -> None:
-        """Stay on the device, which is called `device` now; say so if the next takeover would not find it."""
+        """Stay on the device, which is called `device` now; warn if the next takeover would not find it."""
         vip, before = self.vip, self.place.device
         self.place, self.advice = evolve(self.place, device=device), ""
         if vip.interface in ("auto", device, *other_names):
@@ -67,7 +67,7 @@ class Held:
     def report_health(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
         """Report the address's health if it changed, once `announce` is entered.
 
-        :param is_shut: whether the fence keeps it silent.
+        :param is_shut: whether the fence keeps the address silent.
         """
         if not self.is_entered:
             return
@@ -93,12 +93,12 @@ class Lifetimes:
     Each renewal is work for the kernel, and an event for every program that listens. The same thread renews the fence.
     So where a fence silences abandoned addresses, many addresses take turns, and get longer lifetimes.
 
-    :param ends_at: tells when the lifetime of an address ends; None without a fence: each round renews all at once.
+    :param ends_at: returns the end of an address's lifetime; None without a fence: each round renews all at once.
     """
 
     def __init__(self, renew_seconds: float, ends_at: Callable[[Held], float] | None) -> None:
         self._renew_seconds, self._ends_at = renew_seconds, ends_at
-        self._round: list[Held] = []  # what is left of it
+        self._round: list[Held] = []  # the rest of the current round
         self._next_round = self.due_at = 0.0
 
     def take_due(self, now: float, held: Iterable[Held]) -> list[Held]:

@@ -1,4 +1,4 @@
-"""The tenures that held addresses hang on, and until when the fence is open for the group of each.
+"""The tenures of the held addresses, and until when the fence is open for the group of each.
 
 A group is opened by itself, or, where its election renews one lease for many groups, by the key of that lease: a
 renewal then costs the same however many groups there are. So does a plan: a group that its gate has opened *rests*,
@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 
 @define(eq=False)
 class FenceKey:
-    """The key of the fence: a group for itself, or a gate for all groups of a lease. Has its name, and until when.
+    """A key that opens the fence: a group's own, or a gate for all groups of a lease.
 
     `limit` is the end of the first group that is given away and not closed yet, by time.monotonic(): it stays open no
     longer, and the others with it. `is_shut` says that the last try to open it came to nothing. `is_due` says
-    that the next turn renews it in any case. `resting` counts those of its `groups` that rest.
+    that the next turn renews it in any case. `resting` counts its resting `groups`.
     """
 
     name: str
@@ -58,11 +58,11 @@ class HeldGroup:
     users: int = 0
     was_in_the_way: bool = False
     is_planned: bool = False
-    """Whether a turn has named it: what an earlier turn opened was the tenure before."""
+    """Whether a turn has named the group. An earlier turn opened the fence for the tenure before."""
 
     @property
     def is_led(self) -> bool:
-        """Whether a gate opens the fence for it, and perhaps for other groups."""
+        """Whether a gate opens the fence for the group, and perhaps for other groups."""
         return self.fence_key.name in GATE_NAMES
 
 
@@ -91,7 +91,7 @@ class HeldGroups:
     def __init__(self, thread: KernelThread, *, is_fenced: bool, offset: float, wake: Callable[[], None]) -> None:
         self._thread, self._is_fenced, self._offset, self._wake = thread, is_fenced, offset, wake
         self._groups: dict[str, HeldGroup] = {}
-        self._awake: dict[str, HeldGroup] = {}  # those of them that do not rest
+        self._awake: dict[str, HeldGroup] = {}  # the groups that do not rest
         self._shared: dict[Lease, FenceKey] = {}
         self._moved: set[str] = set()
         self._untied: set[str] = set()  # groups to close first: their former gate may serve another lease soon
@@ -146,7 +146,7 @@ class HeldGroups:
         for held in live.values():
             held.is_planned = True
         moved, self._moved = self._moved, set()
-        moved |= self._given - live.keys()  # they end before anybody said so, and their gate is open still
+        moved |= self._given - live.keys()  # they ended without a notice, and their gate is open still
         self._given = {name for name, held in live.items() if held.tenure.ends_at < math.inf and held.is_led}
         fence_keys = {one.fence_key.name: one.fence_key for one in live.values()}
         fence_keys |= {
@@ -201,9 +201,9 @@ class HeldGroups:
         ]
 
     def note_opened(self, asked: Iterable[str], opened: Collection[str], until: Mapping[str, float]) -> None:
-        """Note which of the keys that were `asked` for are `opened`, and which opened unasked.
+        """Note which of the `asked` keys are `opened`, and which others opened with them.
 
-        From now on the thread alone renews the open ones, `until` when; shut ones come with the next turn.
+        From now on the thread alone renews the open keys, whose ends `until` has. The next turn tries the shut ones.
         """
         now, fence_keys = current_time(), self._fence_keys()
         for name in {*asked, *opened} & fence_keys.keys():
@@ -217,7 +217,7 @@ class HeldGroups:
             if held.is_planned and held.users and held.tenure.ends_at == math.inf and held.is_led:
                 del self._awake[name]
                 held.fence_key.resting += 1
-        self._renew_what_is_open(now)
+        self._renew_open_keys(now)
 
     @property
     def shut(self) -> frozenset[str]:
@@ -237,12 +237,12 @@ class HeldGroups:
             fence_key.is_due = True
             if name not in still_open:
                 fence_key.open_until = -math.inf
-        self._renew_what_is_open(current_time())
+        self._renew_open_keys(current_time())
         self._moved.update(self._awake)
         self._wake()
 
     def stop(self) -> None:
-        """Follow none any more."""
+        """Stop following all tenures."""
         for held in self._groups.values():
             self._forget(held)
 
@@ -264,7 +264,7 @@ class HeldGroups:
     def _follow(self, tenure: Tenure) -> HeldGroup:
         fence_key = self._shared.get(tenure.lease) or (self._share(tenure.lease) if tenure.shares_lease else None)
         if fence_key is None:
-            # or it would close for the tenure before what opens for this one
+            # or a renewal for the tenure before could close the fence for this one
             self._thread.stop_renewing(tenure.group)
             stop = tenure.follow(partial(self._move, tenure.group))
             return HeldGroup(tenure, FenceKey(tenure.group, partial(self._until, tenure), stop), stop)
@@ -292,7 +292,7 @@ class HeldGroups:
                 self._shared.pop(held.tenure.lease, None)
 
     def _move(self, group: str, valid_until: float) -> None:
-        """Renew a group with a lease of its own, or have its end planned."""
+        """Renew a group with a lease of its own, or wake the planner for its end."""
         if valid_until > current_time() and self._thread.renews(group):
             self._thread.renew()
             return
@@ -331,7 +331,7 @@ class HeldGroups:
         valid_until = fence_key.valid_until() - self._offset
         return self._is_fenced and fence_key.open_until < min(valid_until, now + LONGEST_SECONDS / 2)
 
-    def _renew_what_is_open(self, now: float) -> None:
+    def _renew_open_keys(self, now: float) -> None:
         used = {held.fence_key.name: held.fence_key for held in self._awake.values() if held.users}
         used |= {gate.name: gate for gate in self._shared.values() if gate.resting}
         for name in self._given & self._moved & self._groups.keys():  # their ends are in no `limit` yet

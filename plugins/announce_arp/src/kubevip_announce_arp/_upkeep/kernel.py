@@ -1,7 +1,7 @@
 """The changes that `address` makes to the kernel, as work that a thread carries out in one go.
 
 Everything that may wait in the kernel is here: a transaction waits while another program loads its rules (500 ms were
-seen), an address waits for whoever changes a device. So none of it runs on the event loop.
+seen), an address waits for any program that changes a device. So none of it runs on the event loop.
 """
 
 from __future__ import annotations
@@ -34,9 +34,9 @@ if TYPE_CHECKING:
 _logger = logging.getLogger("kubevip.address")
 
 
-#: Why an address is not put up that may be the next time, if it is still to be: it took too long.
+#: The two failures of an address that came too late; another try may work.
 OVER, SHUT = "the leadership ended meanwhile", "the fence did not open in time"
-#: How often to look whether the fence is there, and to try again what failed.
+#: How often to check that the fence is there, and to retry failed work.
 CHECK_SECONDS = 0.5
 
 
@@ -67,7 +67,7 @@ class Work:
     refresh: tuple[Place, ...] = ()
     """Addresses whose lifetime is to be renewed."""
     check: bool = False
-    """Whether to see to it that nobody removed the fence."""
+    """Whether to check that the fence is still there."""
 
     def __bool__(self) -> bool:
         return bool(
@@ -95,7 +95,7 @@ class Outcome:
     lapsed: frozenset[str] = frozenset()
     """Groups that were silent for a while, because their renewal came late."""
     was_removed: bool = False
-    """Whether somebody had removed the fence; it is back."""
+    """Whether another program had removed the fence; it is back."""
     fence_error: str = ""
 
 
@@ -110,7 +110,7 @@ class Kernel:
         self._known: dict[tuple[str, int], Place] = {}  # put up by this process and not taken off since
         self._lives_until: dict[tuple[str, int], float] = {}  # for those, by time.monotonic()
         self._guarded: set[Guarded] = set()  # fenced also while they are not up
-        self._parked: set[bytes] = set()  # kept here by others, so fenced as long as they are
+        self._parked: set[bytes] = set()  # kept here by other programs, and fenced for as long
         self._next_check = 0.0  # of the fence, by time.monotonic()
 
     def carry_out(self, work: Work) -> Outcome:
@@ -159,11 +159,11 @@ class Kernel:
         set_address(address, device.ifindex, device.name, lifetime_seconds=self._lifetime, is_new=True)  # it is cached
 
     def renew(self, until: Mapping[str, float]) -> Outcome | None:
-        """Renew groups that are open in the fence, and now and then see whether it is there.
+        """Renew groups that are open in the fence, and now and then check that the fence is there.
 
-        Return None when that is all there is to say.
+        Return None when all went as usual.
 
-        :param until: as `Work.until`, of what is to be renewed alone.
+        :param until: as `Work.until`, but only for the keys to renew.
         """
         fence = self._fence
         if fence is None:
@@ -174,7 +174,7 @@ class Kernel:
                 self._next_check = now + CHECK_SECONDS
                 fence.check()
             renewal = fence.renew(until)
-            if fence.installs != installs:  # new tables are closed for everybody
+            if fence.installs != installs:  # new tables are closed for all groups
                 renewal = fence.renew(until)
         except OSError as error:
             return Outcome(fence_error=f"the fence cannot be renewed: {error.strerror}")
@@ -185,7 +185,7 @@ class Kernel:
     def hand_over(self, until: Mapping[str, float], seconds: float) -> Mapping[str, object] | str:
         """Keep the open groups open, and the addresses alive, for `seconds` without this process.
 
-        Returns what the next process needs to know, or why it cannot be done. `until` says for how long each may.
+        Return the state for the next process, or the reason for a failure. `until` has the latest end of each group.
         """
         fence = self._fence
         if fence is None:
@@ -277,7 +277,7 @@ class Kernel:
             fence.check()
         renew = set(work.renew)
         renewal = fence.renew({name: work.until[name] for name in renew if name in work.until})
-        if fence.installs != installs:  # new tables are closed for everybody
+        if fence.installs != installs:  # new tables are closed for all groups
             renewal = fence.renew({name: end for name, end in work.until.items() if name not in work.fence_keys})
         led = {group for group, fence_key in work.fence_keys.items() if fence_key in renewal.opened}
         return renewal.opened | led, renewal.lapsed
@@ -324,14 +324,14 @@ class Kernel:
                 )
 
     def _refresh(self, work: Work) -> dict[IPAddress, str]:
-        errors = list(self._renew(list(work.refresh), work.until, None, {}))  # not renewed for it is over: no failure
+        errors = list(self._renew(list(work.refresh), work.until, None, {}))  # an ended tenure is no failure here
         expiring = (place for place in work.refresh if place.subnet is not None and place.subnet.version == 6)
         self._add_routes(expiring, self._renewed_seconds)
         return {place.address: f"its lifetime cannot be renewed: {os.strerror(error)}" for place, error in errors}
 
     @property
     def _renewed_seconds(self) -> int:
-        """The lifetime that a renewal gives: of thousands each has its turn less often."""
+        """The lifetime that a renewal gives: among thousands, each address is renewed less often."""
         if self._fence is None:
             return self._lifetime
         return self._lifetime * math.ceil(len(self._known) / RENEWED_AT_ONCE)  # the fence keeps the network safe
@@ -377,7 +377,7 @@ class Kernel:
                 yield chunk
 
     def _note_lifetime(self, places: Iterable[Place], seconds: int) -> None:
-        """Note until when addresses live that were put up or renewed just now; also if it is not known whether."""
+        """Note the end of the lifetime that addresses got just now, or may have got."""
         end = time.monotonic() + seconds
         for place in places:
             if place.key in self._known:

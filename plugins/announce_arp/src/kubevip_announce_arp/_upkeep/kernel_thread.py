@@ -1,9 +1,8 @@
-"""The one thread that works on the kernel: handed work it wakes at once, and tells the event loop when it is done.
+"""The one thread that works on the kernel: it wakes at once for new work, and reports each outcome to the event loop.
 
-A thread that is there already is nearer by several turns of the event loop than one that is asked for each time, and
-those turns would be a part of every takeover.
+The thread stays, because to get one for each piece of work would add several turns of the event loop to a takeover.
 
-Renewals of the fence, twenty a second, have a shorter way. The thread is told once which groups to renew; from then on
+Renewals of the fence, twenty a second, have a shorter way. The thread gets the groups to renew once; from then on
 it is enough to wake the thread, which asks each group itself until when it may pass. It reports only unusual outcomes.
 """
 
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 class KernelThread:
     """Carries out the kernel's work in one thread, in order, while `run` runs. Event-loop thread only.
 
-    :param failed: told, in the event-loop thread, when renewing was not the whole of it.
+    :param failed: called in the event-loop thread with the outcome of an unusual renewal.
     """
 
     def __init__(self, kernel: Kernel, failed: Callable[[Outcome], None]) -> None:
@@ -40,7 +39,7 @@ class KernelThread:
     def hand_over(self, seconds: float, done: Callable[[Mapping[str, object] | str], None]) -> Callable[[], None]:
         """Keep the open groups open for `seconds`, and stop renewing; return how to renew again.
 
-        :param done: gets what the next process needs to know, or why it cannot be done.
+        :param done: gets the state for the next process, or the reason for a failure.
         """
         renewing, self._renewing = self._renewing, {}
         until = {name: lasts_until() for name, lasts_until in renewing.items()}
@@ -50,7 +49,7 @@ class KernelThread:
     def set_renewing(self, until: Mapping[str, Callable[[], float]]) -> None:
         """Set the open groups that `renew` renews, each with a function that returns its end by time.monotonic().
 
-        That is called in the other thread, at the last moment.
+        The function is called in the other thread, at the last moment.
         """
         self._renewing = dict(until)
 

@@ -1,7 +1,8 @@
 """Tracks an instance's addresses on this machine: in its record, which identifies leftovers, and in its last will.
 
 The record comes before an address is put up, and stays: only an address that it names is ever taken for a leftover. The
-will follows what may be up now, as the machine or another program may have an address once it was taken off.
+will has only the addresses that may be up now, as the machine or another program may have an address once it was taken
+off.
 """
 
 from __future__ import annotations
@@ -39,8 +40,8 @@ class OwnedAddresses:
     def owns(self, entry: AddressEvent) -> bool:
         """Whether this process put an address where the kernel says that it is.
 
-        It may have been taken off again: of that there may be news that was not read yet. While it is up it is ours
-        also when somebody made it one without an end, since the next renewal takes that back.
+        The address may have been taken off again, by an event that was not read yet. While it is up it is ours also
+        when another program made it permanent, since the next renewal takes that back.
         """
         if not entry.is_host_address:
             return False

@@ -42,7 +42,7 @@ _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
 class AddressReconciler:
     """Queues address changes for the kernel thread: `putting` and `lowering`, then `work`.
 
-    :param kernel: its fence is the one that `fence` speaks of.
+    :param kernel: makes the changes, in that thread.
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
     :param renew_seconds: how often to renew the lifetime of addresses.
@@ -89,7 +89,7 @@ class AddressReconciler:
 
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
-        stop_listening = self._devices.listen(self._see)
+        stop_listening = self._devices.listen(self._on_event)
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._thread.run)
@@ -118,17 +118,17 @@ class AddressReconciler:
     async def paused_for_upgrade(self, seconds: float) -> AsyncGenerator[Mapping[str, object]]:
         """Keep addresses and fence as they are for `seconds` without this process, while the body runs.
 
-        Yields what the next process needs to know.
+        Yields the state for the next process.
 
         :raises AnnounceError: when that cannot be promised now.
         """
         while self._is_working:
             await self._idle.wait()
-        told: Latest[Mapping[str, object] | str | None] = Latest(None)
+        answer: Latest[Mapping[str, object] | str | None] = Latest(None)
         self._is_working, self._idle = True, Event()  # nothing else is handed to the thread
-        go_on = self._thread.hand_over(seconds, told.set)
+        go_on = self._thread.hand_over(seconds, answer.set)
         try:
-            state = await told.wait_until(lambda said: said is not None)
+            state = await answer.wait_until(lambda said: said is not None)
             if not isinstance(state, Mapping):
                 raise AnnounceError(f"the addresses cannot be handed over to another version: {state}")
             yield state
@@ -164,12 +164,12 @@ class AddressReconciler:
     async def _check(self) -> None:
         """Retry failed work, and do the due work, now and then.
 
-        If there is nothing of that, the thread alone looks whether the fence is there.
+        Without such work, the thread alone checks that the fence is there.
         """
         while True:
             await sleep(CHECK_SECONDS)
             has_failed = self.missing or self.unclaimed or self.fence.problem or self.held_groups.shut
-            if has_failed or self._due_at() <= current_time():  # `run` may wait for what was due before
+            if has_failed or self._due_at() <= current_time():  # `run` may still wait for an older due time
                 self._is_check_due = True
                 self._wake.set()
             else:
@@ -195,7 +195,7 @@ class AddressReconciler:
 
         :param place: made ahead of the takeover; used if it is still right.
         """
-        subnet = self._subnet_to_lead(vip, device)
+        subnet = self._subnet_to_route(vip, device)
         if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
             place = Place(
                 address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
@@ -206,7 +206,7 @@ class AddressReconciler:
             self.carriers[device.ifindex] = CarrierFilter(device.trouble)
         return held
 
-    def _subnet_to_lead(self, vip: VirtualIP, device: Device) -> IPv4Network | IPv6Network | None:
+    def _subnet_to_route(self, vip: VirtualIP, device: Device) -> IPv4Network | IPv6Network | None:
         """Return the subnet that the address was written with, if its device is not in it by itself."""
         if vip.subnet is None or self._devices.machine().has_subnet_for(vip.address, device.name):
             return None
@@ -229,7 +229,8 @@ class AddressReconciler:
         self.lowering[held] = None
         self._wake.set()
 
-    def ask(self, where: dict[Held, None], held: Held) -> None:
+    def enqueue(self, where: dict[Held, None], held: Held) -> None:
+        """Add an address to `putting` or `lowering`, and start the work."""
         if self.is_over:
             held.problem = held.problem or "the announcer has ended"
             held.note_lowered()
@@ -238,11 +239,12 @@ class AddressReconciler:
             self.work()
 
     def report(self, held: Held) -> None:
+        """Report the health of an address, once `announce` is entered."""
         if not held.is_entered:
             return
         carrier = self.carriers.get(held.place.index)
         held.report_health(
-            carrier.told if carrier is not None else "",
+            carrier.reported if carrier is not None else "",
             self.fence.problem,
             is_shut=self.held_groups.is_shut(held.tenure.group),
         )
@@ -301,11 +303,11 @@ class AddressReconciler:
         return lowering
 
     def _troubles(self) -> Troubles:
-        carriers = {index: carrier.told for index, carrier in self.carriers.items()}
+        carriers = {index: carrier.reported for index, carrier in self.carriers.items()}
         return Troubles(carriers, self.fence.problem, self.held_groups.shut)
 
     def _report_health(self, before: Troubles, put: Iterable[Held]) -> None:
-        """Report how those do that were put up; all, if that may have changed: renewals change nothing."""
+        """Report the health of the addresses that were put up; of all addresses, if a common trouble has changed."""
         now = self._troubles()
         if shut := now.shut - before.shut:
             _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
@@ -395,21 +397,21 @@ class AddressReconciler:
         refresh = self._lifetimes.due_at if self.held else math.inf
         return min(refresh, *(carrier.due_at for carrier in self.carriers.values()), math.inf)
 
-    def _see(self, event: AddressEvent | Device | None) -> None:
+    def _on_event(self, event: AddressEvent | Device | None) -> None:
         """Check the held addresses after an event of the kernel about an address or a device."""
         if isinstance(event, AddressEvent):
             held = self.held.get(event.address)
             is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
             if held is not None and held.is_entered and event.ifindex == held.place.index and is_gone:
-                self._miss(held, "somebody removed it")
+                self._restore_missing(held, "somebody removed it")
             return
         for held in self.held.values():
             if event is None or event.ifindex == held.place.index or event.name == held.place.device:
-                self._look_again(held)
+                self._check_device(held)
         self._wake.set()
 
-    def _look_again(self, held: Held) -> None:
-        """See whether the device of a held address is there, and whether the address is on it."""
+    def _check_device(self, held: Held) -> None:
+        """Check whether the device of a held address is there, and whether the address is on it."""
         place = held.place
         device = self._devices.device(place.index) or self._devices.device_named(place.device)
         if device is None:
@@ -422,18 +424,18 @@ class AddressReconciler:
             held.place = evolve(place, index=device.ifindex, device=device.name)
         elif device.name != place.device:
             held.rename(device.name, device.other_names)
-            self.ask(self.putting, held)  # which records where it is, for leftovers to be known
+            self.enqueue(self.putting, held)  # which records where it is, for leftovers to be known
         if held.is_entered and not self._devices.has(device.ifindex, held.place.address):
-            self._miss(held, "it is gone from its device")
+            self._restore_missing(held, "it is gone from its device")
 
-    def _miss(self, held: Held, why: str) -> None:
+    def _restore_missing(self, held: Held, why: str) -> None:
         """Put a missing address back at once. Only a failure of that makes this node less fit."""
-        if held.put_in_reading == self._devices.readings:  # the news may be of the tenure before
-            self.ask(self.putting, held)
+        if held.put_in_reading == self._devices.readings:  # the event may be of the tenure before
+            self.enqueue(self.putting, held)
             return
         if held not in self.missing and held.tenure.remaining_seconds > 0:
             _logger.warning(
                 "missing vip=%s address=%s device=%s: %s", held.vip.name, held.vip.address, held.place.device, why
             )
         self.missing.add(held)
-        self.ask(self.putting, held)
+        self.enqueue(self.putting, held)

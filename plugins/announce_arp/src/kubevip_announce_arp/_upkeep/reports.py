@@ -1,4 +1,4 @@
-"""Reports the health of the held addresses when it changes for all: of thousands, some in each turn."""
+"""Reports the health of the held addresses when a link or the fence changes; of thousands, some in each turn."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Troubles(NamedTuple):
 
 
 class Reports:
-    """Calls `report` for addresses, which says how each does at that moment."""
+    """Calls `report` for addresses; it reports the health that each has at that moment."""
 
     def __init__(self, report: Callable[[Held], None]) -> None:
         self._report = report
@@ -70,7 +70,7 @@ class CarrierFilter:
     """Follows the trouble of one link ("" = it works), and filters short flaps out."""
 
     def __init__(self, trouble: str) -> None:
-        self.told = self._seen = trouble
+        self.reported = self._seen = trouble
         self.due_at = math.inf
         """When `step` is to be called again although nothing was seen."""
 
@@ -78,12 +78,12 @@ class CarrierFilter:
         """Note the link's current trouble, and return the trouble that counts."""
         if trouble != self._seen:
             was_bad, self._seen = bool(self._seen), trouble
-            if bool(trouble) == bool(self.told):
+            if bool(trouble) == bool(self.reported):
                 self.due_at = math.inf  # back where it was
                 if trouble:
-                    self.told = trouble
+                    self.reported = trouble
             elif bool(trouble) != was_bad:
                 self.due_at = now + (_DOWN_SECONDS if trouble else _UP_SECONDS)
         if now >= self.due_at:
-            self.told, self.due_at = self._seen, math.inf
-        return self.told
+            self.reported, self.due_at = self._seen, math.inf
+        return self.reported

@@ -25,7 +25,7 @@ TYPE_CHECKING = False  # the module typing is not worth its memory here
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-#: To close such a socket takes 25 ms: the kernel waits until everything that was deleted is gone. The change itself has
+#: To close such a socket takes 25 ms: the kernel waits until it has freed the deleted elements. The change itself has
 #: been in force since its acknowledgement, so the process reports first and then ends.
 _left_open: list[NftablesSocket] = []
 
@@ -38,7 +38,7 @@ def make(table: str, addresses: dict[str, int]) -> bytes:
 def withdraw(payload: bytes) -> Iterator[None]:
     """Close the fence, then remove the addresses; end when the kernel has acknowledged both.
 
-    Yields when nothing answers any more, which is all that others wait for: to remove a thousand addresses takes the
+    Yields when no address answers any more, and the peers wait only for that: to remove a thousand addresses takes the
     kernel tens of milliseconds.
 
     :raises OSError: when the kernel refuses: something of the instance may still be up.

@@ -1,1 +1,1 @@
-"""The announcers in the control process: they start the workers, and tell them the routes and their deadlines."""
+"""The announcers in the control process: they start the workers, and send them the routes and their deadlines."""

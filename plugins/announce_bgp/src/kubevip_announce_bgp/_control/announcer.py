@@ -1,4 +1,4 @@
-"""The part that both announcers share: it tells a worker the routes, their tenures and each renewal of a lease.
+"""The part that both announcers share: it sends a worker the routes, their tenures and each renewal of a lease.
 
 Routes only steer. The fence of the announcer "address" alone guarantees one holder, so a takeover waits for no answer
 of the worker. `_rules/table.py` has the orders.
@@ -90,7 +90,7 @@ class RouteAnnouncer(ABC):
         """
 
     @abstractmethod
-    def judge(self, address: Address) -> Health:
+    def find_health(self, address: Address) -> Health:
         """Return whether the routes to an address can reach the network now."""
 
     @abstractmethod
@@ -98,8 +98,8 @@ class RouteAnnouncer(ABC):
         """Send the worker its order "configure"."""
 
     @abstractmethod
-    def take_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
-        """Take the worker's report; None: the worker is gone."""
+    def apply_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
+        """Apply the worker's report; None: the worker is gone."""
 
     @abstractmethod
     async def clean_up(self) -> None:
@@ -126,10 +126,10 @@ class RouteAnnouncer(ABC):
                 await self._health_changed.wait()
                 self._health_changed = Event()
                 async for address in in_turns(tuple(self._addresses.values()), _ADDRESSES_PER_TURN):
-                    if (health := self.judge(address)) != address.health.value:
+                    if (health := self.find_health(address)) != address.health.value:
                         address.health.set(health)
 
-    async def instruct(self) -> None:
+    async def send_state(self) -> None:
         """Send a new worker its settings and all routes."""
         self.send_settings()
         for holding in self._holdings.values():
@@ -140,7 +140,7 @@ class RouteAnnouncer(ABC):
 
     @asynccontextmanager
     async def prepare(self, vip: VirtualIP) -> AsyncGenerator[Latest[Health]]:
-        """Work out the routes to an address; the cell says whether they could reach the network now."""
+        """Work out the routes to an address; the yielded health says whether they could reach the network now."""
         with self._using(vip) as address:
             yield address.health
 
@@ -154,7 +154,7 @@ class RouteAnnouncer(ABC):
             try:
                 await self._worker.wait_until_done()
                 await checkpoint()
-                if address.health.value != Health():  # good news would hide the troubles of another announcer
+                if address.health.value != Health():  # a good health would hide the troubles of another announcer
                     report(address.health.value)
                 yield
             finally:
@@ -207,7 +207,7 @@ class RouteAnnouncer(ABC):
         text = str(vip.address)
         if (address := self._addresses.get(text)) is None:
             address = self._addresses[text] = Address(vip, text, self.find_routes(vip))
-            address.health.set(self.judge(address))
+            address.health.set(self.find_health(address))
         address.users += 1
         try:
             yield address
@@ -219,7 +219,7 @@ class RouteAnnouncer(ABC):
                 self.forget(address)
 
     def forget(self, address: Address) -> None:  # noqa: B027 -- not every announcer remembers anything
-        """Take note that an address is no longer wanted."""
+        """Note that an address is no longer wanted."""
 
     def _drop(self, address: Address) -> None:
         if (holding := address.holding) is not None:
@@ -235,7 +235,7 @@ class RouteAnnouncer(ABC):
         return holding
 
     def _follow_tenure(self, holding: _Holding) -> None:
-        """Tell the worker the rank of a tenure and the source of its deadline, or its end."""
+        """Send the worker the rank of a tenure and the source of its deadline, or its end."""
         tenure = holding.tenure
         if tenure.ends_at == -math.inf:
             self._end([tenure])

@@ -1,4 +1,4 @@
-"""The announcer "bgp": keeps the sessions of this node's peers in the worker, and tells how each of them does."""
+"""The announcer "bgp": keeps the sessions of this node's peers in the worker, and reports their states."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ class _Peer:
 
     @property
     def problem(self) -> str:
-        """Why it is not up, or carries less than it should; "" while there is nothing to say."""
+        """Why the peering is not up, or carries less than it should; "" without a problem."""
         if not self.is_up:
             return self.obstacle or self.report.get("problem") or (self._silence if self.is_overdue else "")
         if missing := [it for it in self.config.carried if it not in self.report["families"]]:
@@ -121,7 +121,7 @@ class BgpAnnouncer(RouteAnnouncer):
                     peer.session, peer.report, peer.since = read_session(session), report, since
                     peer.was_up = peer.is_up
             self._worker.problem = ""
-            self._take_stock()
+            self._review_peers()
         return is_adopted
 
     def describe_state(self) -> Mapping[str, object]:
@@ -136,7 +136,7 @@ class BgpAnnouncer(RouteAnnouncer):
                 for peer in self._peers.values():
                     tg.start_soon(self._plan, peer)
             self.send_settings()
-            self._take_stock()
+            self._review_peers()
             with move_on_after(_LOOK_SECONDS):
                 await self._reconfigured.wait()
 
@@ -169,7 +169,7 @@ class BgpAnnouncer(RouteAnnouncer):
             if not self._aggregates[prefix]:
                 del self._aggregates[prefix]
 
-    def judge(self, address: Address) -> Health:
+    def find_health(self, address: Address) -> Health:
         """Return a failure unless one of the address's peers is up and takes its family."""
         family = family_of(address.text)
         peers = {
@@ -190,13 +190,13 @@ class BgpAnnouncer(RouteAnnouncer):
         settings = {"watchdog_seconds": self.watchdog_seconds, "communities": [*map(read_community, communities)]}
         self._worker.send({"do": "configure", "sessions": sessions, **settings}, is_awaited=False)
 
-    def take_status(self, status: Mapping[str, Any] | None) -> None:
-        """Take the worker's report of each session."""
+    def apply_status(self, status: Mapping[str, Any] | None) -> None:
+        """Apply the worker's report of each session."""
         for name, peer in self._peers.items():
             peer.report = (status or {}).get(name, {})
         if status is None:
             self.is_settled.set()
-        self._take_stock()
+        self._review_peers()
 
     async def clean_up(self) -> None:
         """Do nothing: the routers have dropped the routes with the connections."""
@@ -224,7 +224,7 @@ class BgpAnnouncer(RouteAnnouncer):
     def _check_session(self, peer: _Peer, session: Session) -> None:
         """Refuse a session that another peer or program is in the way of.
 
-        :raises AnnounceError: then.
+        :raises AnnounceError: naming that peer, or the port.
         """
         running = [it.session for it in self._peers.values() if it.session is not None]
         if twin := next((it for it in running if it.selector == session.selector and it.name != session.name), None):
@@ -233,8 +233,8 @@ class BgpAnnouncer(RouteAnnouncer):
         if session.is_passive and (session.source, session.port) not in listening:
             try_to_listen(session)
 
-    def _take_stock(self) -> None:
-        """Log each change of a peer once, and have the addresses judged anew."""
+    def _review_peers(self) -> None:
+        """Log each change of a peer once, and wake the task that updates the health of the addresses."""
         for name, peer in self._peers.items():
             if not peer.report:  # the worker has not begun to connect
                 peer.changed_at = current_time()

@@ -86,7 +86,7 @@ def make_session(
 def try_to_listen(session: Session) -> None:
     """Find out whether ExaBGP could listen for a passive session.
 
-    :raises AnnounceError: when it could not.
+    :raises AnnounceError: when the port cannot be bound.
     """
     try:
         family = socket.AF_INET6 if ":" in session.source else socket.AF_INET

@@ -1,4 +1,4 @@
-"""A worker as the control process has it: started, watched, killed when it hangs, and started again."""
+"""Starts and watches a worker, kills it when it hangs, and starts it again."""
 
 from __future__ import annotations
 
@@ -43,16 +43,16 @@ _SYNC_SECONDS = 0.8  # less than an announcer's grace
 _STEADY_SECONDS = 60.0  # after which the pauses between starts begin anew
 
 
-class Employer(Protocol):
-    """The announcer that a worker works for."""
+class Controller(Protocol):
+    """The announcer that controls a worker."""
 
     watchdog_seconds: float
 
-    async def instruct(self) -> None:
+    async def send_state(self) -> None:
         """Send a new worker its settings and all routes."""
 
-    def take_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
-        """Take the worker's report; None: the worker is gone."""
+    def apply_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
+        """Apply the worker's report; None: the worker is gone."""
 
     async def clean_up(self) -> None:
         """Remove the traces of a worker that is dead."""
@@ -77,7 +77,7 @@ class WorkerProcess:
         self._synced = Latest(0)
 
     def send(self, order: Mapping[str, object], *, is_awaited: bool = True) -> None:
-        """Send an order without waiting; without a worker it is dropped, as the next one is told everything."""
+        """Send an order without waiting; without a worker it is dropped, as the next worker gets the whole state."""
         if self._link is not None:
             self._ordered += is_awaited
             self._link.send(order)
@@ -118,25 +118,25 @@ class WorkerProcess:
             await self._end(is_planned=True)
         return bool(is_understood)
 
-    async def run(self, employer: Employer) -> None:
+    async def run(self, controller: Controller) -> None:
         """Keep the worker running until cancelled; it has ended, and its routes are gone, when this returns."""
         pauses = Backoff()
         while True:
             began, is_planned = current_time(), True
             try:
-                self.problem = await self._employ(employer)
+                self.problem = await self._supervise(controller)
                 is_planned = False
             finally:
                 await self._end(is_planned=is_planned)
                 with CancelScope(shield=True):  # bounded: one request to the kernel for each route
-                    await employer.clean_up()
-            employer.take_status(None)
+                    await controller.clean_up()
+            controller.apply_status(None)
             if current_time() > began + _STEADY_SECONDS:
                 pauses.reset()
             logger.error("%s; its routes are gone until it has started again", self.problem)
             await sleep(pauses.next(self._host.rng.random()))
 
-    async def _employ(self, employer: Employer) -> str:
+    async def _supervise(self, controller: Controller) -> str:
         """Start the worker and listen to it; return why it is lost."""
         try:
             link = self._link = self._link or await self._start()
@@ -144,14 +144,14 @@ class WorkerProcess:
             return f"{self._title} does not start: {error.strerror or error}"
         self.problem, self._unanswered, why = "", 0, f"{self._title} has died"
         async with create_task_group() as tg:
-            tg.start_soon(self._read, link, employer, tg.cancel_scope)
+            tg.start_soon(self._read, link, controller, tg.cancel_scope)
             tg.start_soon(self._write, link)
-            tg.start_soon(employer.instruct)
-            while self._unanswered * _PING_SECONDS < employer.watchdog_seconds:
+            tg.start_soon(controller.send_state)
+            while self._unanswered * _PING_SECONDS < controller.watchdog_seconds:
                 self._unanswered += 1
                 self.send({"do": "ping"}, is_awaited=False)
                 await sleep(_PING_SECONDS)
-            why = f"{self._title} has not answered for {employer.watchdog_seconds:g} s, and was killed"
+            why = f"{self._title} has not answered for {controller.watchdog_seconds:g} s, and was killed"
             tg.cancel_scope.cancel()
         return why
 
@@ -178,7 +178,7 @@ class WorkerProcess:
             )
             self._pid = self._process.pid
             with move_on_after(_START_SECONDS):
-                while not self._has_exited():  # polls: nothing tells of a child's end
+                while not self._has_exited():  # polls: no event reports a child's end
                     with move_on_after(_PING_SECONDS):
                         await wait_readable(listener)
                         return Link(listener.accept()[0])
@@ -194,17 +194,17 @@ class WorkerProcess:
                 shutil.rmtree(left, ignore_errors=True)
         return folder
 
-    async def _read(self, link: Link, employer: Employer, employment: CancelScope) -> None:
+    async def _read(self, link: Link, controller: Controller, scope: CancelScope) -> None:
         with suppress(EOFError):
             while True:
                 await wait_readable(link.socket)
                 for report in link.receive():
                     self._unanswered = 0
                     if "status" in report:
-                        employer.take_status(report["status"])
+                        controller.apply_status(report["status"])
                     if "synced" in report:
                         self._synced.set(report["synced"])
-        employment.cancel()
+        scope.cancel()
 
     async def _write(self, link: Link) -> None:
         while True:
@@ -230,7 +230,7 @@ class WorkerProcess:
 
     async def _wait_for_exit(self) -> None:
         with move_on_after(_STOP_SECONDS, shield=True):
-            while not self._has_exited():  # polls: nothing tells of a child's end
+            while not self._has_exited():  # polls: no event reports a child's end
                 await sleep(_LOOK_SECONDS)
 
     def _has_exited(self) -> bool:

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.routes")
 
-#: After the fence is closed, and before other nodes are told.
+#: After the fence is closed, and before other nodes are notified.
 _WILL_ORDER, _WILL = 20, "kubevip_announce_bgp._worker.leftovers:delete_recorded"
 
 #: A start waits so long for the worker, so that the node takes no address that it cannot announce.
@@ -63,7 +63,7 @@ class KernelAnnouncer(RouteAnnouncer):
         device = "lo" if vip.interface == "auto" else vip.interface
         return [Route(f"{vip.address}/{vip.address.max_prefixlen}", device=device)]
 
-    def judge(self, address: Address) -> Health:
+    def find_health(self, address: Address) -> Health:
         """Return a failure while there is no worker, or the kernel refuses the route."""
         why = self._worker.problem or (self._refused or {}).get(address.routes[0].prefix)
         return Health(level=Level.FAILED, reason=why) if why else Health()
@@ -72,8 +72,8 @@ class KernelAnnouncer(RouteAnnouncer):
         """Send the worker the marks of its routes."""
         self._worker.send({"do": "configure", "owner": self._owner, "type": self._type.value})
 
-    def take_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
-        """Take the routes that the kernel refuses."""
+    def apply_status(self, status: Mapping[str, Any] | None) -> None:  # Any: JSON
+        """Note the routes that the kernel refuses."""
         self.has_started.set()
         if status is None or status != self._refused:
             self._refused = status

@@ -59,7 +59,7 @@ class BfdSession:
         return min(self._detect_at, self._send_at)
 
     def receive(self, packet: bytes, ttl: int, now: float) -> None:
-        """Take a packet from the router's address; one that 6.8.6 discards changes nothing. Call `step` afterwards."""
+        """Apply a packet from the router's address; one that 6.8.6 discards changes nothing. Call `step` afterwards."""
         if len(packet) < _PACKET.size or ttl < self._settings.minimum_ttl:  # RFC 5881 5
             return
         head, flags, multiplier, length, mine, yours, sends, receives, _ = _PACKET.unpack_from(packet)
@@ -102,7 +102,7 @@ class BfdSession:
         return packets
 
     def shut_down(self) -> bytes:
-        """End the session on purpose, and return the packet that tells the router so."""
+        """End the session on purpose, and return the packet that announces this to the router."""
         self._enter(State.ADMIN_DOWN, _ADMINISTRATIVELY_DOWN)
         return self._packet(0)
 
@@ -125,7 +125,7 @@ class BfdSession:
         self._enter(State.DOWN, diagnostic)
 
     def _enter(self, state: State, diagnostic: int) -> None:
-        """Change the state, and tell the router at once. Going up changes the interval, which takes a poll (6.8.3)."""
+        """Change the state, and send a packet at once. Going up changes the interval, which takes a poll (6.8.3)."""
         self.state, self._diagnostic = state, diagnostic
         self._is_polling, self._sent_at = state is State.UP, -math.inf
 

@@ -54,7 +54,7 @@ class Dialogue:
         return self._ask_at if self.asked_at is None else math.inf
 
     def set_sessions(self, sessions: Iterable[Session]) -> None:
-        """Want these sessions from now on; an unchanged one goes on."""
+        """Set the wanted sessions; an unchanged one goes on."""
         before = self.peerings
         self.peerings = {
             it.name: before[it.name] if it.name in before and before[it.name].session == it else Peering(it)
@@ -68,13 +68,13 @@ class Dialogue:
             self._leaving.add(self.peerings[name])
 
     def note_changes(self, prefixes: Collection[str]) -> None:
-        """Have the routes to these prefixes compared with the table."""
+        """Mark these prefixes, so that each peering compares its routes with the table."""
         for peering in self._loaded:
             if peering.is_up:
                 peering.changed.update(dict.fromkeys(prefixes))
 
-    def take_line(self, line: str) -> None:
-        """Follow one line of ExaBGP: an answer or an event."""
+    def apply_line(self, line: str) -> None:
+        """Apply one line of ExaBGP: an answer or an event."""
         if line in ("done", "error"):
             self.asked_at, self._was_accepted = None, line == "done"
         elif line.startswith("{"):
@@ -83,7 +83,7 @@ class Dialogue:
             ends = event.get("address", {})
             for peering in self._loaded:
                 if (peering.session.source, peering.session.address) == (ends.get("local"), ends.get("peer")):
-                    peering.take_event(said["type"], event, self._table)
+                    peering.apply_event(said["type"], event, self._table)
 
     def next_command(self, now: float) -> str:
         """Return the command to send now; "" for none."""

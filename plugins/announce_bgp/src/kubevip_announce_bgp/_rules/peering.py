@@ -76,8 +76,8 @@ class Peering:
         """The number of prefixes that the router has of this node."""
         return len(self._sent)
 
-    def take_event(self, kind: str, event: Mapping[str, Any], table: RouteTable) -> None:  # Any: ExaBGP's JSON
-        """Follow one event of ExaBGP."""
+    def apply_event(self, kind: str, event: Mapping[str, Any], table: RouteTable) -> None:  # Any: ExaBGP's JSON
+        """Apply one event of ExaBGP."""
         match kind, event.get("state"):
             case "fsm", state:
                 self._fsm = str(state)

@@ -64,7 +64,7 @@ class RouteTable:
         """All prefixes, also those whose lease is over."""
         return self._addresses.keys()
 
-    def obey(self, order: Mapping[str, Any], now: float) -> None:  # Any: JSON from the control process
+    def apply_order(self, order: Mapping[str, Any], now: float) -> None:  # Any: JSON from the control process
         """Carry out one order; an order of another kind changes nothing."""
         match order["do"]:
             case "renew" if order["lease"] in self._leases:
@@ -77,7 +77,7 @@ class RouteTable:
                 lease.tenures.add(tenure)
                 self._renew(lease, order["until"], now)
                 self._touch(tenure)
-            case "put" if order["tenure"] in self._tenures:  # else this worker is new, and is told again
+            case "put" if order["tenure"] in self._tenures:  # else this worker is new, and gets the routes again
                 for address, routes in order["routes"].items():
                     self._put(address, self._tenures[order["tenure"]], [Route(*it) for it in routes])
             case "configure" if order["communities"] != self.communities:

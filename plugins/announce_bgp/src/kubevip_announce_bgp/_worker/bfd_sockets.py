@@ -53,7 +53,7 @@ class BfdPath:
             self._send(packet)
 
     def close(self, others: list[BfdPath]) -> None:
-        """Tell the router that the session ends on purpose, and close the sockets that no other path needs."""
+        """Notify the router that the session ends on purpose, and close the sockets that no other path needs."""
         self._send(self.bfd.shut_down())
         self._sender.close()
         if all(it.receiver is not self.receiver for it in others):

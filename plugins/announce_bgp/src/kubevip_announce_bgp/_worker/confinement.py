@@ -13,7 +13,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def die_with_parent() -> None:
-    """Have the kernel kill this process when its parent dies, even while it is frozen."""
+    """Ask the kernel to kill this process when its parent dies, even while it is frozen."""
     _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 

@@ -46,7 +46,7 @@ class KernelWriter:
     def run(self) -> None:
         """Work until the control process is gone, which deletes the routes by its last will.
 
-        :raises EOFError: then.
+        :raises EOFError: when the control process is gone.
         """
         while True:
             due = 0 if self._changed else min(self._table.next_expiry, self._repair_at)
@@ -55,7 +55,7 @@ class KernelWriter:
             self._link.flush()
             now = time.monotonic()
             for order in self._link.receive():
-                self._obey(order, now)
+                self._apply_order(order, now)
             self._changed.update(dict.fromkeys(self._table.take_changes(now)))
             if now >= self._repair_at:
                 self._find_damage()
@@ -67,7 +67,7 @@ class KernelWriter:
                 self._link.send({"status": self._refused, "synced": self._sync})
                 self._sync = None
 
-    def _obey(self, order: Mapping[str, Any], now: float) -> None:
+    def _apply_order(self, order: Mapping[str, Any], now: float) -> None:
         match order["do"]:
             case "ping":
                 self._link.send({"status": self._refused})
@@ -76,7 +76,7 @@ class KernelWriter:
             case "configure":
                 self._owner, self._type = Owner(*order["owner"]), order["type"]
             case _:
-                self._table.obey(order, now)
+                self._table.apply_order(order, now)
 
     def _find_damage(self) -> None:
         missing = self._written.keys() - find_routes(self._owner).keys()

@@ -31,7 +31,7 @@ class Owner(NamedTuple):
 
     @property
     def file_name(self) -> str:
-        """The name of its record."""
+        """The name of the owner's record."""
         return f"{self.table}-{self.protocol}-{self.metric}"
 
 

@@ -1,4 +1,4 @@
-"""The link between the control process and a worker: lines of JSON on a Unix socket, and nobody ever blocks.
+"""The link between the control process and a worker: lines of JSON on a Unix socket, on which neither side blocks.
 
 `_rules/table.py` has the orders about routes. The others, and the worker's reports:
 
@@ -41,7 +41,7 @@ class Link:
             del self.unsent[: self.socket.send(self.unsent, socket.MSG_NOSIGNAL)]
         except BlockingIOError:
             pass
-        except OSError:  # the other end is gone, which `receive` tells
+        except OSError:  # the other end is gone, which `receive` reports
             self.unsent.clear()
 
     def receive(self) -> list[dict[str, Any]]:  # Any: JSON

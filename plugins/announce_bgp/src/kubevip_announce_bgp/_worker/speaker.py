@@ -56,13 +56,13 @@ class Speaker:
         self._retry_at = self._watchdog_seconds = math.inf
         self._unread, self._awake_since = b"", time.monotonic()
         self._sync: int | None = None
-        self._told: object = None
+        self._reported: object = None
         self._is_asked = False
 
     def run(self) -> None:
         """Work until the control process or ExaBGP is gone.
 
-        :raises EOFError: then.
+        :raises EOFError: when one of them is gone.
         :raises TimeoutError: when ExaBGP does not answer.
         """
         try:
@@ -94,12 +94,12 @@ class Speaker:
                 raise EOFError
             *lines, self._unread = (self._unread + data).split(b"\n")
             for line in lines:
-                self._dialogue.take_line(line.decode(errors="replace"))
+                self._dialogue.apply_line(line.decode(errors="replace"))
         if self._link.socket in ready:
             for order in self._link.receive():
-                self._obey(order, now)
+                self._apply_order(order, now)
 
-    def _obey(self, order: Mapping[str, Any], now: float) -> None:
+    def _apply_order(self, order: Mapping[str, Any], now: float) -> None:
         match order["do"]:
             case "ping":
                 self._is_asked = True
@@ -108,9 +108,9 @@ class Speaker:
             case "configure":
                 self._sessions = [read_session(it) for it in order["sessions"]]
                 self._watchdog_seconds, self._retry_at = order["watchdog_seconds"], now
-                self._table.obey(order, now)
+                self._table.apply_order(order, now)
             case _:
-                self._table.obey(order, now)
+                self._table.apply_order(order, now)
 
     def _act(self, now: float) -> None:
         if now >= self._retry_at:
@@ -125,15 +125,15 @@ class Speaker:
             self._link.send({"synced": self._sync})
             self._sync = None
         states = [(name, it.families, it.is_up, it.problem) for name, it in self._dialogue.peerings.items()]
-        if self._is_asked or states != self._told:
-            self._is_asked, self._told = False, states
+        if self._is_asked or states != self._reported:
+            self._is_asked, self._reported = False, states
             self._link.send({"status": {it.name: self._describe(it) for it in self._sessions}})
         asked_at = self._dialogue.asked_at
         if asked_at is not None and now > max(asked_at, self._awake_since) + self._watchdog_seconds:
             raise TimeoutError(f"ExaBGP has not answered for {self._watchdog_seconds:g} s")
 
     def _open_sessions(self, now: float) -> None:
-        """Open and close the sockets of BFD, and want every session that has those which it needs."""
+        """Open and close the sockets of BFD, and give ExaBGP every session that has the sockets that it needs."""
         for path in [it for it in self._paths if it.session not in self._sessions]:
             self._paths.remove(path)
             self._bfd_seen.pop(path, None)

@@ -104,8 +104,8 @@ def _read_endpoint(server: Statement, port: int) -> tuple[str, int] | None:
 def _read_server_keys(backend: Statement, server: Statement, draft: Draft) -> Section:
     keys: Section = {}
     if connections := draft.read_integer(server.last("maxconn"), 0, 10**6):
-        waiting, patience = draft.read_integer(server.last("maxqueue"), 0, 10**6), backend.last("timeout queue")
-        timeout = (seconds := read_seconds(patience, draft)) and write_duration(seconds)
+        waiting, timeout_line = draft.read_integer(server.last("maxqueue"), 0, 10**6), backend.last("timeout queue")
+        timeout = (seconds := read_seconds(timeout_line, draft)) and write_duration(seconds)
         keys["backendLimit"] = without_empty(
             {"connections": connections, "waiting": waiting or None, "timeout": timeout}
         )
@@ -143,14 +143,14 @@ def _read_check(backend: Statement, server: Statement, port: int, draft: Draft) 
     option, switch = backend.last(*_CHECKS), server.last("check", "no-check")
     steps = backend.take("http-check", "tcp-check")
     if switch is None or switch.begins("no-check"):
-        for moot in (*([option] if option else []), *steps):
-            draft.remark(Fate.LEFT_OUT, moot, "HAProxy checks only servers that have `check`")
+        for unused in (*([option] if option else []), *steps):
+            draft.remark(Fate.LEFT_OUT, unused, "HAProxy checks only servers that have `check`")
         return None
     kind = option.word(1) if option else ""
-    for moot in (*backend.take(*_CHECKS)[:-1], *steps):
-        if moot.word(0) != {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind):
-            draft.remark(Fate.LEFT_OUT, moot, "HAProxy runs only the last kind of check that a backend names")
-            steps = [it for it in steps if it is not moot]
+    for unused in (*backend.take(*_CHECKS)[:-1], *steps):
+        if unused.word(0) != {"httpchk": "http-check", "tcp-check": "tcp-check"}.get(kind):
+            draft.remark(Fate.LEFT_OUT, unused, "HAProxy runs only the last kind of check that a backend names")
+            steps = [it for it in steps if it is not unused]
     own_port = draft.read_integer(server.last("port"), 1, 65535)
     is_tls = bool(server.last("check-ssl") or (server.last("ssl") and not own_port)) or kind == "ssl-hello-chk"
     if option and kind == "httpchk":
@@ -160,8 +160,8 @@ def _read_check(backend: Statement, server: Statement, port: int, draft: Draft) 
     check |= {"port": None if own_port == port else own_port}
     check |= {"closeConnections": server.value("on-marked-down") == "shutdown-sessions"}
     check |= {"caFile": is_tls and server.value("verify") != "none" and server.value("ca-file")}
-    interval, patience = read_seconds(server.last("inter"), draft) or 2, backend.last("timeout check")
-    timeout = draft.limit_timeout(patience, read_seconds(patience, draft), interval)
+    interval, timeout_line = read_seconds(server.last("inter"), draft) or 2, backend.last("timeout check")
+    timeout = draft.limit_timeout(timeout_line, read_seconds(timeout_line, draft), interval)
     rise, fall = (draft.read_integer(server.last(key), 1, 100) for key in ("rise", "fall"))
     return without_empty(check) | write_pace(interval, timeout, rise=rise or 2, fall=fall or 3)
 

@@ -62,7 +62,7 @@ def convert(files: Sequence[File], draft: Draft) -> None:
         reader = Reader(file.machine, own)
         reader.read(file)
         machines.append(_Machine(name, file.name, own, _convert_machine(reader.root, own, group_names)))
-    # The best machine's word counts where they differ: only its preemption has an effect.
+    # Where the machines differ, the one with the highest priority counts: only its preemption has an effect.
     for machine in sorted(machines, key=lambda it: -max(_priorities(it.draft), default=0)):
         for key, named in machine.draft.sections.items():
             _merge(draft.sections[key], named, key, machine.file, draft)

@@ -159,8 +159,10 @@ def _read_preemption(block: Statement, priority: int, draft: Draft) -> str:
         draft.remark(Fate.LEFT_OUT, state, "keepalived knows no such state, and begins as BACKUP")
     is_never = switch is not None and switch.begins("nopreempt")
     if priority == 255 or (state and state.word(1) == "MASTER"):
-        for moot in filter(None, (switch if is_never else None, delay)):
-            draft.remark(Fate.LEFT_OUT, moot, "keepalived ignores it with state MASTER or priority 255; see `failBack`")
+        for unused in filter(None, (switch if is_never else None, delay)):
+            draft.remark(
+                Fate.LEFT_OUT, unused, "keepalived ignores it with state MASTER or priority 255; see `failBack`"
+            )
         return "0s"
     return "never" if is_never else write_duration(draft.read_number(delay, 0, 1000) or 0)
 

@@ -41,7 +41,7 @@ class Trackers:
         """Return the checks of a group, and the priority and weight that give keepalived's priority while all pass.
 
         :param owners: its instance, or its sync group and then the instances.
-        :param devices: those that the group needs anyway.
+        :param devices: the devices that the group needs anyway.
         """
         has_weights = len(owners) < 3 or owners[0].last("sync_group_tracking_weight", "global_tracking")
         checks: list[Section] = []
@@ -82,7 +82,7 @@ class Trackers:
         return fit, -max(map(abs, weights)) if all(weights) else None
 
     def _read(self, kind: str, entry: Statement, devices: Collection[object]) -> tuple[Section, int] | None:
-        """Return the check and the weight of a tracked thing; an empty check where kubevip itself sees to it."""
+        """Return the check and the weight of a tracked item; an empty check if kubevip watches the item anyway."""
         name, draft = entry.word(0), self._draft
         weight = draft.read_integer(entry, -253, 253, at=2) if entry.word(1) == "weight" else None
         if entry.word(1) not in ("", "weight"):

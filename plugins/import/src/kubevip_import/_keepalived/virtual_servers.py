@@ -104,8 +104,8 @@ def _read_common_check(block: Statement, servers: list[Statement], draft: Draft)
         if server.begins("real_server") and not server.take(*_CHECKS):
             draft.remark(Fate.LOST, server, "all backends get the same check, also this one, which had none")
     if not checks:
-        for moot in block.take("delay_loop", "retry", "connect_timeout", "virtualhost"):
-            draft.remark(Fate.LEFT_OUT, moot, "it paces checks, and none is converted")
+        for unused in block.take("delay_loop", "retry", "connect_timeout", "virtualhost"):
+            draft.remark(Fate.LEFT_OUT, unused, "it paces checks, and none is converted")
     return checks[0][1] if checks else None
 
 
@@ -128,6 +128,6 @@ def _read_check(block: Statement, server: Statement, check: Statement, draft: Dr
             draft.remark(Fate.LOST, status, "a check expects one status, or any of 200 to 399; the first is kept")
     retries = draft.read_integer(inherit("retry", "nb_get_retry"), 0, 99)
     interval = draft.read_number(inherit("delay_loop"), 0, 86400) or 60
-    patience = inherit("connect_timeout")
-    timeout = draft.limit_timeout(patience, draft.read_number(patience, 0, 86400) or 5, interval)
+    timeout_line = inherit("connect_timeout")
+    timeout = draft.limit_timeout(timeout_line, draft.read_number(timeout_line, 0, 86400) or 5, interval)
     return without_empty(found) | write_pace(interval, timeout, rise=1, fall=1 + (1 if retries is None else retries))

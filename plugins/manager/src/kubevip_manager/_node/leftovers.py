@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.manager")
 
 LOOK_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
-#: kube-proxy in IPVS mode parks every Service's address there, and `lo` blocks nobody.
+#: kube-proxy in IPVS mode parks every Service's address there, and an address on `lo` blocks no node.
 _PARKING = ("lo", "kube-ipvs0")
 
 
@@ -78,7 +78,7 @@ def remove_address(suspect: Suspect) -> None:
 
 
 class LeftoverRemover:
-    """Looks at the machine now and then. It asks the API only about addresses that it has not cleared of suspicion.
+    """Reads the machine's addresses now and then, and asks the API only about new suspects.
 
     :param addresses: the control plane's addresses.
     """
@@ -159,7 +159,7 @@ class LeftoverRemover:
         return {lease for lease, found in before.items() if await self._renewal(lease) not in (None, "", found)}
 
     async def _renewal(self, lease: LeaseName) -> str | None:
-        """Return when kube-vip on this node renewed a Lease; None: it does not hold it; "": the API does not tell."""
+        """Return when kube-vip on this node renewed a Lease; None: it does not hold it; "": the API fails."""
         try:
             found = await self._get(LEASES.path(lease.namespace, lease.name))
         except NotFound:

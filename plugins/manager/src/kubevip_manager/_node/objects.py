@@ -1,4 +1,4 @@
-"""Keeps of Services and Nodes the few facts that this source needs. Pure."""
+"""The few facts of Services and Nodes that this source needs. Pure."""
 
 from __future__ import annotations
 

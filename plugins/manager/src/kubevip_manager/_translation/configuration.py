@@ -1,4 +1,4 @@
-"""Writes the native configuration that does what kube-vip would do with the same settings.
+"""Writes the native configuration that behaves as kube-vip does with the same settings.
 
 It names kube-vip's Leases, so both programs elect together during a rolling update. It asks the API for nothing that
 kube-vip's role does not grant.
@@ -55,7 +55,7 @@ def instance_of(settings: Settings, pod: Pod) -> str:
 
 
 def _suffix(settings: Settings, pod: Pod) -> str:
-    """Return four digits that tell a manifest from others in the cluster; "" for one with the usual names."""
+    """Return four digits that distinguish a manifest from others in the cluster; "" for one with the usual names."""
     facts = [settings.text(name) for name in _DISTINCT]
     namespace = pod.namespace or settings.text("cp_namespace")
     if facts == [SETTINGS[name].default for name in _DISTINCT] and namespace == "kube-system":

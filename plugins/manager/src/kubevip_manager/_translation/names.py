@@ -104,7 +104,8 @@ MISSING = {
     ),
 }
 
-#: The settings that ask for what happens anyway, tune parts that kubevip does not have, or belong to a missing feature.
+#: The settings that ask for kubevip's usual behaviour, tune parts that kubevip does not have, or belong to a missing
+#: feature.
 WITHOUT_EFFECT = {
     "cp_detect": Setting("--autodetectcp", False),
     "vip_allow_interface_not_up": Setting("--allowInterfaceNotUp", False),

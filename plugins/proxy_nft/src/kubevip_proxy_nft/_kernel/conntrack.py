@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_netfilter.nftables import NETLINK_NETFILTER
 from kubevip_proxy_nft._rules import connections as messages
-from kubevip_proxy_nft._rules.connections import provocation
+from kubevip_proxy_nft._rules.connections import tickle_ack
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Iterator
@@ -43,7 +43,7 @@ class Conntrack(NetlinkSocket):
     def connections_of_many(
         self, listeners: Collection[bytes], *, is_translated: bool
     ) -> dict[bytes, list[Connection]]:
-        """Return the same for several listeners, by their keys, from one list.
+        """Return the connections of several listeners, by their keys, from one list.
 
         :param is_translated: which kind is wanted; an old kernel lists both.
         :raises OSError: when the kernel refuses.
@@ -76,17 +76,17 @@ class Conntrack(NetlinkSocket):
             except FileNotFoundError:
                 continue  # it ended by itself
             if one.transport == _TCP and not one.is_over:
-                _provoke(one)
+                _tickle(one)
 
 
-def _provoke(connection: Connection) -> None:
-    """Make the client ask about the connection, so that it hears that there is none."""
+def _tickle(connection: Connection) -> None:
+    """Send the client a tickle ACK, so that it learns of the connection's end."""
     client = connection.client[0]
     family = socket.AF_INET6 if client.version == 6 else socket.AF_INET
-    with contextlib.suppress(OSError):  # it hears of it when it sends something
+    with contextlib.suppress(OSError):  # then the client learns of it with its next packet
         with socket.socket(family, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.IPPROTO_RAW) as raw:
             raw.setblocking(False)
-            raw.sendto(provocation(connection.listener, connection.client), (str(client), 0))
+            raw.sendto(tickle_ack(connection.listener, connection.client), (str(client), 0))
 
 
 def explain(error: OSError) -> str:

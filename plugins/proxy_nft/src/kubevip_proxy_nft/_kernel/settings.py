@@ -1,4 +1,4 @@
-"""Looks after the kernel's settings that balancing depends on, once for all listeners."""
+"""Watches the kernel's settings that balancing depends on, once for all listeners."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ log = logging.getLogger("kubevip.nft")
 
 #: How often the settings are read, which takes some 50 µs.
 LOOK_SECONDS = 5.0
-#: How many of these looks there are for one at the devices, which may have thousands of addresses.
+#: The devices, which may have thousands of addresses, are read once in so many readings of the settings.
 LOOKS_PER_MACHINE = 12
 
 _DISCARD = 9
@@ -42,7 +42,7 @@ class Settings:
     """Follows the kernel's settings, and knows which of them hinder each listener.
 
     :param machine: reads the devices.
-    :param changed: called when `problem` may say something else.
+    :param changed: called when the result of `problem` may have changed.
     """
 
     def __init__(self, machine: Callable[[], Machine], changed: Callable[[], None]) -> None:

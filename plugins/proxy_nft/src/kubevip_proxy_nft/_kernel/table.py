@@ -22,8 +22,8 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.nft")
 
-#: Elements of one transaction, of more than one listener. The kernel takes some 10 µs for each, and all others who
-#: change rules wait meanwhile: a fence, too, whose lease has to be renewed.
+#: Elements of one transaction, of more than one listener. The kernel takes some 10 µs for each, and all other programs
+#: that change rules wait meanwhile: a fence, too, whose lease has to be renewed.
 MOST_ELEMENTS = 4000
 RETRY_SECONDS = 1.0
 #: How long a process that had the table before may take to end.
@@ -37,7 +37,7 @@ Wanted = dict[str, "Elements"]
 class Table:
     """The table of one instance of kubevip. Made by `open_table`.
 
-    :param devices: those between which established connections pass through a flowtable, if the kernel has it.
+    :param devices: the devices between which established connections pass through a flowtable, if the kernel has it.
     """
 
     def __init__(self, name: str, devices: Sequence[str] = ()) -> None:
@@ -99,7 +99,7 @@ class Table:
                 log.log(logging.WARNING if problem else logging.INFO, "table %s: %s", self.name, problem or "is whole")
                 self.problem.set(problem)
             self._done.set(asked)
-            if problem:  # everything anew, and what was to go
+            if problem:  # retry all listeners, and the removals
                 for place in (*due, *self._wanted):
                     self._due[place] = None
                 self._wake.set()
@@ -138,7 +138,7 @@ class Table:
             )
 
     def close(self) -> None:
-        """Let go of the kernel, which removes the table."""
+        """Close the socket; the kernel then removes the table."""
         if self._netlink is not None:
             self._netlink.close()
         self._netlink = None
@@ -158,7 +158,7 @@ class Table:
                 assert self._netlink is not None
                 try:
                     self._netlink.commit(changes)
-                except (FileNotFoundError, FileExistsError):  # it is not what it was: a new one is right
+                except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it anew
                     self.close()
                     raise
             self._chains = draft.chains

@@ -1,8 +1,8 @@
 """The rules of nf_tables with which the table's chains handle a packet.
 
 Chains that draw a turn are called `draw4_at_random_10_all`: the version of IP, the place of their listeners, how they
-draw, among how many turns, and whose clients are let in. All listeners of which the same is true share one. One whose
-backends take turns counts them, so it has a chain of its own, with its key behind that name.
+draw, among how many turns, and whose clients are let in. Listeners that agree in all of this share a chain. A listener
+whose backends take turns needs a counter, so it has a chain of its own, with its key behind that name.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Family:
     size: int
     kind: int
     offsets: tuple[int, int]
-    """Of the source and the destination in the packet."""
+    """The offsets of source and destination in the packet."""
 
     @property
     def words(self) -> int:
@@ -56,7 +56,7 @@ def is_of_one_listener(chain: str) -> bool:
 
 
 def rules_that_draw(chain: str) -> Sequence[bytes]:
-    """Return the rules of such a chain: barred clients end here; others get a backend, which counts them."""
+    """Return the rules of a chain that draws: barred clients end here; others get a backend, which counts them."""
     start, place, draws, turns, clients = chain.split("_")[:5]
     return _rules_that_draw(int(start.removeprefix("draw")), place, draws, int(turns), has_sources=clients == "some")
 
@@ -128,7 +128,7 @@ def rules_that_refuse() -> Iterator[bytes]:
 
 
 def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
-    """As `_load_key`, from the first packet of a connection before it was translated."""
+    """Load a listener's key, as `_load_key` does, from the connection's first packet before its translation."""
     loads, word = to.load_meta(0, nft.META_L4PROTO), 1
     if place == "at":
         loads += to.load_original(word, to.CT_DESTINATION[version])

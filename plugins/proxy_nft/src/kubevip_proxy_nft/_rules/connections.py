@@ -1,6 +1,6 @@
 """Connections that the kernel tracks, as messages of ctnetlink (include/uapi/linux/netfilter/nfnetlink_conntrack.h).
 
-The kernel picks out those of one listener itself (CTA_FILTER, Linux 5.8), so others cost nothing here.
+The kernel picks out the connections of one listener itself (CTA_FILTER, Linux 5.8), so others cost nothing here.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _OVER = (7, 8)
 End = tuple[IPv4Address | IPv6Address, int]
 
 
-def provocation(source: End, destination: End) -> bytes:
+def tickle_ack(source: End, destination: End) -> bytes:
     """Return a packet of TCP, with the header of IP, that makes a client notice the end of its connection.
 
     Its number is out of the window, so the client answers with the numbers that it expects (RFC 9293 3.10.7.4). That
@@ -60,9 +60,9 @@ class Connection:
     listener: End
     backend: End
     is_over: bool
-    """Whether both sides know that it has ended."""
+    """Whether both sides know that the connection has ended."""
     tuple_: bytes
-    """How the kernel knows it."""
+    """The tuple by which the kernel knows the connection."""
 
     @property
     def is_translated(self) -> bool:

@@ -14,13 +14,13 @@ The table is called `kubevip_balance_INSTANCE`, of the family inet. For each ver
 
 and the same without the address, called `..._any`, for listeners on every address of this machine; there the masquerade
 has the backends, too, and `ports` is not needed. A connection costs the same however many listeners there are, and a
-change costs what it changes.
-Packets of connections that began are translated by the kernel's connection tracking: they survive every change.
+change sends only the elements that differ. Packets of connections that began are translated by the kernel's connection
+tracking: they survive every change.
 
 Only traffic for this machine is balanced. So a node that loses an address stops balancing for it at once.
 
-The table belongs to the socket that made it (NFT_TABLE_F_OWNER, Linux 5.12): nobody else can change or flush it, and
-the kernel removes it with its process, however that ends.
+The table belongs to the socket that made it (NFT_TABLE_F_OWNER, Linux 5.12): no other program can change or flush it,
+and the kernel removes it with its process, however that ends.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ SOURCE_PRIORITY = 90
 _PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
 _FLOWTABLE, _NEWFLOWTABLE, _INGRESS = "established", 22, 0  # NFT_MSG_NEWFLOWTABLE, NF_NETDEV_INGRESS
 _OWNER = 0x2  # NFT_TABLE_F_OWNER
-#: When everybody has translated: the answering end is known then.
+#: After all translations, when the answering end is known.
 COUNTING_PRIORITY = -90
 _PROTOCOL, _PORT, _MARK = 12, 13, 19  # as nft(8) numbers types, so that it can print
 

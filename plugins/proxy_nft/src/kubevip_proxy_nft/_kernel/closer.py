@@ -22,19 +22,19 @@ log = logging.getLogger("kubevip.nft")
 
 @define
 class _Listing:
-    """One question to the kernel and its answer, by the keys of listeners."""
+    """One request to the kernel and its answer, by the keys of listeners."""
 
     asked: dict[bytes, Balanced] = field(factory=dict[bytes, "Balanced"])
     found: dict[bytes, list[Connection]] = field(factory=dict[bytes, "list[Connection]"])
 
 
-class Endings:
+class ConnectionCloser:
     """Lists and ends connections.
 
     A refusal by the kernel is logged once: the connections then end by themselves, only later.
 
-    To list them the kernel goes through all that it tracks. So those of a thousand listeners that are left at the same
-    moment, with their address, are listed together.
+    For each list the kernel goes through all tracked connections. So a thousand listeners that are left at the same
+    moment, with their address, share one list.
     """
 
     def __init__(self) -> None:
@@ -69,7 +69,7 @@ class Endings:
                     await self._work(lambda conntrack: conntrack.end(connections))
 
     def close(self) -> None:
-        """Let go of the kernel."""
+        """Close the socket."""
         if self._conntrack is not None:
             self._conntrack.close()
         self._conntrack = None
