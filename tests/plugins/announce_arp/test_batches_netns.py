@@ -193,9 +193,7 @@ async def test_devices_drop_old_events_when_newer_ones_are_lost(wire: Any, shell
     assert known.where(ip_address("10.9.1.200"))
 
 
-async def test_late_event_of_a_removal_causes_no_warning(
-    wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any
-) -> None:
+async def test_late_removal_event_is_no_warning(wire: Any, tmp_path: Any, caplog: Any, monkeypatch: Any) -> None:
     """The event of the removal at the end of one tenure comes when the next one has put the address back."""
     monkeypatch.setattr(devices, "_DELAY_SECONDS", 3600)
     async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address:

@@ -102,8 +102,10 @@ class Model:
     def add_group(self, group: int) -> list[Step]:
         return [("group", group)]
 
-    def add_addresses(self, members: Iterable[tuple[int, bytes]]) -> list[Step]:
+    def add_addresses(self, members: Iterable[tuple[int, bytes]], parked: object) -> list[Step]:
         return [("address", *member) for member in members]
+
+    remove_addresses = add_addresses
 
     def begin(self, lifetimes_ms: dict[Key, int]) -> list[Step]:
         return [("begin", key, lifetime) for key, lifetime in lifetimes_ms.items()]

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import socket
+import subprocess
 from contextlib import asynccontextmanager
 from ipaddress import ip_address, ip_interface
+from pathlib import Path
 
 import pytest
 from anyio import create_task_group, sleep
@@ -14,9 +16,12 @@ from tests.plugins.source_k8s.objects import service
 
 from kubevip import Interface, Machine, Section, Snapshot, structure
 from kubevip._contract.snapshot import VipStatus
+from kubevip.cli import read_machine
 from kubevip.testing import make_host
 from kubevip_k8s import LEASES, NAMESPACES, NODES, SERVICES
 from kubevip_k8s.testing import FakeCluster
+from kubevip_lab._network import sandbox
+from kubevip_lab._network.network import DEVICE, open_network
 from kubevip_manager._config import ManagerConfig
 from kubevip_manager._node import leftovers
 from kubevip_manager._node import source as source_module
@@ -159,3 +164,19 @@ async def test_leftover_goes_when_kube_vip_stops_renewing(cluster, tmp_path, mon
         assert [ip_interface(it).ip for it in here] == list(map(ip_address, ["192.168.0.11", API, "192.168.0.99"]))
         await sleep(20)
         assert here == ["192.168.0.11/32", "192.168.0.99/32"]
+
+
+@pytest.mark.netns
+def test_kernel_removes_a_leftover_and_no_other_address():
+    def body():
+        with open_network() as network, network.add_host("n", ip_address("10.77.0.11")).entered():
+            Path(f"/proc/sys/net/ipv6/conf/{DEVICE}/disable_ipv6").write_text("0")
+            for left in map(ip_interface, ("10.77.0.75/24", "10.77.0.76/32", "fd77::75/128")):
+                subprocess.run(["ip", "address", "add", str(left), "dev", DEVICE], check=True)
+                suspect = leftovers.Suspect(left.ip, left.network.prefixlen, DEVICE)
+                leftovers.remove_address(suspect)
+                with pytest.raises(OSError, match="assign requested address"):
+                    leftovers.remove_address(suspect)
+            return [str(it.ip) for it in read_machine().interface(DEVICE).addresses if not it.is_link_local]
+
+    assert sandbox.call(body) == ["10.77.0.11"]

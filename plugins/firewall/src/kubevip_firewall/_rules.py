@@ -14,6 +14,7 @@ from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import translation as to
 from kubevip_netfilter.netlink import attribute
 from kubevip_netfilter.nftables import Change
+from kubevip_netfilter.translation import FAMILIES
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
@@ -29,8 +30,6 @@ _JUMP, _RETURN = -3, -5
 _INPUT, _POSTROUTING = 1, 4
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
 _EGRESS_PRIORITY = 90
-_PROTOCOL, _SOURCE, _DESTINATION = {4: 2, 6: 10}, {4: 12, 6: 8}, {4: 16, 6: 24}  # by the version of IP
-_SIZE, _TYPE = {4: 4, 6: 16}, {4: nft.TYPE_IPV4, 6: nft.TYPE_IPV6}
 _TYPE_TRANSPORT, _TYPE_PORT = 12, 13
 _ALIVE = struct.pack("=I", 1)
 
@@ -61,22 +60,22 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
     if not config.open:
         return []
     changes, rules = _begin(table), list[bytes]()
-    for version, size in _SIZE.items():
+    for version, (_, size, address_kind, _, destination) in FAMILIES.items():
         opened = {address.packed: ports for address, ports in config.open.items() if address.version == version}
         keys = {
             to.words(bytes([transport]), port.to_bytes(2, "big"), packed)
             for packed, ports in opened.items()
             for transport, port in map(read_port, ports)
         }
-        kind = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, _TYPE[version]))
-        changes += _set(table, f"addresses{version}", version, _TYPE[version], size, list(opened))
+        kind = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, address_kind))
+        changes += _set(table, f"addresses{version}", version, address_kind, size, list(opened))
         changes += _set(table, f"open{version}", 10 + version, kind, 8 + size, sorted(keys))
         is_open = to.load_meta(0, nft.META_L4PROTO) + to.load_payload(1, nft.TRANSPORT, 2, 2)
-        is_open += to.load_payload(2, nft.NETWORK, _DESTINATION[version], size) + to.is_in(f"open{version}")
-        is_filtered = nft.load(nft.NETWORK, _DESTINATION[version], size) + nft.is_in(f"addresses{version}")
-        rules.append(_is_of(version) + is_open + nft.verdict(nft.ACCEPT))
+        is_open += to.load_payload(2, nft.NETWORK, destination, size) + to.is_in(f"open{version}")
+        is_filtered = nft.load(nft.NETWORK, destination, size) + nft.is_in(f"addresses{version}")
+        rules.append(to.is_ip(version) + is_open + nft.verdict(nft.ACCEPT))
         # New connections only: neighbour discovery and the errors of ICMP pass.
-        rules.append(_is_of(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
+        rules.append(to.is_ip(version) + is_filtered + to.is_new() + nft.verdict(nft.DROP))
     return changes + _hooked(table, rules, nft.hook("filter", _INPUT, 0))
 
 
@@ -88,12 +87,9 @@ def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
     networks = [_goes_to(it) for it in rule.allowed] or [b""]
     ports = [_goes_to_port(*read_port(it)) for it in rule.ports] or [b""]
     source = nft.expression("immediate", nft.number(1, 1), nft.nested(2, attribute(1, rule.address.packed)))
-    source += nft.expression("nat", nft.number(1, 0), nft.number(2, _PROTOCOL[rule.address.version]), nft.number(3, 1))
+    protocol = FAMILIES[rule.address.version].protocol
+    source += nft.expression("nat", nft.number(1, 0), nft.number(2, protocol), nft.number(3, 1))
     yield from (network + port + source for network in networks for port in ports)
-
-
-def _is_of(version: int) -> bytes:
-    return nft.meta_is(nft.META_NFPROTO, bytes([_PROTOCOL[version]]))
 
 
 def _is_from_this_host() -> bytes:
@@ -103,16 +99,16 @@ def _is_from_this_host() -> bytes:
 
 
 def _comes_from(address: IPAddress) -> bytes:
-    version = address.version
-    return _is_of(version) + nft.load(nft.NETWORK, _SOURCE[version], _SIZE[version]) + nft.equals(address.packed)
+    version, family = address.version, FAMILIES[address.version]
+    return to.is_ip(version) + nft.load(nft.NETWORK, family.source, family.size) + nft.equals(address.packed)
 
 
 def _goes_to(network: IPv4Network | IPv6Network) -> bytes:
-    version, size = network.version, _SIZE[network.version]
+    version, size = network.version, FAMILIES[network.version].size
     mask, zero = nft.nested(4, attribute(1, network.netmask.packed)), nft.nested(5, attribute(1, bytes(size)))
     masked = nft.expression("bitwise", nft.number(1, 1), nft.number(2, 1), nft.number(3, size), mask, zero)
-    loaded = nft.load(nft.NETWORK, _DESTINATION[version], size)
-    return _is_of(version) + loaded + masked + nft.equals(network.network_address.packed)
+    loaded = nft.load(nft.NETWORK, FAMILIES[version].destination, size)
+    return to.is_ip(version) + loaded + masked + nft.equals(network.network_address.packed)
 
 
 def _goes_to_port(transport: int, port: int) -> bytes:

@@ -77,20 +77,6 @@ class NftablesSocket(NetlinkSocket):
         """
         return [it.get(1, b"").rstrip(b"\0").decode(errors="replace") for it in self._list(nft.GETTABLE, family, b"")]
 
-    def chains(self, family: int) -> list[dict[int, bytes]]:
-        """Return the attributes of all chains of a family, of all programs.
-
-        :raises OSError: when the kernel refuses.
-        """
-        return self._list(nft.GETCHAIN, family, b"")
-
-    def rules(self, family: int, table: str) -> list[dict[int, bytes]]:
-        """Return the attributes of all rules of a table.
-
-        :raises OSError: when the kernel refuses.
-        """
-        return self._list(nft.GETRULE, family, nft.text(1, table))
-
     def elements(self, family: int, table: str, name: str) -> list[bytes]:
         """Return the elements of a set or map as the kernel lists them: attributes of several elements in each item.
 

@@ -7,10 +7,10 @@ other, each filled up to whole words.
 from __future__ import annotations
 
 import struct
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from kubevip_netfilter.netlink import attribute, attributes_of
-from kubevip_netfilter.nftables import expression, nested, number, text
+from kubevip_netfilter.nftables import META_NFPROTO, TYPE_IPV4, TYPE_IPV6, expression, meta_is, nested, number, text
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -28,6 +28,29 @@ _COUNTER = struct.Struct("!4xQ4xQ")  # both attributes with their headers: bytes
 CT_DESTINATION, CT_DESTINATION_PORT = {4: 20, 6: 22}, 12
 #: The same for the source.
 CT_SOURCE, CT_SOURCE_PORT = {4: 19, 6: 21}, 11
+
+
+class Family(NamedTuple):
+    """A version of IP: NFPROTO_*, size and nft's type of an address, and the offsets of both addresses in a packet."""
+
+    protocol: int
+    size: int
+    kind: int
+    source: int
+    destination: int
+
+    @property
+    def words(self) -> int:
+        """How many words an address takes."""
+        return self.size // 4
+
+
+FAMILIES = {4: Family(2, 4, TYPE_IPV4, 12, 16), 6: Family(10, 16, TYPE_IPV6, 8, 24)}
+
+
+def is_ip(version: int) -> bytes:
+    """End the rule unless the packet is of this version of IP."""
+    return meta_is(META_NFPROTO, bytes((FAMILIES[version].protocol,)))
 
 
 def load_meta(word: int, key: int) -> bytes:

@@ -16,9 +16,9 @@ from kubevip import Finding
 from kubevip_dataplane.examination import examine as examine_ports
 from kubevip_netfilter.nftables import DROP, INET
 from kubevip_netfilter.reverse_path import strict_filter
+from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft import _conditions
 from kubevip_proxy_nft._kernel.settings import read_conditions
-from kubevip_proxy_nft._rules.chains import FAMILIES
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence

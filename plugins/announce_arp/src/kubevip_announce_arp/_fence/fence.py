@@ -104,7 +104,7 @@ class Fence:
             if group.has_chains and group.number not in GATES:
                 changes += self._tables.add_group(group.number)
         members = [(group.chains, packed) for group in self._groups.values() for packed in group.addresses]
-        changes += self._add_members(members)
+        changes += self._tables.add_addresses(members, self._parked)
         led = [(it.number, it.gate) for it in self._groups.values() if it.has_chains and it.gate is not None]
         if led:
             changes += self._tables.lead(led)
@@ -163,7 +163,8 @@ class Fence:
                         old.append((former.chains, packed))
                 group.addresses.add(packed)
                 self._group_of[packed], new[packed] = group, group.chains
-        changes += self._remove_members(old) + self._add_members([(chains, packed) for packed, chains in new.items()])
+        changes += self._tables.remove_addresses(old, self._parked)
+        changes += self._tables.add_addresses([(chains, packed) for packed, chains in new.items()], self._parked)
         if changes:
             self._keys.commit(changes)
 
@@ -225,7 +226,7 @@ class Fence:
                 group.addresses.discard(packed)
                 self._group_of.pop(packed, None)
                 old.append((group.chains, packed))
-        if changes := self._remove_members(old):
+        if changes := self._tables.remove_addresses(old, self._parked):
             self._keys.commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
@@ -305,21 +306,6 @@ class Fence:
                     group.gate = gate
                 raise
             self._unclosed = ()
-
-    def _add_members(self, members: list[tuple[int, bytes]]) -> list[Change]:
-        """Return the changes that fence addresses, the parked ones without the packets to them."""
-        changes = self._tables.add_addresses(member for member in members if member[1] not in self._parked)
-        if parked := [member for member in members if member[1] in self._parked]:
-            changes += self._tables.silence(parked)
-        return changes
-
-    def _remove_members(self, members: list[tuple[int, bytes]]) -> list[Change]:
-        """Return the changes that undo `_add_members`."""
-        parked = [member for member in members if member[1] in self._parked]
-        changes = self._tables.unsilence(parked) if parked else []
-        if others := [member for member in members if member[1] not in self._parked]:
-            changes += self._tables.remove_addresses(others)
-        return changes
 
     def _set_gates(self, gates: Mapping[str, int | None]) -> None:
         """Assign these groups to gates, or to none (None); also in new tables if the old ones are gone.

@@ -214,23 +214,18 @@ class FenceTables:
             *nft.add_chain(INET, self.name, f"n{group}", (*passes, _DROPS)),
         ]
 
-    def add_addresses(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Fence addresses, given by their keys (`key_of`), each with its group."""
-        listed = list(members)
-        return self.silence(listed) + self.stop_packets(listed)
+    def add_addresses(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes] = ()) -> list[Change]:
+        """Fence addresses, given by their keys (`key_of`), each with its group.
 
-    def remove_addresses(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Take addresses out of the fence; refused (ENOENT) when one is not in it."""
-        listed = list(members)
-        return self.unsilence(listed) + self.let_packets_pass(listed)
+        This machine stops answering ARP and NDP for all of them. Packets to `parked` ones still pass.
+        """
+        stopped = [member for member in members if member[1] not in parked]
+        return self._members(nft.NEWSETELEM, _ANSWERS, members) + self.stop_packets(stopped)
 
-    def silence(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Fence addresses as far as ARP and NDP go: this machine does not say that it has them."""
-        return self._members(nft.NEWSETELEM, _ANSWERS, members)
-
-    def unsilence(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
-        """Undo `silence`; refused (ENOENT) when that was not done."""
-        return self._members(nft.DELSETELEM, _ANSWERS, members)
+    def remove_addresses(self, members: Sequence[tuple[int, bytes]], parked: Container[bytes]) -> list[Change]:
+        """Undo `add_addresses`; refused (ENOENT) when an address is not in the fence."""
+        stopped = [member for member in members if member[1] not in parked]
+        return self._members(nft.DELSETELEM, _ANSWERS, members) + self.let_packets_pass(stopped)
 
     def stop_packets(self, members: Iterable[tuple[int, bytes]]) -> list[Change]:
         """Fence addresses as far as packets to them go."""

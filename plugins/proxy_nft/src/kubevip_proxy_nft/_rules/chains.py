@@ -10,10 +10,9 @@ from __future__ import annotations
 from functools import cache
 from typing import TYPE_CHECKING
 
-from attrs import frozen
-
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import translation as to
+from kubevip_netfilter.translation import FAMILIES
 from kubevip_proxy_nft._rules.balanced import TRANSPORTS
 
 if TYPE_CHECKING:
@@ -21,27 +20,6 @@ if TYPE_CHECKING:
 
 #: All nodes draw alike for a client address.
 _SEED = 0x6B766970
-
-_FROM, _TO = 0, 1
-
-
-@frozen
-class Family:
-    """The constants that differ between the versions of IP."""
-
-    protocol: int
-    size: int
-    kind: int
-    offsets: tuple[int, int]
-    """The offsets of source and destination in the packet."""
-
-    @property
-    def words(self) -> int:
-        """How many words an address takes."""
-        return self.size // 4
-
-
-FAMILIES = {4: Family(2, 4, nft.TYPE_IPV4, (12, 16)), 6: Family(10, 16, nft.TYPE_IPV6, (8, 24))}
 
 
 def chain_that_draws(version: int, place: str, draws: str, turns: int, *, has_sources: bool, key: bytes) -> str:
@@ -65,19 +43,19 @@ def rules_that_draw(chain: str) -> Sequence[bytes]:
 def _rules_that_draw(version: int, place: str, draws: str, turns: int, *, has_sources: bool) -> Sequence[bytes]:
     family = FAMILIES[version]
     loads, word = _load_key(version, place)
-    client = to.load_payload(word, nft.NETWORK, family.offsets[_FROM], family.size)
+    client = to.load_payload(word, nft.NETWORK, family.source, family.size)
     rules: list[bytes] = []
     if has_sources:
         unknown = to.is_not_in(f"sources{version}_{place}")
-        rules.append(_is_of(version) + loads + client + unknown + nft.verdict(nft.ACCEPT))
+        rules.append(to.is_ip(version) + loads + client + unknown + nft.verdict(nft.ACCEPT))
     if draws == "source":
-        drawn = to.load_payload(word + 1, nft.NETWORK, family.offsets[_FROM], family.size)
+        drawn = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
         drawn += to.digest(word, word + 1, family.size, turns, _SEED)
     else:
         drawn = to.draw(word, turns, is_random=draws == "random")
     leads = to.look_up(f"backends{version}_{place}", word) + to.is_in(f"connections{version}_{place}")
     leads += to.lead_to(family.protocol, word, word + family.words)
-    return [*rules, _is_of(version) + loads + drawn + leads]
+    return [*rules, to.is_ip(version) + loads + drawn + leads]
 
 
 def rules_of_destinations() -> Iterator[bytes]:
@@ -85,24 +63,24 @@ def rules_of_destinations() -> Iterator[bytes]:
     yield to.is_for_others() + nft.verdict(nft.ACCEPT)
     for place in ("at", "any"):
         for version in FAMILIES:
-            yield _is_of(version) + _load_key(version, place)[0] + to.goes_by(f"listeners{version}_{place}")
+            yield to.is_ip(version) + _load_key(version, place)[0] + to.goes_by(f"listeners{version}_{place}")
 
 
 def rules_of_sources() -> Iterator[bytes]:
     """Yield the rules that count new connections as they leave, and make this machine their source if need be."""
     for version, family in FAMILIES.items():
-        start = _is_of(version) + to.is_translated() + to.load_meta(0, nft.META_L4PROTO)
+        start = to.is_ip(version) + to.is_translated() + to.load_meta(0, nft.META_L4PROTO)
         original_port = to.CT_DESTINATION_PORT
         for place in ("at", "any"):
             key, word = _load_original_key(version, place)
-            yield _is_of(version) + to.is_translated() + key + to.is_in(f"forwarded{version}_{place}")
-            ends = to.load_payload(word, nft.NETWORK, family.offsets[_FROM], family.size)
-            ends += to.load_payload(word + family.words, nft.NETWORK, family.offsets[_TO], family.size)
+            yield to.is_ip(version) + to.is_translated() + key + to.is_in(f"forwarded{version}_{place}")
+            ends = to.load_payload(word, nft.NETWORK, family.source, family.size)
+            ends += to.load_payload(word + family.words, nft.NETWORK, family.destination, family.size)
             hairpin = to.is_in(f"hairpins{version}_{place}") + to.masquerade()
-            yield _is_of(version) + to.is_translated() + key + ends + hairpin
+            yield to.is_ip(version) + to.is_translated() + key + ends + hairpin
         at = to.load_original(1, to.CT_DESTINATION[version]) + to.load_original(1 + family.words, original_port)
         yield start + at + to.is_in(f"masquerade{version}_at") + to.masquerade()
-        backend = to.load_payload(2, nft.NETWORK, family.offsets[_TO], family.size)
+        backend = to.load_payload(2, nft.NETWORK, family.destination, family.size)
         backend += to.load_payload(2 + family.words, nft.TRANSPORT, 2, 2)
         any_ = to.load_original(1, original_port) + backend
         yield start + any_ + to.is_in(f"masquerade{version}_any") + to.masquerade()
@@ -115,13 +93,13 @@ def rules_that_count(then: bytes = b"") -> Iterator[bytes]:
             loads, word = _load_original_key(version, place)
             loads += to.load_answering(word, to.CT_SOURCE[version])
             loads += to.load_answering(word + family.words, to.CT_SOURCE_PORT)
-            yield _is_of(version) + loads + to.is_in(f"bytes{version}_{place}") + then + nft.verdict(nft.ACCEPT)
+            yield to.is_ip(version) + loads + to.is_in(f"bytes{version}_{place}") + then + nft.verdict(nft.ACCEPT)
 
 
 def rules_that_refuse() -> Iterator[bytes]:
     """Yield the rules that keep clients without a backend away from this machine's own servers on a listener's port."""
     for version in FAMILIES:
-        unserved = to.is_new() + to.is_translated(is_so=False) + _is_of(version)
+        unserved = to.is_new() + to.is_translated(is_so=False) + to.is_ip(version)
         unserved += _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
         yield unserved + nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS["tcp"],))) + to.reject(is_tcp=True)
         yield unserved + to.reject(is_tcp=False)
@@ -142,10 +120,6 @@ def _load_key(version: int, place: str) -> tuple[bytes, int]:
     loads = to.load_meta(0, nft.META_L4PROTO)
     word = 1
     if place == "at":
-        loads += to.load_payload(word, nft.NETWORK, family.offsets[_TO], family.size)
+        loads += to.load_payload(word, nft.NETWORK, family.destination, family.size)
         word += family.words
     return loads + to.load_payload(word, nft.TRANSPORT, 2, 2), word + 1
-
-
-def _is_of(version: int) -> bytes:
-    return nft.meta_is(nft.META_NFPROTO, bytes((FAMILIES[version].protocol,)))

@@ -234,7 +234,7 @@ _CHAIN: _Fields = ((nft.TYPE_VERDICT, 0),)
 
 def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
     """Yield name, keys, data and further attributes of each set; a set that is no map has no data."""
-    for version, family in chains.FAMILIES.items():
+    for version, family in to.FAMILIES.items():
         address, port = (family.kind, family.size), (_PORT, 2)
         for place, key in (("at", [(_PROTOCOL, 1), address, port]), ("any", [(_PROTOCOL, 1), port])):
             ends = [*key, address, port]
