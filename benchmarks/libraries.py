@@ -104,7 +104,10 @@ def conntrack_case() -> Case:
     from pyroute2.netlink.nfnetlink.nfctsocket import NFCTAttrTuple, nfct_msg
 
     ends = NFCTAttrTuple(saddr="192.0.2.1", daddr="192.0.2.2", proto=6, sport=1, dport=2)
-    entry = encoded(nfct_msg.create_from(tuple_orig=ends, tuple_reply=ends.reverse(), status=1, timeout=3, id=5))
+    message = nfct_msg.create_from(tuple_orig=ends, tuple_reply=ends.reverse(), status=1, timeout=3, id=5)
+    message["nfgen_family"] = socket.AF_INET
+    entry = encoded(message)
+    assert connections.read(entry[16:]).listener == (IPv4Address("192.0.2.2"), 2)
 
     def by_pyroute2() -> object:
         found = decoded(nfct_msg(entry))
