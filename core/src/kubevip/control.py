@@ -8,7 +8,6 @@ import json
 import os
 import socket
 import struct
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
@@ -107,26 +106,6 @@ def reachable(path: Path) -> Generator[str]:
         yield f"/proc/self/fd/{folder}/{path.name}"
     finally:
         os.close(folder)
-
-
-def installed_software() -> str:
-    """Return a digest of the installed packages, which changes when kubevip, a plugin or a library is installed.
-
-    The request "upgrade" carries it, and a daemon with the same digest stays as it is.
-    """
-    import hashlib  # here, so that `kubevip status` does not load it
-
-    found = set[str]()
-    for folder in map(Path, sys.path):
-        with contextlib.suppress(OSError):
-            for entry in os.scandir(folder):
-                if entry.name.endswith(".dist-info"):
-                    found.add(entry.name)
-                elif entry.name.startswith("kubevip"):
-                    with contextlib.suppress(OSError):  # a file, or no package
-                        code = Path(entry.path, "__init__.py")
-                        found.add(f"{code.resolve()} {code.stat().st_mtime_ns}")
-    return hashlib.sha256("\n".join(sorted(found)).encode()).hexdigest()[:16]
 
 
 def _peer_of(connection: socket.socket) -> int:

@@ -76,6 +76,17 @@ def backend(parsed: argparse.Namespace, options: Options) -> int:
     return _ask(options, "backend", name=parsed.name, drain=parsed.action == "drain")
 
 
+def reload(parsed: argparse.Namespace, options: Options) -> int:
+    """Ask the daemon to read its configuration again, and perhaps to become the installed version."""
+    if not parsed.upgrade:
+        return _ask(options, "reload", wait=True)
+    from kubevip._cli.upgrade import upgrade
+    from kubevip.control import Client
+
+    print(upgrade(Client(options.state_dir)))
+    return 0
+
+
 def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     """Let each provider remove the leftovers of an instance that no longer runs."""
     from kubevip._contract.desired import Kind

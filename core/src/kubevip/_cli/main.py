@@ -212,9 +212,16 @@ def _make_parser() -> _Parser:
     backend.add_argument("action", choices=("drain", "enable"))
     backend.add_argument("name", metavar="NAME", help="ADDRESS:PORT, or an address or host name for all its ports")
 
+    reload = make("reload", "have the daemon read its configuration again", commands.reload)
+    reload.add_argument(
+        "--upgrade",
+        action="store_true",
+        help="also let the version that is installed now take over, without a gap, if it is another one",
+    )
+
     cleanup = make("cleanup", "remove the addresses and firewall tables that a dead daemon left", commands.cleanup)
     cleanup.add_argument("--plugins", metavar="NAMES", help="ask only these, separated by commas")
-    for command in (status, move, drain, backend, cleanup):
+    for command in (status, move, drain, backend, reload, cleanup):
         _add_place(command)
 
     make("version", "print the version", commands.version)

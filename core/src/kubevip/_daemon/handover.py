@@ -13,13 +13,16 @@ one of them. The new version says which formats it reads before anything is hand
 
 from __future__ import annotations
 
+import hashlib
 import json
 import logging
 import os
 import signal
 import subprocess
+import sys
 import time
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, cast
 
 from anyio import current_time, fail_after, run_process, sleep
@@ -56,6 +59,24 @@ CORE = ("core", "node")
 
 #: The services without which an address would go, or a connection end.
 _HOLDING = (Kind.ELECTION, Kind.ANNOUNCER, Kind.PROXY)
+
+
+def installed_software() -> str:
+    """Return a digest of the installed packages, which changes when kubevip, a plugin or a library is installed.
+
+    The request "upgrade" carries it, and a daemon with the same digest stays as it is.
+    """
+    found = set[str]()
+    for folder in map(Path, sys.path):
+        with suppress(OSError):
+            for entry in os.scandir(folder):
+                if entry.name.endswith(".dist-info"):
+                    found.add(entry.name)
+                elif entry.name.startswith("kubevip"):
+                    with suppress(OSError):  # a file, or no package
+                        code = Path(entry.path, "__init__.py")
+                        found.add(f"{code.resolve()} {code.stat().st_mtime_ns}")
+    return hashlib.sha256("\n".join(sorted(found)).encode()).hexdigest()[:16]
 
 
 def read_handed_over(environment: MutableMapping[str, str]) -> dict[tuple[str, str], Handover]:

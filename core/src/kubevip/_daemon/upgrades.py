@@ -15,10 +15,9 @@ from typing import TYPE_CHECKING, Any
 
 from anyio import sleep
 
-from kubevip._daemon.handover import CORE, Successor, find_handovers
+from kubevip._daemon.handover import CORE, Successor, find_handovers, installed_software
 from kubevip._daemon.keeper import KeeperLink
 from kubevip._version import __version__
-from kubevip.control import installed_software
 from kubevip.errors import ControlError
 from kubevip_keeper._exit_status import BAD_RESULT
 

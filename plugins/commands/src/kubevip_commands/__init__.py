@@ -1,1 +1,1 @@
-"""The commands `check`, `plan`, `doctor`, `reload`, `help` and `completion`."""
+"""The commands `check`, `plan`, `doctor`, `help` and `completion`."""

@@ -1,4 +1,4 @@
-"""Offers `check`, `plan`, `doctor`, `reload`, `help` and `completion`. Each imports its modules when it runs."""
+"""Offers `check`, `plan`, `doctor`, `help` and `completion`. Each imports its modules when it runs."""
 
 from __future__ import annotations
 
@@ -61,21 +61,6 @@ def _doctor(parsed: argparse.Namespace, client: Client) -> int:
     return status
 
 
-def _add_upgrade(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument(
-        "--upgrade",
-        action="store_true",
-        help="also let the version that is installed now take over, without a gap, if it is another one",
-    )
-
-
-def _reload(parsed: argparse.Namespace, client: Client) -> int:
-    from kubevip_commands._upgrade import upgrade
-
-    print(upgrade(client) if parsed.upgrade else client.request("reload", {"wait": True}))
-    return 0
-
-
 def _add_topic(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("command_name", nargs="*", metavar="COMMAND")
     parser.add_argument("--man", action="store_true", help="print the manual page, for `man -l -`")
@@ -108,7 +93,6 @@ def kubevip_commands() -> Iterable[Command]:
         ("check", "print every problem of a configuration file", _add_files, _preview),
         ("plan", "print what this machine would do with a configuration file; changes nothing", _add_files, _preview),
         ("doctor", "examine this machine: what is wrong, what follows from it, and what to do", _add_file, _doctor),
-        ("reload", "have the daemon read its configuration again", _add_upgrade, _reload),
         ("help", "show what a command takes", _add_topic, _print_manual),
         ("completion", "print what lets a shell complete commands and options", _add_shell, _print_completion),
     ):

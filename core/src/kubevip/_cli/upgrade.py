@@ -6,7 +6,8 @@ import sys
 import time
 from typing import TYPE_CHECKING, Any, cast
 
-from kubevip.control import HungUpError, installed_software
+from kubevip._daemon.handover import installed_software
+from kubevip.control import HungUpError
 from kubevip.errors import ControlError, NoDaemonError
 
 if TYPE_CHECKING:
