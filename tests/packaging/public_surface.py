@@ -1,4 +1,4 @@
-"""The public names of kubevip, one line each: what others build on.
+"""The public names of the core and the shared libraries, one line each: what others build on.
 
 `python -m tests.packaging.public_surface > tests/packaging/public_surface.txt` writes them down.
 """
@@ -22,6 +22,10 @@ MODULES = (
     "kubevip.cli",
     "kubevip.status",
     "kubevip.testing",
+    *(f"kubevip_dataplane.{it}" for it in ("description", "examination", "options", "pool", "tcp", "tls", "worker")),
+    *(f"kubevip_k8s{it}" for it in ("", ".leases", ".options", ".pools", ".testing")),
+    *(f"kubevip_netfilter.{it}" for it in ("netlink", "nftables", "nftables_socket", "reverse_path", "translation")),
+    *(f"kubevip_observing.{it}" for it in ("options", "reading", "server")),
 )
 
 

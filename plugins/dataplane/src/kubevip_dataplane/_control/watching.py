@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from kubevip_dataplane._control.names import is_literal
 from kubevip_dataplane._control.serving import wire_backends, wire_check
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from kubevip import Backend, BackendCheck
     from kubevip_dataplane._control.workers.pool import WorkerPool
@@ -39,7 +40,7 @@ class BackendWatch:
 
     def enter(self) -> None:
         """Begin the lookups and the checks."""
-        self._pool.names.follow(self, self._written, self._on_names_changed)
+        self._pool.names.follow(self, self._written, self.names_changed)
         if self._check is not None:
             self._pool.admit(self)
 
@@ -54,7 +55,7 @@ class BackendWatch:
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Watch `backends` from now on; backends that stay keep their state."""
         self._written = tuple(backends)
-        self._pool.names.follow(self, backends, self._on_names_changed)
+        self._pool.names.follow(self, backends, self.names_changed)
         self._resolve()
 
     @property
@@ -93,7 +94,12 @@ class BackendWatch:
         """Return nothing: the next version checks the backends anew."""
         return None
 
-    def _on_names_changed(self) -> None:
+    def names(self) -> Iterator[str]:
+        """Return the host names whose addresses are needed."""
+        return (backend.address for backend in self._written if not is_literal(backend.address))
+
+    def names_changed(self) -> None:
+        """Use the addresses that are known now."""
         self._resolve()
         self._changed()
 

@@ -114,9 +114,9 @@ class End:
         "target",
     )
 
-    def __init__(self, connection: Pair, sock: Stream, resources: WorkerResources, can_splice: bool = True) -> None:
+    def __init__(self, connection: Pair, sock: Stream, shop: WorkerResources, can_splice: bool = True) -> None:
         self.connection: Pair = connection
-        self.sock, self.fd, self._resources = sock, sock.fileno(), resources
+        self.sock, self.fd, self._resources = sock, sock.fileno(), shop
         self.other: End | None = None
         self.target = NOBODY
         """The backend for which the bytes that are sent on from here are counted."""

@@ -63,14 +63,14 @@ class BalancedListener(Generic[SettingsT]):
 
     def __init__(
         self,
-        resources: WorkerResources,
+        shop: WorkerResources,
         listening: socket.socket,
         targets: Sequence[Target],
         settings: SettingsT,
         notices: Notices,
     ) -> None:
-        self.resources, self.options = resources, settings
-        self.shop = resources  # the released name, for proxies outside of kubevip
+        self.resources = self.shop = shop  # `shop` is the released name
+        self.options = settings
         limit = settings.backend_limit
         self.backends = Backends(
             targets,
@@ -79,13 +79,13 @@ class BalancedListener(Generic[SettingsT]):
             slow_seconds=settings.slow_start_seconds,
             routed=settings.routed,
         )
-        self._queue = None if limit is None else BackendQueue(resources.loop, limit, notices.changed)
+        self._queue = None if limit is None else BackendQueue(shop.loop, limit, notices.changed)
         self.connecting: dict[Attempt, None] = {}
         """The attempts that wait for a backend, ordered by how long each has waited for its own, longest first."""
-        self._loop, self._notices = resources.loop, notices
+        self._loop, self._notices = shop.loop, notices
         self._listening: socket.socket | None = listening
         self._connections: set[Relayed] = set()
-        self._admission = Admission(resources.loop, settings.source_ranges, settings.greeted_by, self._admit)
+        self._admission = Admission(shop.loop, settings.source_ranges, settings.greeted_by, self._admit)
         self._header_readers = self._admission.readers
         self._leaving: dict[str, float] = {}  # removed backends, and when connections to them end
         self._seen_changes = self.backends.changes

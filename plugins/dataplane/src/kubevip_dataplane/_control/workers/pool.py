@@ -232,16 +232,26 @@ class WorkerPool:
         """Whether one more listener is not worth a line in the log: hundreds may come with one takeover."""
         return len(self.hosted) >= FEW_LISTENERS
 
-    def admit(self, hosted: HostedListener) -> None:
-        """Open the listener `hosted` in all workers, including the ones that are still to be started."""
-        self.hosted[hosted.name] = hosted
+    has_many_tenants = has_many_listeners  # "tenant" is the released word for a hosted listener
+
+    def tenants(self) -> tuple[HostedListener, ...]:
+        """Return the served listeners, in the order in which they came."""
+        return tuple(self.hosted.values())
+
+    def tenant(self, name: str) -> HostedListener | None:
+        """Return the listener with that id."""
+        return self.hosted.get(name)
+
+    def admit(self, tenant: HostedListener) -> None:
+        """Open a listener in all workers, including the ones that are still to be started."""
+        self.hosted[tenant.name] = tenant
         for index, worker in enumerate(self.workers):
-            if (opening := hosted.opening(index)) is not None:
+            if (opening := tenant.opening(index)) is not None:
                 worker.send(opening[0], opening[1:])
 
-    def forget(self, hosted: HostedListener) -> None:
-        """Forget `hosted`, which was closed."""
-        self.hosted.pop(hosted.name, None)
+    def forget(self, tenant: HostedListener) -> None:
+        """Forget a listener that was closed."""
+        self.hosted.pop(tenant.name, None)
 
     def hand_over(self) -> Handover:
         """Return the state that the next version of kubevip needs to let these workers end their work.
