@@ -74,7 +74,7 @@ def _check_communities(_: object, __: object, communities: tuple[str, ...]) -> N
         read_community(community)
 
 
-def _check_asn(_: object, __: object, asn: Any) -> None:  # Any: the fields differ in what else they take
+def _check_asn(_: object, __: object, asn: Any) -> None:  # Any: the fields take other types, too
     if isinstance(asn, int) and (not 0 < asn <= _LARGEST or asn == _AS_TRANS):
         raise ValueError(f"expected the number of an AS (1 to {_LARGEST}, but not {_AS_TRANS}), got {asn}")
 

@@ -62,7 +62,7 @@ def run(args: argparse.Namespace) -> int:
 def _manifest(args: argparse.Namespace, settings: Settings) -> list[manifests.Json]:
     if args.manifest == "rbac":
         return manifests.rbac(settings)
-    configuration(settings, Pod(machine=Machine()))  # refuse now what the Pod would refuse
+    configuration(settings, Pod(machine=Machine()))  # refuse wrong settings now, as the Pod would
     image = args.image if re.search(r"[:@][^/]+$", args.image) else f"{args.image}:{__version__}"
     is_in_cluster = BOOLEANS[args.inCluster]
     if args.manifest == "pod":

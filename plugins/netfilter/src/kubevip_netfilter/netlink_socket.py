@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import socket
+from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter.netlink import DONE, ERROR, Message, messages, numbered, with_numbers
@@ -33,10 +34,11 @@ class NetlinkSocket(socket.socket):
         try:
             self.settimeout(timeout_seconds)
             self.bind((0, groups))
-            self.setsockopt(SOL_NETLINK, _CAP_ACK, 1)  # errors do not echo the request
         except OSError:
             self.close()
             raise
+        with suppress(OSError):  # an emulator may lack the option; errors then echo the request
+            self.setsockopt(SOL_NETLINK, _CAP_ACK, 1)
 
     def enlarge_buffer(self, option: int, size_bytes: int) -> None:
         """Set SO_SNDBUF or SO_RCVBUF; in a user namespace only up to the machine's limit."""

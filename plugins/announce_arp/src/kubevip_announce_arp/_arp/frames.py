@@ -28,7 +28,7 @@ MARK_OPTION = 253
 _ROUTER, _OVERRIDE = 0x80, 0x20  # flags of an advertisement (RFC 4861 4.4)
 
 #: How each mark begins. Marks follow an ARP packet in its frame, where there is padding in any case. An IPv6 packet
-#: holds one as an option, since a bridge may cut off what follows the packet; older members look for it only there.
+#: holds one as an option, since a bridge may cut off the bytes behind the packet; older members look for it only there.
 MARK_BEGIN, MARK_BYTES = b"kvip", 16
 #: Where in a frame of `announcement` the first mark begins: behind the packet, or in its second option.
 MARK_OFFSETS = {ETHERTYPE_ARP: (42,), ETHERTYPE_IPV6: (86, 88)}
