@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 from anyio import CancelScope, current_time, sleep
+from anyio.lowlevel import checkpoint
 from attrs import evolve
 from tests.core.runtime.node_rig import (
     API,
@@ -401,19 +402,48 @@ async def test_log_blames_no_lease_for_a_reload(rig: Rig, caplog: pytest.LogCapt
     assert caplog.messages == ["group api: lost 192.0.2.1 for a moment: election raft was closed, to be opened again"]
 
 
+def with_new_arp(resolved: Resolved) -> Resolved:
+    changed = tuple(evolve(it, config=NoConfig(1)) if it.name == "arp" else it for it in resolved.instances)
+    return evolve(resolved, instances=changed)
+
+
 @pytest.mark.parametrize(("error", "fitness"), [(AnnounceError("its worker cannot start"), 0), (None, 100)])
 async def test_node_is_unfit_while_an_announcer_fails(rig: Rig, error: Exception | None, fitness: int) -> None:
     """An announcer that is merely opened anew moves no group."""
     rig.election.follows_fitness = True
-    resolved = rig.resolved(API)
-    changed = tuple(evolve(it, config=NoConfig(1)) if it.name == "arp" else it for it in resolved.instances)
-    async with rig.running(resolved):
+    async with rig.running(rig.resolved(API)):
         rig.election.lead("api", 1000)
         await sleep(1)
         rig.opening["arp"] = error
-        await rig.change(evolve(resolved, instances=changed))
+        await rig.change(with_new_arp(rig.resolved(API)))
         assert fitness_of(rig) == [fitness]
         assert rig.store.vips["api"].health.reason == ("announcer arp: its worker cannot start" if error else "")
         del rig.opening["arp"]
         await sleep(30)
         assert (fitness_of(rig), rig.store.vips["api"].is_held) == ([100], True)
+
+
+async def test_edited_address_stays_down_while_its_announcer_is_refused(rig: Rig) -> None:
+    rig.election.follows_fitness = True
+    async with rig.running(rig.resolved(API)):
+        rig.opening["arp"] = Refused("it is not permitted")
+        await rig.change(with_new_arp(rig.resolved(API)))
+        await rig.change(with_new_arp(rig.resolved(evolve(API, interface="eth1"))), 30)
+        assert fitness_of(rig) == [0]
+        assert rig.store.vips["api"].health.reason == "announcer arp: it is not permitted"
+
+
+async def test_address_that_is_removed_as_its_announcer_fails_leaves_the_node_fit(rig: Rig) -> None:
+    """The failure reaches many addresses over several turns of the event loop."""
+    rig.election.follows_fitness = True
+    vips = [evolve(API, name=f"v{number}", address=API.address + number) for number in range(500)]
+    async with rig.running(rig.resolved(*vips)):
+        await sleep(5)
+        rig.opening["arp"] = AnnounceError("its worker cannot start")
+        rig.wanted.set(with_new_arp(rig.resolved(*vips)))
+        while rig.store.vips["v0"].health.level is not Level.FAILED:
+            await checkpoint()
+        await rig.change(with_new_arp(rig.resolved(*vips[:-1])))
+        del rig.opening["arp"]
+        await sleep(60)
+        assert fitness_of(rig) == [100]

@@ -223,6 +223,13 @@ class Reconciler:
                 partial(it.note_failed_announcer, instance.name, reason) for it in tasks
             )
 
+    def _note_earlier_failures(self, task: VirtualIPTask, announcers: Iterable[str]) -> None:
+        """Count failed announcers against a new or edited address: a refused announcer reports no second failure."""
+        for name in announcers:
+            running = self._running.get(service_key(Kind.ANNOUNCER, name))
+            if running is not None and isinstance(running.task, ServiceTask) and running.task.failure:
+                task.note_failed_announcer(name, running.task.failure)
+
     def _apply_group_drain(self, unit: GroupUnit) -> None:
         fitness = self._states[unit.group.name].fitness
         if unit.group.is_drained:
@@ -364,7 +371,9 @@ class Reconciler:
                 announcers = [self._slots[service_key(Kind.ANNOUNCER, name)] for name in vip.announcers]
                 bound = self._bound.setdefault(vip.name, Latest(()))
                 bound.set(self._listeners_of(unit))
-                return VirtualIPTask(vip, group_state.campaign, announcers, bound, group_state.fitness, self._context)
+                task = VirtualIPTask(vip, group_state.campaign, announcers, bound, group_state.fitness, self._context)
+                self._note_earlier_failures(task, vip.announcers)
+                return task
             case LoadBalancer() as balancer:
                 report = partial(self._report_unbound, balancer.name)
                 return ListenerTask(self._weigh(balancer), None, self._proxy(balancer), self._context, report=report)

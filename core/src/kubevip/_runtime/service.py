@@ -40,7 +40,7 @@ class ServiceTask:
 
     `settled` is set when the service opened, failed for the first time or ended; `refused` is the error if trying again
     cannot help. `inside(service)` runs while the service is open; by default the task only waits.
-    `report_failure(reason)` is called after each failure.
+    `report_failure(reason)` is called after each failure; `failure` keeps that reason until the service is open.
     """
 
     def __init__(
@@ -55,6 +55,7 @@ class ServiceTask:
     ) -> None:
         self.settled = Event()
         self.refused: BaseException | None = None
+        self.failure = ""
         self._instance, self._slot, self._host, self._report_failure = instance, slot, host, report_failure
         self._store, self._rng, self._inside = context.store, context.rng, inside
         self._handed_over, self._adopting = context.handed_over, context.adopting
@@ -114,6 +115,7 @@ class ServiceTask:
                 if self._handed_over.pop(key, None) is not None and isinstance(service, SupportsBatches):
                     self._adopting.append(service)
                 logger.debug("%s is open", self._what)
+                self.failure = ""
                 self._show("open")
                 self._slot.put(service)
                 self.settled.set()
@@ -130,7 +132,8 @@ class ServiceTask:
         if is_permanent(error):
             self.refused = causes(error)[0]
         self._show("failed" if self.refused else "waiting", describe_error(error))
-        self._report_failure(f"{self._what}: {describe_error(error)}")
+        self.failure = f"{self._what}: {describe_error(error)}"
+        self._report_failure(self.failure)
         self.settled.set()
 
     def _show(self, state: str, problem: str = "") -> None:

@@ -106,6 +106,7 @@ class VirtualIPTask:
         finally:
             if not self._is_retired:
                 self._fitness.forget(self._part)
+            self._is_retired = True  # a queued `note_failed_announcer` would count against the group for ever
 
     def retire(self) -> None:
         """Leave the status and the group's fitness to the successor of the same name, from now on."""
