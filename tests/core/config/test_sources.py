@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from typing import TYPE_CHECKING, Any
 
 import pytest
-from anyio import create_task_group, sleep, sleep_forever, to_thread
+from anyio import create_task_group, fail_after, move_on_after, sleep, sleep_forever, to_thread
 from anyio.lowlevel import checkpoint
 from attrs import evolve
 
@@ -371,4 +371,26 @@ async def test_reload_reports_the_refusal_of_any_source(rig: Rig) -> None:
         assert await rig.sources.read_and_wait() is None
         second.reject([BROKEN])
         assert (await rig.sources.read_and_wait()).problems == (BROKEN,)
+        tg.cancel_scope.cancel()
+
+
+async def test_reload_does_not_wait_for_a_source_that_is_a_file_no_more(tmp_path) -> None:
+    section = Section(provider="file", data={"path": str(tmp_path / "more.yaml")})
+    store, feeds = StatusStore(node="n1", instance="test"), Rig()
+    sources = Sources(
+        Desired(instances=(source("first"),)),
+        PluginRegistry.load(["file"]),
+        status=store.published,
+        report=store.report_configuration,
+    )
+    async with create_task_group() as tg:
+        tg.start_soon(sources.run)
+        tg.start_soon(sources.follow, "first", feeds)
+        await sleep(1)
+        for more in (Instance(kind=Kind.SOURCE, name="more", section=section), source("more")):
+            await feeds.publish(feeds.feeds["0"], Desired(instances=(more,)))
+            with move_on_after(1):
+                await sources.follow("more", feeds)
+        with fail_after(10):
+            assert await sources.read_and_wait() is None
         tg.cancel_scope.cancel()

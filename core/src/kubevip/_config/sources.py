@@ -106,6 +106,8 @@ class Sources:
         instance = self.wanted.value.instance(Kind.SOURCE, name) if self.wanted.value is not None else None
         if (name if instance is None else instance.provider.name) == FILE_SOURCE:
             self._verdicts.set({name: 0, **self._verdicts.value})
+        else:  # a file may have had this name before
+            self._verdicts.set({each: count for each, count in self._verdicts.value.items() if each != name})
         by_source = self._snapshots.get(name) if name not in self._refused else None
         feed = Feed(
             publish=partial(self._publish, name),
