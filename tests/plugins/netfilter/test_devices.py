@@ -7,9 +7,10 @@ from collections import deque
 
 import pytest
 
-from kubevip_netfilter import devices, netlink
+from kubevip_netfilter import devices, netlink, nftables
 from kubevip_netfilter.devices import NEWADDR
 from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_netfilter.nftables_socket import NftablesSocket
 
 ADDRESS = struct.pack("=BBBBi", socket.AF_INET, 24, 0, 0, 4) + netlink.attribute(2, bytes((192, 0, 2, 1)))
 INTERRUPTED = netlink.INTERRUPTED
@@ -80,3 +81,27 @@ def test_socket_returns_the_error_of_each_change() -> None:
     with Kernel(acknowledgement(1, errno.EEXIST), acknowledgement(3, 0), acknowledgement(4, errno.EPERM)) as kernel:
         assert kernel.apply([change] * 4, at_once=3) == [errno.EEXIST, 0, 0, errno.EPERM]
     assert len(kernel.asked) == 2
+
+
+class AgreeingKernel(NftablesSocket):
+    """A socket at whose other end each message that asks for an acknowledgement gets one."""
+
+    def send(self, data: bytes) -> None:
+        asking = (it for it in netlink.messages(bytes(data)) if it.flags & netlink.ACK)
+        self._answers = b"".join(answer(netlink.ERROR, it.sequence, bytes(4)) for it in asking)
+
+    def recv(self, size: int) -> bytes:
+        return self._answers
+
+
+def test_socket_goes_on_after_the_last_sequence_number() -> None:
+    """The fence's renewals can use up 32 bits within a year."""
+    request = netlink.message(NEWADDR, netlink.REQUEST | netlink.ACK, 0, ADDRESS)
+    with AgreeingKernel() as kernel:
+        kernel._sequence = 2**32 - 2
+        kernel.commit(nftables.remove_table(nftables.INET, "t"))
+        assert kernel.commits == 1
+        kernel._sequence = 2**32 - 2
+        assert kernel.apply([request] * 3) == [0, 0, 0]
+        kernel._sequence = 2**32 - 1
+        assert list(kernel.ask(request)) == []

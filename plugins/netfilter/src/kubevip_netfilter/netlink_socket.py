@@ -18,6 +18,7 @@ SOL_NETLINK, _CAP_ACK = 270, 10
 _FORCED = {socket.SO_SNDBUF: 32, socket.SO_RCVBUF: 33}  # SO_SNDBUFFORCE, SO_RCVBUFFORCE
 _ANSWER_BYTES = 1 << 18
 _MOST_WAITING = 50_000  # messages: more than a socket holds
+_RESTART_AT = 1 << 31  # sequence numbers have 32 bits; the other half is room for the messages of one write
 
 
 class NetlinkSocket(socket.socket):
@@ -52,7 +53,7 @@ class NetlinkSocket(socket.socket):
 
         :raises OSError: when the kernel refuses.
         """
-        self._sequence += 1
+        self._sequence = self._next_sequence()
         self.send(with_numbers(request, (0,), self._sequence))
         while received := tuple(messages(self.recv(_ANSWER_BYTES))):
             for answer in received:
@@ -73,7 +74,8 @@ class NetlinkSocket(socket.socket):
         errors: list[int] = []
         for start in range(0, len(changes), at_once):
             chunk = changes[start : start + at_once]
-            first, self._sequence = self._sequence + 1, self._sequence + len(chunk)
+            first = self._next_sequence()
+            self._sequence = first + len(chunk) - 1
             answered: dict[int, int] = {}
             unknown = 0  # the result for changes that no answer names
             try:
@@ -96,3 +98,7 @@ class NetlinkSocket(socket.socket):
                 if error.errno != errno.ENOBUFS:  # an overflow, which reading clears
                     raise
         return True
+
+    def _next_sequence(self) -> int:
+        """Return the number for the first message of the next write."""
+        return self._sequence + 1 if self._sequence < _RESTART_AT else 1

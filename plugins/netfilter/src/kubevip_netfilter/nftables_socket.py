@@ -39,7 +39,7 @@ class NftablesSocket(NetlinkSocket):
 
         :raises OSError: with the errno of the first change that the kernel refused.
         """
-        first = self._sequence + 1
+        first = self._next_sequence()
         data, last = nft.batch(changes, first)
         self._sequence = last + 1
         try:
@@ -53,7 +53,7 @@ class NftablesSocket(NetlinkSocket):
     def _read_acknowledgement(self, first: int, last: int) -> None:
         while True:
             for answer in netlink.messages(self.recv(1 << 16)):
-                if answer.kind != netlink.ERROR or answer.sequence < first:
+                if answer.kind != netlink.ERROR or not first <= answer.sequence <= self._sequence:
                     continue
                 if answer.error:
                     reason = f"nf_tables change {answer.sequence - first}: {os.strerror(answer.error)}"
