@@ -27,6 +27,7 @@ from kubevip_keeper._output.log import Log
 from kubevip_keeper._output.notify import Notify
 from kubevip_keeper._processes import end_children
 from kubevip_keeper._protocol import PAYLOAD_LIMIT, read_will, will_message
+from kubevip_keeper._state.files import save_file
 from kubevip_keeper._state.incarnation import IncarnationError, next_incarnation
 from kubevip_keeper._state.lock import Lock
 from kubevip_keeper._state.place import (
@@ -178,6 +179,16 @@ def test_incarnation_grows_also_after_a_crash_while_saving(tmp_path: Path) -> No
     (tmp_path / "incarnation.new").write_bytes(b"")  # the leftover of such a crash
     assert next_incarnation(str(tmp_path)) == 4
     assert os.listdir(tmp_path) == ["incarnation"]
+
+
+def test_saved_content_reaches_no_file_that_was_there(tmp_path: Path) -> None:
+    """In a shared folder, such as /dev/shm, the leftover may be another user's."""
+    (tmp_path / "secret.new").write_bytes(b"")
+    with open(tmp_path / "secret.new", "rb") as leftover:
+        save_file(tmp_path / "secret", b"password", sync=False)
+        assert leftover.read() == b""
+    assert (tmp_path / "secret").read_bytes() == b"password"
+    assert (tmp_path / "secret").stat().st_mode & 0o777 == 0o600
 
 
 def test_incarnation_is_synced_before_it_is_used(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

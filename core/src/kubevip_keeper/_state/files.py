@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 
 
@@ -14,8 +15,8 @@ def save_file(path: str | os.PathLike[str], content: bytes, *, sync: bool = True
     path = os.fspath(path)
     new = path + ".new"
     try:
-        with open(os.open(new, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW, 0o600), "wb") as file:
-            os.fchmod(file.fileno(), 0o600)  # regardless of the umask, now or earlier
+        with open(_create(new), "wb") as file:
+            os.fchmod(file.fileno(), 0o600)  # regardless of the umask
             file.write(content)
             file.flush()
             if sync:
@@ -30,3 +31,12 @@ def save_file(path: str | os.PathLike[str], content: bytes, *, sync: bool = True
     except OSError as error:
         error.filename = error.filename or path
         raise
+
+
+def _create(path: str) -> int:
+    """Open a file that is new, and refuse a link. A leftover is removed: another user may own it, or have it open."""
+    if os.path.islink(path):
+        raise OSError(errno.ELOOP, os.strerror(errno.ELOOP), path)
+    if os.path.exists(path):
+        os.unlink(path)
+    return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
