@@ -338,3 +338,11 @@ def test_no_address_is_given_twice_in_random_operations(seed):
         assert len(ports) == len(set(ports))
     given = sum(bool(claim.given) for claim in model.cluster.allocator.claims.values())
     assert given > 0
+
+
+def test_addresses_that_differ_only_in_their_zone_can_both_go():
+    cluster = Cluster(cidr_shop="10.0.0.8/30")
+    cluster.allocator.set_node("n1", map(ip_address, ("10.0.0.8", "fe80::1%eth0", "fe80::1%eth1")))
+    cluster.allocator.set_node("n1", ())
+    cluster.put("shop/a")
+    assert cluster.addresses("shop/a") == "10.0.0.8"

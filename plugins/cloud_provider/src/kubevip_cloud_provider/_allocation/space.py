@@ -32,7 +32,7 @@ class Space:
 
     def give_back(self, address: IPAddress) -> None:
         """Mark a taken address as free."""
-        self._taken[address.version].remove(int(address))
+        self._taken[address.version].discard(int(address))  # fe80::1%a and fe80::1%b are one number
         self._searches.clear()
 
     def first_free(self, ranges: tuple[AddressRange, ...], version: int) -> IPAddress | None:
