@@ -6,18 +6,23 @@ import os
 import signal
 import socket
 import sys
-from contextlib import closing
+from contextlib import ExitStack, closing
 from http.client import HTTPConnection
+from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
 from tests.integration import looking
-from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, eventually, run_pods, service
+from tests.integration.test_kubernetes import OTHER_VIP, VIP, addresses, cluster_of, eventually, get, run_pods, service
+from tests.plugins.announce_bgp.network import kernel_routes, run
+from tests.plugins.announce_bgp.routers import Bird, thorough
 
 from kubevip.control import Client
 from kubevip_k8s import ENDPOINT_SLICES, LEASES, NODES, SERVICES
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.host import DEVICE
+from kubevip_lab._subjects import api_server
+from kubevip_lab._subjects.bird import NODE_AS, ROUTER, ROUTER_ADDRESS, ROUTER_AS, make_bird, open_router
 
 pytestmark = [pytest.mark.netns, pytest.mark.slow]
 
@@ -59,6 +64,7 @@ def prepare_pods(network, plan, directory, kubectl, variables):
     for name, daemon in subject.daemons.items():
         (memory := directory / name).mkdir()
         mounts = f"mount --bind {memory} /dev/shm && mount -t tmpfs -o ro tmpfs /var/lib && mount -t tmpfs x /etc"
+        mounts += " && echo root:x:0:0::/root:/bin/sh >/etc/passwd"  # as in the image
         confined = f"setpriv --bounding-set -all,+net_admin,+net_raw {sys.executable} -m kubevip_keeper manager"
         daemon.arguments = ["sh", "-c", f"mount --make-rprivate / && {mounts} && exec {confined}"]
         daemon.environment = {key: it for key, it in daemon.environment.items() if key != "KUBEVIP_STATE_DIR"}
@@ -133,3 +139,97 @@ def test_manager_takes_over_from_a_killed_kube_vip(tmp_path: Path) -> None:
     assert [
         line for line in log.splitlines() if any(it in line for it in ("forbidden", "Traceback", "not released"))
     ] == []
+
+
+ROUTED_API, ROUTED_WEB = "192.0.2.100", "192.0.2.101"
+ROUTING = {
+    "bgp": {
+        "bgp_enable": "true",
+        "vip_interface": "lo",
+        "bgp_routerinterface": DEVICE,
+        "bgp_as": str(NODE_AS),
+        "bgp_peers": f"{ROUTER_ADDRESS}:{ROUTER_AS}::false",
+    },
+    "table": {"vip_routingtable": "true", "vip_cleanroutingtable": "true"},
+}
+#: A node's own BIRD, which announces the routes of kube-vip's table.
+TABLE_TO_ROUTER = f"""
+protocol kernel {{ kernel table 198; learn; ipv4 {{ import all; }}; }}
+protocol bgp {{
+  local as {NODE_AS}; neighbor {ROUTER_ADDRESS} as {ROUTER_AS}; connect delay time 1;
+  ipv4 {{ import none; export all; }};
+}}
+"""
+#: kube-proxy's rule for the Service, and a way from 127.0.0.1 to the API server, as if the node had its own.
+NODE_RULES = f"""
+table ip proxy {{ chain services {{ type nat hook prerouting priority -100; ip daddr {ROUTED_WEB} redirect; }}; }}
+table ip apiserver {{
+  chain there {{ type nat hook output priority -100; ip daddr 127.0.0.1 tcp dport 6443 dnat to {api_server.ADDRESS}; }}
+  chain back {{ type nat hook postrouting priority 100; ip saddr 127.0.0.1 oifname {DEVICE} masquerade; }}
+}}
+"""
+
+
+@thorough
+@pytest.mark.skipif(bool(Bird.why_missing()), reason=Bird.why_missing())
+@pytest.mark.parametrize(
+    ("mode", "elected", "shared"), [("bgp", ROUTED_API, ROUTED_WEB), ("table", ROUTED_WEB, ROUTED_API)]
+)
+def test_client_reaches_the_addresses_through_a_router(tmp_path: Path, mode: str, elected: str, shared: str) -> None:
+    """As with kube-vip, one node announces `elected`, and all announce `shared`.
+
+    kube-vip left the control plane's address on n1. An API server fails, and then a Pod stops.
+    """
+    variables = VARIABLES | {"vip_arp": "false", "address": ROUTED_API} | ROUTING[mode]
+    stack = ExitStack()
+
+    def make(network, plan, kubectl):
+        stack.enter_context(open_router(network, plan, tmp_path, [IPv4Network("192.0.2.0/24")]))
+        for name in plan.nodes:
+            host = network.hosts[name]
+            run(host, "nft", "-f", "-", text=NODE_RULES)
+            with host.entered():
+                Path("/proc/sys/net/ipv4/conf", DEVICE, "route_localnet").write_text("1")
+            server = host.start([sys.executable, "-m", "kubevip_lab._programs.backend", name, "0.0.0.0", "80", "load"])
+            stack.callback(server.wait)
+            stack.callback(server.kill)
+            if mode == "table":
+                bird = make_bird(host, tmp_path, TABLE_TO_ROUTER)
+                bird.start()
+                stack.callback(bird.kill)
+        run(network.hosts["n1"], "ip", "address", "add", ROUTED_API, "dev", variables["vip_interface"])
+        if mode == "table":
+            run(network.hosts["n1"], "ip", "route", "add", ROUTED_API, "dev", DEVICE, "table", "198", "proto", "248")
+        metadata = {"annotations": {"kube-vip.io/loadbalancerIPs": ROUTED_WEB}}
+        kubectl.create(SERVICES, "shop", service("web", ("http", 80), type="LoadBalancer", metadata=metadata))
+        return prepare_pods(network, plan, tmp_path, kubectl, variables)
+
+    def body():
+        with stack, cluster_of(2, tmp_path, make) as (lab, subject, kubectl):
+            hosts, nodes = lab.network.hosts, set(lab.nodes)
+
+            def serving(address):
+                """Return the nodes that the router leads to, once the client has reached just these."""
+                hops = kernel_routes(hosts[ROUTER]).get(address, ())
+                routed = {it for it in nodes if str(hosts[it].address) in hops}
+                return routed if routed and {get(lab.client, 80, address) for _ in range(30)} == routed else set()
+
+            eventually(lambda: serving(shared) == nodes, "both nodes behind the router")
+            eventually(lambda: len(serving(elected)) == 1, "one node behind the router")
+            assert eventually(lambda: kubectl.ingress("web"), "a status")[0]["ip"] == ROUTED_WEB
+
+            failed = min(eventually(lambda: serving(ROUTED_API), "a node of the control plane"))
+            run(hosts[failed], "nft", "delete table ip apiserver")
+            eventually(lambda: serving(ROUTED_API) == nodes - {failed}, "the node whose API server answers")
+            run(hosts[failed], "nft", "-f", "-", text=NODE_RULES)
+            eventually(lambda: serving(shared) == nodes, "both nodes again")
+
+            stopped = min(eventually(lambda: serving(elected), "a holder"))
+            os.kill(subject.daemons[stopped].pid, signal.SIGTERM)
+            assert subject.daemons[stopped].wait(20) == 0
+            eventually(lambda: serving(elected) == serving(shared) == nodes - {stopped}, "a takeover")
+            return kernel_routes(hosts[stopped], "198"), ROUTED_API in looking.addresses(hosts[stopped])
+
+    assert sandbox.call(body) == [{}, False]
+    log = "".join((tmp_path / f"{name}.log").read_text() for name in ("n1", "n2"))
+    assert [line for line in log.splitlines() if "forbidden" in line or "Traceback" in line] == []

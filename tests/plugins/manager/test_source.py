@@ -180,3 +180,9 @@ def test_kernel_removes_a_leftover_and_no_other_address():
             return [str(it.ip) for it in read_machine().interface(DEVICE).addresses if not it.is_link_local]
 
     assert sandbox.call(body) == ["10.77.0.11"]
+
+
+@pytest.mark.parametrize(("on_loopback", "suspects"), [(False, []), (True, [API])])
+def test_address_on_lo_is_a_suspect_only_on_request(on_loopback, suspects):
+    found = machine("127.0.0.1/8", f"{API}/32", "::1/128", name="lo")
+    assert [str(it.address) for it in leftovers.find_suspects(found, [], on_loopback=on_loopback)] == suspects

@@ -71,6 +71,21 @@ def test_control_plane_takes_the_leases_of_old_and_new_versions():
     assert elections["services"]["lease"] == "lb/plndr-svcs-lock"
 
 
+def test_static_pod_takes_its_route_out_of_the_table_without_an_api_server():
+    table = {"vip_arp": "false", "vip_routingtable": "true", "vip_interface": "eth0"}
+    found = written(**CONTROL_PLANE | table, kubernetes_addr="192.0.2.11:8443")
+    assert found["elections"]["api"] == {"type": "anycast", "whenUnfit": "withdraw"}
+    assert found["groups"]["api"]["healthCheck"] == {"type": "tcp", "address": "192.0.2.11", "port": 8443}
+    assert found["sources"]["manager"]["leftovers"].items() >= {"ofServices": False, "onLoopback": True}.items()
+
+
+@pytest.mark.parametrize(("elects", "device"), [("false", "lo"), ("true", "eth0")])
+def test_addresses_of_all_nodes_are_on_lo(elects, device):
+    more = {"vip_interface": "eth0", "bgp_attach_ip_to_interface": "true"}
+    found = written(**CONTROL_PLANE | SERVICES | BGP | more, vip_leaderelection=elects, svc_election=elects)
+    assert (found["virtualIPs"][0]["interface"], found["sources"]["k8s"]["interface"]) == (device, device)
+
+
 def test_equal_lease_names_make_one_election():
     found = written(**CONTROL_PLANE | SERVICES, svc_leasename="plndr-cp-lock")
     assert (list(found["elections"]), found["sources"]["k8s"]["election"]) == (["api"], "api")

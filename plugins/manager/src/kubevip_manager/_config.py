@@ -74,6 +74,10 @@ class Leftovers:
     """How often kube-vip renews its Lease."""
     prefixes: tuple[int, ...] = ()
     """The lengths of the prefixes that kube-vip gives its addresses, beside 32 and 128."""
+    of_services: bool = True
+    """Whether kube-vip puts the addresses of Services on a device, too."""
+    on_loopback: bool = False
+    """Whether addresses on `lo` are removed, too. Where routes announce them, kubevip has to put them there itself."""
 
 
 @frozen(kw_only=True)

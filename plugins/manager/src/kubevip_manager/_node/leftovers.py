@@ -34,8 +34,8 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.manager")
 
 LOOK_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
-#: kube-proxy in IPVS mode parks every Service's address there, and an address on `lo` blocks no node.
-_PARKING = ("lo", "kube-ipvs0")
+#: kube-proxy in IPVS mode parks every Service's address there, and such an address blocks no node.
+_PARKING = "kube-ipvs0"
 
 
 class Suspect(NamedTuple):
@@ -46,18 +46,19 @@ class Suspect(NamedTuple):
     device: str
 
 
-def find_suspects(machine: Machine, prefixes: Collection[int]) -> Iterator[Suspect]:
+def find_suspects(machine: Machine, prefixes: Collection[int], *, on_loopback: bool = False) -> Iterator[Suspect]:
     """Yield the addresses that look like kube-vip's. The kernel lists the primary address of a subnet first."""
+    spared = (_PARKING,) if on_loopback else (_PARKING, "lo")
     for device in machine.interfaces:
         temporary = set(device.temporary)
         lasting = [it for it in device.addresses if it.ip not in temporary and not it.is_link_local]
-        for position, own in enumerate(lasting if device.name not in _PARKING else ()):
+        for position, own in enumerate(lasting if device.name not in spared else ()):
             if own.network.prefixlen == own.max_prefixlen:
                 is_additional = any(it is not own and it.version <= own.version for it in lasting)
             else:
                 others = lasting[:position] if own.version == 4 else lasting[position + 1 :]  # IPv6: the newest first
                 is_additional = own.network.prefixlen in prefixes and any(own.ip in it.network for it in others)
-            if is_additional:
+            if is_additional and not own.is_loopback:
                 yield Suspect(own.ip, own.network.prefixlen, device.name)
 
 
@@ -108,7 +109,8 @@ class LeftoverRemover:
                 self._cleared.clear()
 
     def _read_suspects(self) -> set[Suspect]:
-        return set(find_suspects(self._host.machine(), self._leftovers.prefixes))
+        wanted = self._leftovers
+        return set(find_suspects(self._host.machine(), wanted.prefixes, on_loopback=wanted.on_loopback))
 
     async def _judge(self, suspects: set[Suspect]) -> None:
         config = self._config
@@ -118,7 +120,7 @@ class LeftoverRemover:
         try:
             node = await self._get(NODES.path(name=self._host.node_name))
             own = node_addresses(node, "InternalIP", "ExternalIP")
-            if config.services is not None:
+            if config.services is not None and self._leftovers.of_services:
                 leases = await self._leases_of_services(config.services, {it.address for it in suspects})
         except ApiError as error:
             log.debug("cannot tell yet whether a Service left an address here: %s", error)

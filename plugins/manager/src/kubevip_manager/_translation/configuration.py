@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 import zlib
+from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -85,6 +86,9 @@ class _Writer:
             remedy = "kubevip cannot elect together with kube-vip in etcd; use `kubevip run` with elections.etcd"
             raise settings.error("leader_election_type", remedy)
         self._mode = _MODES[modes[0]]
+        self._attaches_services = self._mode == "arp" or (
+            self._mode == "bgp" and settings.is_on("bgp_attach_ip_to_interface")
+        )
         self._access = self._find_access()
         self._own: Section = {**self._access}
         self._file: Section = {"apiVersion": "kubevip/v1", "elections": {}, "sources": {}}
@@ -99,9 +103,11 @@ class _Writer:
         self._add_observers()
         if settings.is_on("enable_node_labeling"):
             self._own["nodeLabels"] = True
-        if self._mode == "arp":
+        if self._attaches_services or settings.is_on("cp_enable"):
             prefixes = [it for it in map(self._prefix, (4, 6)) if it is not None]
-            self._own["leftovers"] = {"retryPeriod": f"{settings.number('vip_retryperiod')}s", "prefixes": prefixes}
+            leftovers = {"retryPeriod": f"{settings.number('vip_retryperiod')}s", "prefixes": prefixes}
+            routed = {"ofServices": self._attaches_services, "onLoopback": True}
+            self._own["leftovers"] = leftovers if self._mode == "arp" else {**leftovers, **routed}
         self._file["sources"]["manager"] = self._own
         return self._file
 
@@ -121,7 +127,7 @@ class _Writer:
     def _add_control_plane(self) -> None:
         settings = self._settings
         has_lease = self._mode == "arp" or (self._mode == "bgp" and settings.is_on("vip_leaderelection"))
-        check = self._health_check()
+        check = self._health_check(has_lease=has_lease)
         if has_lease:
             # Up to 1.0 kube-vip's Lease is in cp_namespace, and since then in the Pod's namespace.
             leases = {self._lease("vip_leasename"), self._lease("vip_leasename", settings.text("cp_namespace"))}
@@ -129,17 +135,22 @@ class _Writer:
             keys = {"scope": "named", "leases": sorted(leases)} if len(leases) > 1 else {"lease": min(leases)}
             election = self._lease_election(**keys)
         else:
-            is_asked = bool(settings.text("control_plane_health_check_address"))
-            election = {"type": "anycast", "whenUnfit": "withdraw" if is_asked else "demote"}
+            # A route in a table has no preference that could be lowered.
+            withdraws = self._mode == "route" or bool(settings.text("control_plane_health_check_address"))
+            election = {"type": "anycast", "whenUnfit": "withdraw" if withdraws else "demote"}
         self._file["elections"][API] = election
         self._file["groups"] = {API: {"election": API, **({"healthCheck": check} if check else {})}}
-        interface = settings.text("vip_interface") or ("auto" if self._mode == "arp" else "lo")
+        interface = self._device(settings.text("vip_interface"), is_on_all_nodes=not has_lease)
         self._own["group"] = API
         self._add_addresses({"interface": interface, "announce": ["address", self._mode]})
         if settings.is_on("lb_enable"):
             if settings.text("lb_fwdmethod").lower() not in ("local", "masquerade"):
                 raise settings.error("lb_fwdmethod", "kubevip has no tunnel, direct route or bypass; use masquerade")
             self._own["balance"] = {"port": self._port("lb_port"), "backendPort": self._port("port")}
+
+    def _device(self, named: str, *, is_on_all_nodes: bool) -> str:
+        """Return the device of some addresses. Those on all nodes are on `lo`, or the nodes would refuse each other."""
+        return "lo" if is_on_all_nodes else named or ("auto" if self._mode == "arp" else "lo")
 
     def _add_addresses(self, placed: Section) -> None:
         settings = self._settings
@@ -180,12 +191,13 @@ class _Writer:
         of_family = (int(it) for it in lengths if (int(it) <= 32) == (version == 4))
         return next((it for it in of_family if it not in (32, 128)), None)
 
-    def _health_check(self) -> Section | None:
+    def _health_check(self, *, has_lease: bool) -> Section | None:
         settings, prefix = self._settings, "control_plane_health_check_"
         if not (text := settings.text(f"{prefix}address")):
+            if self._pod.kubeconfig is None and self._pod.namespace is not None:
+                return {"type": "apiserver", "port": self._port("port"), "timeout": "2s"}
             # With a kubeconfig the node renews its Lease at its own API server, which is a check as well.
-            is_in_cluster = self._pod.kubeconfig is None and self._pod.namespace is not None
-            return {"type": "apiserver", "port": self._port("port"), "timeout": "2s"} if is_in_cluster else None
+            return None if has_lease else self._port_check()
         try:
             url = urlsplit(text)
             host, port = url.hostname or "", url.port
@@ -206,6 +218,14 @@ class _Writer:
             "fall": settings.number(f"{prefix}failure_threshold"),
         }
 
+    def _port_check(self) -> Section:
+        """Return a check of the port of this node's API server. A static Pod has no file of the CA for more."""
+        address, port = self._pod.own_server, self._port("port")
+        with suppress(ValueError):  # kubernetes_addr names no address
+            url = urlsplit(str(self._access.get("server", "")))
+            address, port = str(ip_address(url.hostname or "")), url.port or port
+        return {"type": "tcp", "address": address, "port": port}
+
     def _add_services(self) -> None:
         settings = self._settings
         namespaces = {"namespaces": [it]} if (it := settings.text("svc_namespace")) else {}
@@ -216,7 +236,7 @@ class _Writer:
             "loadBalancerClass": settings.text("lb_class_name"),
             "onlyClass": settings.is_on("lb_class_only") or (is_exact and bool(settings.text("lb_class_name"))),
         }
-        election, own = SERVICES, {}
+        election, own, is_on_all_nodes = SERVICES, {}, False
         if settings.is_on("svc_election"):
             watched = {"namespace": settings.text("svc_namespace")} if namespaces else {}
             # The agent `dhcp` is no Service, and needs a Lease, too.
@@ -224,6 +244,7 @@ class _Writer:
             self._file["elections"][SERVICES] = self._lease_election(scope="named", leases=further, **watched)
         elif self._mode == "bgp" or (self._mode == "route" and not settings.is_on("vip_leaderelection")):
             self._file["elections"][SERVICES] = {"type": "anycast"}
+            is_on_all_nodes = self._attaches_services
         else:
             own = {"lease": lease}
             if lease in self._own.get("leases", ()):
@@ -231,7 +252,6 @@ class _Writer:
             else:
                 self._file["elections"][SERVICES] = self._lease_election(lease=lease)
         self._own["services"] = chosen | own
-        is_attached = self._mode == "arp" or (self._mode == "bgp" and settings.is_on("bgp_attach_ip_to_interface"))
         interface = settings.text("vip_servicesinterface") or settings.text("vip_interface")
         self._file["sources"]["k8s"] = {
             **self._access,
@@ -240,8 +260,8 @@ class _Writer:
             "group": SERVICES + _suffix(settings, self._pod),
             "election": election,
             "leasePerService": settings.is_on("svc_election"),
-            "interface": interface or ("auto" if self._mode == "arp" else "lo"),
-            "announce": ["address", self._mode] if is_attached else [self._mode],
+            "interface": self._device(interface, is_on_all_nodes=is_on_all_nodes),
+            "announce": ["address", self._mode] if self._attaches_services else [self._mode],
             "endpoints": "endpoints" if settings.is_on("enable_endpoints") else "slices",
             "writeStatus": not settings.is_on("disable_service_updates"),
             "mayPatch": False,
