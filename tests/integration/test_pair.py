@@ -99,6 +99,12 @@ def test_kubevip_elects_together_with_keepalived(tmp_path: Path) -> None:
                 lambda: {name for name, it in pair.leaders("lb2").items() if it not in (None, "lb2")} >= {*alike}
             )
             pair.wait_until(lambda: mismatches() == MISMATCHES)
+            pair.wait_until(
+                lambda: any(
+                    it.kind == "vip-unheld" and "other-password" in it.objects and "another machine" in it.message
+                    for it in pair.problems("lb2")
+                )
+            )
             assert not any("lb2" in hosts for hosts in pair.answers.values())
 
             pair.configure("lb2", "kubevip", imported(write_cases(pair, "lb2", "lb1", "priority 150\npreempt")))

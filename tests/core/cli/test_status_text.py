@@ -194,6 +194,14 @@ def test_status_names_no_holder_when_nobody_holds_the_address() -> None:
     assert "nobody holds vip web, as far as this node knows" in degraded(status)
 
 
+def test_status_says_that_a_machine_outside_the_election_has_the_address() -> None:
+    health = Health(level=Level.FAILED, reason="192.168.0.76 is in use on the network", is_in_use=True)
+    vip = evolve(SNAPSHOT.vips[1], is_held=False, held_since=None, why="", health=health)
+    problems = degraded(status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW))
+    assert "another machine or program has vip web, and is not part of the election" in problems
+    assert "nobody" not in str(problems)
+
+
 def test_status_is_degraded_when_another_claims_the_address() -> None:
     vip = evolve(SNAPSHOT.vips[1], health=Health(reason="192.168.0.76 is claimed by 02:00:00:00:00:09 too"))
     status = status_of(evolve(SNAPSHOT, vips=(vip,)), {}, now=NOW)

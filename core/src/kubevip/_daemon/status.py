@@ -17,7 +17,7 @@ Times are wall-clock seconds since 1970 and for people only; every key is always
                                 has_many_holders: every fit node holds it, and this node knows only of itself}
     vips[]                      {name, address, group, is_held, holder, held_since, why,
                                 last_outage: null | {milliseconds, parts: [detect, elect, add, announce], how},
-                                health: {level: "good" | "degraded" | "failed", reason}}
+                                health: {level: "good" | "degraded" | "failed", reason, is_in_use}}
     listeners[]                 {name, on, proxy, is_listening, connections, waiting, problem, accepted, connect_errors,
                                 requests: null | {count, by_class: {"2xx": count}, latency: as `renewals`},
                                 backends: [{name, host, weight, is_up, reason, since, connections, accepted,
@@ -190,7 +190,7 @@ def _vip(vip: VipStatus, unheard: Collection[str]) -> dict[str, object]:
         "last_outage": None if vip.last_outage is None else asdict(vip.last_outage),
         "holder": vip.holder if vip.is_held or str(vip.address) not in unheard else None,
         "address": str(vip.address),
-        "health": {"level": vip.health.level.name.lower(), "reason": vip.health.reason},
+        "health": {**asdict(vip.health), "level": vip.health.level.name.lower()},
     }
 
 

@@ -156,10 +156,17 @@ def _of_vips(status: Row) -> Iterator[ProblemDetail]:
             yield ProblemDetail("vip-degraded", tuple(names), f"{which} {verb} {level}: {reason}")
         elif reason:  # another node would do no better
             yield ProblemDetail("vip-warning", tuple(names), f"{which}: {reason}")
-    if vacant := tuple(text(it, "name") for it in vips if not text(it, "holder") and text(it, "group") not in shared):
+    unheld = [it for it in vips if not text(it, "holder") and text(it, "group") not in shared]
+    if in_use := tuple(text(it, "name") for it in unheld if part(it, "health").get("is_in_use") is True):
+        message = f"another machine or program has {_name_some(in_use, 'vip')}, and is not part of the election"
+        consequence = "clients reach that machine or program"
+        remedy = "if it should elect with this node, mend the election; else give it another address"
+        yield ProblemDetail("vip-unheld", in_use, message, consequence, remedy, is_urgent=True)
+    if vacant := tuple(text(it, "name") for it in unheld if part(it, "health").get("is_in_use") is not True):
         message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"
+        consequence = "clients get no answer there, unless a machine outside the election has the address"
         remedy = "run `kubevip doctor` on the members to learn why"
-        yield ProblemDetail("vip-unheld", vacant, message, "clients get no answer there", remedy, is_urgent=True)
+        yield ProblemDetail("vip-unheld", vacant, message, consequence, remedy, is_urgent=True)
 
 
 def _of_listeners(status: Row) -> Iterator[ProblemDetail]:
