@@ -302,6 +302,16 @@ async def test_reflector_waits_as_long_as_the_server_asks() -> None:
     assert script.asked[1][0] - script.asked[0][0] >= 20.0
 
 
+@pytest.mark.parametrize(("seconds", "problem"), [(25, ""), (35, "429 TooManyRequests: storage is (re)initializing")])
+async def test_server_that_fills_its_cache_is_no_problem_at_first(seconds: int, problem: str) -> None:
+    busy = TooManyRequests(429, "TooManyRequests", "storage is (re)initializing")
+    busy.retry_after_seconds = 10.0
+    script = Script(FOR_EVER)
+    script.lists = [busy] * 4
+    reflector, _ = await follow(script, seconds)
+    assert reflector.problem == problem
+
+
 async def test_reflector_keeps_its_copy_while_the_api_is_away() -> None:
     script = Script((1.0, TimedOut("gone")), (ServerError(500, "", "x"),))
     reflector, told = await follow(script, 300)

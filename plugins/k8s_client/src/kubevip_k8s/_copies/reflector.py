@@ -55,6 +55,8 @@ SHORTEST_WATCH_SECONDS = 1.0
 SLICE_CHANGES = 25
 #: With a saved copy at hand, the server has this long to give a newer one.
 RECALL_SECONDS = 3.0
+#: So many answers 429 in a row are no problem: a sound server sends them while it fills its cache of a collection.
+USUAL_DEFERRALS = 3
 
 
 class Reflector(Generic[KeptT]):
@@ -98,6 +100,7 @@ class Reflector(Generic[KeptT]):
         self._backoff = Backoff(FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS)
         self._woken_at = -math.inf
         self._has_been_away = False
+        self._deferrals = 0
         self._is_optional, self._is_custom = is_optional, is_custom
         self._page_objects = PAGE_OBJECTS
 
@@ -150,9 +153,11 @@ class Reflector(Generic[KeptT]):
             if not self.synced.value:
                 await self._report_changes([], on_changes)
             return
-        if not self.problem:
-            log.warning("cannot follow %s: %s", self._path, error)
-        self.problem = str(error)
+        self._deferrals += isinstance(error, TooManyRequests)
+        if not isinstance(error, TooManyRequests) or self._deferrals > USUAL_DEFERRALS:
+            if not self.problem:
+                log.warning("cannot follow %s: %s", self._path, error)
+            self.problem = str(error)
         if isinstance(error, BadAnswer):  # a watch from the same version would send it again
             self._reflection.begin_list()
         if not self.synced.value:  # after a refusal, too: a running process also goes on with its copy
@@ -272,7 +277,7 @@ class Reflector(Generic[KeptT]):
         self._backoff.reset()
 
     def _note_answer(self) -> None:
-        self.problem = ""
+        self.problem, self._deferrals = "", 0
         if self.refusal.value:
             self.refusal.set("")
 
