@@ -42,7 +42,7 @@ RELEASED := eb40972c
 test-cluster: setup ## As root: the documentation's commands in such clusters; TESTS=upstream or neighbours for those
 	@tools/cluster/cluster prepare $(RELEASED)
 	@$(BIN)/python -m pytest --timeout 5400 --verbose --capture no $(ARGS) \
-		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing manager))
+		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager))
 
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright

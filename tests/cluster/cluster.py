@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import shutil
 import subprocess
 import sys
 import time
@@ -19,6 +20,17 @@ VIP = "192.168.0.75"
 CLIENT = "203.0.113.10"
 SHOP = "localhost/cluster/shop:1"
 SERVICES_STATE = "/var/lib/kubevip-kube-svc"
+ADDRESSES = {f"n{number}": f"192.168.0.{69 + number}" for number in range(1, 6)}
+
+#: The nodes share the machine with their API servers, so the router waits long for their packets.
+BIRD = """router id 192.168.0.1;
+protocol device {}
+protocol kernel { merge paths; ipv4 { export all; }; }
+protocol bfd { interface "*" { interval 1 s; multiplier 10; }; }
+"""
+BIRD_PEER = """protocol bgp {node} {{ local as 65000; neighbor {address} as 65001; direct; passive; {options}
+    bfd on; error wait time 1, 1; ipv4 {{ import all; export none; }}; }}
+"""
 
 eventually = partial(looking.eventually, seconds=240.0)
 
@@ -117,6 +129,29 @@ class Cluster:
     def ask(self, address):
         """Return the Pod that answers the client, and the address that it sees."""
         return self.sh("client", f"curl --silent --fail --max-time 2 http://{address}/cgi-bin/who").split()
+
+    def on_router(self, *words):
+        return ["ip", "netns", "exec", f"kubevip-{self.environment['CLUSTER']}-router", *map(str, words)]
+
+    @contextmanager
+    def running_bird(self, peers, options=""):
+        """Run Debian's bird2 on the router while the body runs. The router spreads connections over the peers."""
+        sections = (BIRD_PEER.format(node=it, address=ADDRESSES[it], options=options) for it in peers)
+        (self.state / "bird.conf").write_text(BIRD + "".join(sections))
+        subprocess.run(self.on_router("sysctl", "-q", "net.ipv4.fib_multipath_hash_policy=1"), check=True)
+        program = shutil.which("bird") or "/usr/sbin/bird"
+        command = self.on_router(program, "-f", "-c", self.state / "bird.conf", "-s", self.state / "bird.ctl")
+        with subprocess.Popen(command) as bird:
+            try:
+                yield
+            finally:
+                bird.terminate()
+
+    def routed_to(self, address):
+        """Return the nodes to which the router sends an address."""
+        routes = json.loads(subprocess.check_output(self.on_router("ip", "-json", "route", "show", address)))
+        gateways = {hop["gateway"] for it in routes for hop in it.get("nexthops", [it])}
+        return [node for node, own in ADDRESSES.items() if own in gateways]
 
     @contextmanager
     def watching(self, kind, address):

@@ -1,8 +1,6 @@
 """The command of docs/routing.md: Services through a BIRD router, from two workers at once. Needs Debian's bird2."""
 
 import json
-import shutil
-import subprocess
 from collections import Counter
 from contextlib import suppress
 
@@ -10,53 +8,24 @@ import pytest
 from tests.cluster.cluster import CLIENT, SERVICES_STATE, CommandError, documented, eventually
 
 QUICK_START = documented("routing.md", "kubevip manifest daemonset --services --pool")
-WORKERS = {"192.168.0.71": "n2", "192.168.0.72": "n3"}
 PASSWORD = "of-the-router"
-
-#: The nodes share the machine with their API server, so the router waits long for their packets.
-BIRD = """router id 192.168.0.1;
-protocol device {}
-protocol kernel { merge paths; ipv4 { export all; }; }
-protocol bfd { interface "*" { interval 1 s; multiplier 10; }; }
-""" + "".join(
-    f"""protocol bgp {name} {{ local as 65000; neighbor {address} as 65001; direct; passive; password "{PASSWORD}";
-    bfd on; error wait time 1, 1; ipv4 {{ import all; export none; }}; }}
-"""
-    for address, name in WORKERS.items()
-)
-
-
-def on_router(cluster, *words):
-    return ["ip", "netns", "exec", f"kubevip-{cluster.environment['CLUSTER']}-router", *map(str, words)]
-
-
-def routed_to(cluster, address):
-    routes = json.loads(subprocess.check_output(on_router(cluster, "ip", "-json", "route", "show", address)))
-    return sorted(WORKERS[hop["gateway"]] for it in routes for hop in it.get("nexthops", [it]))
 
 
 @pytest.fixture(scope="module")
 def cluster(nodes):
     nodes.tool("create", 1, 2)
-    (nodes.state / "bird.conf").write_text(BIRD)
-    subprocess.run(on_router(nodes, "sysctl", "-q", "net.ipv4.fib_multipath_hash_policy=1"), check=True)
-    program = shutil.which("bird") or "/usr/sbin/bird"
-    command = on_router(nodes, program, "-f", "-c", nodes.state / "bird.conf", "-s", nodes.state / "bird.ctl")
-    with subprocess.Popen(command) as bird:
-        try:
-            nodes.kubectl(f"-n kube-system create secret generic bgp --from-literal password={PASSWORD}")
-            nodes.sh("n1", QUICK_START.replace(" | ", " --bgp-secret bgp | "))
-            nodes.wait_for_roll_out()
-            yield nodes
-        finally:
-            bird.terminate()
+    with nodes.running_bird(("n2", "n3"), f'password "{PASSWORD}";'):
+        nodes.kubectl(f"-n kube-system create secret generic bgp --from-literal password={PASSWORD}")
+        nodes.sh("n1", QUICK_START.replace(" | ", " --bgp-secret bgp | "))
+        nodes.wait_for_roll_out()
+        yield nodes
 
 
 def test_service_answers_through_both_workers(cluster):
     cluster.start_shop(1)
     cluster.kubectl("expose deployment shop --type LoadBalancer --port 80")
     address = cluster.address_of("shop")
-    eventually(lambda: routed_to(cluster, address) == ["n2", "n3"], "a route to each worker")
+    eventually(lambda: cluster.routed_to(address) == ["n2", "n3"], "a route to each worker")
     eventually(lambda: cluster.ask(address), "an answer")
     assert len({cluster.ask(address)[1] for _ in range(30)}) == 2  # the Pod sees the address of each node
     assert cluster.status("n1", SERVICES_STATE)["peers"] == []  # kubeadm excludes the control plane
@@ -68,11 +37,11 @@ def test_only_nodes_with_an_endpoint_announce_under_local(cluster):
         --overrides '{"spec": {"externalTrafficPolicy": "Local"}}'""")
     address = cluster.address_of("local")
     (pod,) = cluster.get("pods -l app=shop")["items"]
-    eventually(lambda: routed_to(cluster, address) == [pod["spec"]["nodeName"]], "a route to the Pod's node alone")
+    eventually(lambda: cluster.routed_to(address) == [pod["spec"]["nodeName"]], "a route to the Pod's node alone")
     assert CLIENT in eventually(lambda: cluster.ask(address), "an answer")[1]
 
     cluster.kubectl("scale deployment shop --replicas 2")
-    eventually(lambda: routed_to(cluster, address) == ["n2", "n3"], "a route to each worker")
+    eventually(lambda: cluster.routed_to(address) == ["n2", "n3"], "a route to each worker")
     eventually(lambda: len(Counter(cluster.ask(address)[0] for _ in range(20))) == 2, "answers of both Pods")
 
 
@@ -81,9 +50,9 @@ def test_cordoned_node_withdraws_its_routes(cluster):
     with cluster.watching("ping", address) as seen:
         for node, other in (("n2", "n3"), ("n3", "n2")):
             cluster.kubectl(f"cordon {node}")
-            eventually(lambda other=other: routed_to(cluster, address) == [other], f"a route to {other} alone")
+            eventually(lambda other=other: cluster.routed_to(address) == [other], f"a route to {other} alone")
             cluster.kubectl(f"uncordon {node}")
-            eventually(lambda: routed_to(cluster, address) == ["n2", "n3"], "a route to each worker")
+            eventually(lambda: cluster.routed_to(address) == ["n2", "n3"], "a route to each worker")
     assert seen["longest"] <= 0.5
 
 

@@ -27,7 +27,7 @@ run_kubeadm() { # NODE ROLE
     case ${2:-} in
     first) words=(init --config /etc/cluster/kubeadm.yaml --upload-certs) ;;
     control-plane | worker)
-        read -ra words <<<"join $VIP:6443 $(grep -oE -- '--(token|discovery-token-ca-cert-hash) \S+' "$printed" | sort -u | xargs)"
+        read -ra words <<<"$(grep -oE -- 'join \S+:6443|--(token|discovery-token-ca-cert-hash) \S+' "$printed" | awk '!seen[$0]++' | xargs)"
         ;;
     *) die "expected the role first, control-plane or worker" ;;
     esac

@@ -12,7 +12,7 @@ STATE=$CLUSTER_DIR/clusters/$CLUSTER
 PREFIX=kubevip-$CLUSTER # of its network namespaces and its cgroup
 
 # The addresses of the documentation. They exist in the namespaces alone.
-NET=192.168.0 VIP=192.168.0.75 CLIENT_NET=203.0.113
+NET=192.168.0 CLIENT_NET=203.0.113
 NODE_PATH=/usr/local/bin:/usr/sbin:/usr/bin
 
 say() { printf '%4d s  %s\n' "$SECONDS" "$*" >&2; }
