@@ -308,3 +308,19 @@ async def test_address_that_moves_no_group_counts_as_degraded() -> None:
     assert fitness.value.value == Level.DEGRADED
     fitness.forget("vip api")  # nothing else is left to lose
     assert fitness.value.value == 0
+
+
+async def test_second_choice_is_fitter_than_a_drained_node_and_differs_from_a_failed_address() -> None:
+    def state() -> tuple[int, bool, bool]:
+        return fitness.value.value, fitness.is_drained.value, fitness.is_second_choice.value
+
+    async with running() as fitness:
+        fitness.limit("source")
+        assert state() == (PARTLY_FIT, False, True)
+        fitness.report("source", FAILED)
+        assert state() == (0, True, False)
+        fitness.forget("source")
+        for address in ("vip api", "vip web"):
+            fitness.expect(address)
+        fitness.report("vip api", FAILED)
+        assert state() == (PARTLY_FIT, False, False)

@@ -135,3 +135,31 @@ async def test_drained_node_withdraws_routes_before_it_closes_listeners(tmp_path
         await sleep(5)
         times = {what: at for at, what in record.entries}
     assert times["demote"] < times["withdraw"] <= times["close web"] - 0.7
+
+
+@pytest.mark.parametrize("when_unfit", ["demote", "withdraw"])
+async def test_second_choice_keeps_its_routes_with_the_worst_preference(tmp_path, when_unfit):
+    ranks = []
+
+    class Routes:
+        @asynccontextmanager
+        async def announce(self, vip, tenure, report):
+            def note():
+                ranks.append("withdrawn" if tenure.is_draining else tenure.rank)
+
+            note()
+            tenure.follow_rank(note)
+            yield
+
+    group, section = Group(name="api", election="anycast"), Section(provider="anycast", data={"whenUnfit": when_unfit})
+    desired = Desired(
+        instances=(Instance(kind=Kind.ELECTION, name="anycast", section=section),),
+        groups=(group,),
+        vips=(VirtualIP(name="api", address=ip_address("192.0.2.1"), group="api", announcers=("routes",)),),
+    )
+    providers = {"elections": [ANYCAST], "announcers": [provide("routes", Routes())]}
+    async with running_app(desired, state_dir=tmp_path, **providers) as app:
+        for is_second_choice in (False, True, False):
+            app.set(evolve(desired, groups=(evolve(group, is_second_choice=is_second_choice),)))
+            await sleep(10)
+        assert ranks == [None, 0, None]

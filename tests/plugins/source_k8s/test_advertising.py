@@ -150,16 +150,20 @@ async def test_source_serves_the_address_of_a_lease(only_allocated):
             await source.until_addresses(*addresses)
 
 
+@pytest.mark.parametrize("election", ["raft", "anycast"])
 @pytest.mark.parametrize(
-    ("web", "mail", "is_drained"),
+    ("web", "mail", "is_second_choice"),
     [("n1 n2", "n1 n2", False), ("n1 n2", "n1", False), ("n1 n2", "n2", True), ("n1", "n2", False)],
 )
-async def test_shared_address_leaves_a_node_when_another_serves_more_of_its_services(web, mail, is_drained):
+async def test_node_is_second_choice_while_another_serves_more_services(election, web, mail, is_second_choice):
+    """The node is not drained: the other one may run no kubevip, or no advertisement may select it."""
     cluster = cluster_with()
     for port, (name, nodes) in enumerate((("web", web), ("mail", mail)), 80):
         cluster.put(SERVICES, service(name, policy="Local", ports=[{"name": "http", "port": port}]))
         for node in nodes.split():
             cluster.put(ENDPOINT_SLICES, endpoint_slice(name, f"10.1.{node[1]}.{port}", name=name + node, node=node))
-    async with following(cluster) as source:
-        groups = (await resolved(source)).groups
-    assert [it.is_drained for it in groups if it.name == ADDRESS] == [is_drained]
+    async with following(cluster, election=election, interface="lo") as source:
+        await source.until_addresses(ADDRESS)
+        await sleep(3)
+        groups = [group for part in source.now.parts.values() for group in part.groups]
+    assert [(it.is_drained, it.is_second_choice) for it in groups] == [(False, is_second_choice)]

@@ -135,20 +135,3 @@ async def test_excluded_node_leaves_the_lease_to_older_pods(cluster):
 def test_last_resort_is_refused_without_states():
     with pytest.raises(ValueError, match="lastResort: also set drainWhen"):
         K8sSourceConfig(last_resort=False)
-
-
-@pytest.mark.parametrize("last_resort", [True, False])
-@pytest.mark.parametrize("state", ["cordoned", "excluded"])
-async def test_node_leaves_no_shared_address_to_a_drained_node(cluster, state, last_resort):
-    """With anycast a drained group is withdrawn: if both nodes drained it, no node would announce the address."""
-    cluster.put(SERVICES, service("mail", ip="192.168.0.81", policy="Local", ports=[{"name": "http", "port": 25}]))
-    cluster.put(ENDPOINT_SLICES, endpoint_slice("www", "10.0.0.2", name="other", node="n2"))
-    cluster.put(ENDPOINT_SLICES, endpoint_slice("mail", "10.0.0.3", node="n2"))
-    cluster.put(NODES, node("n1"))
-    cluster.put(NODES, node("n2", state))
-    async with following(cluster, election="anycast", drain_when=BOTH, last_resort=last_resort) as source:
-        assert await drained(source) == [False, False]
-        cluster.put(NODES, node("n2"))
-        assert await drained(source) == [False, True]
-        cluster.put(NODES, node("n2", state))
-        assert await drained(source) == [False, False]

@@ -76,6 +76,7 @@ class Candidacy:
 
     `vips()` returns the group's current virtual IPs; they may change while standing.
     `is_drained`: whether the fitness is 0 on purpose, as after `kubevip drain`, and not for a fault alone.
+    `is_second_choice`: whether the fitness is lowered on purpose, by `Group.is_second_choice`.
     """
 
     group: str
@@ -88,3 +89,4 @@ class Candidacy:
     shares_lease: bool = False
     vips: Callable[[], Collection[VirtualIP]] = tuple
     is_drained: Latest[bool] = field(factory=lambda: Latest(False))
+    is_second_choice: Latest[bool] = field(factory=lambda: Latest(False))

@@ -75,7 +75,7 @@ class AnycastElection:
     async def campaign(self, candidacy: Candidacy) -> None:
         """Lead the group while this node is fit for it; see `kubevip.abc.Election`."""
         group = _GroupState(candidacy)
-        stops = candidacy.fitness.follow(group.wake), candidacy.is_drained.follow(group.wake)
+        stops = [it.follow(group.wake) for it in (candidacy.fitness, candidacy.is_drained, candidacy.is_second_choice)]
         self._groups.add(group)
         try:
             while True:
@@ -127,7 +127,7 @@ class AnycastElection:
             group.leaving_since = math.inf
             if not group.term or group.lease is not self._lease:
                 self._set_term(group, next(_terms))
-            self._report_leading(group, None if is_fit else 0)
+            self._report_leading(group, None if is_fit and not candidacy.is_second_choice.value else 0)
             return math.inf
         group.leaving_since = min(group.leaving_since, now)
         linger = min(self._config.linger, _LONGEST_STOP_SECONDS) if self._is_stopping else self._config.linger

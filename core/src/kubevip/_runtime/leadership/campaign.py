@@ -69,13 +69,14 @@ class Campaign:
         soonest_takeover: Callable[[], float] = lambda: 0.0,
         vips: Callable[[], Collection[VirtualIP]] = tuple,
         is_drained: Latest[bool] | None = None,
+        is_second_choice: Latest[bool] | None = None,
     ) -> None:
         """Stand until cancelled; unwind all guarded work, then let the election release. One at a time.
 
         :param stand: `Election.campaign`.
         :param fitness: how fit this node is for the group, 0 (unfit) to 100; followed by the election.
         :param grace_seconds: how long the election may take to release.
-        :param soonest_takeover: as in `Candidacy`; so are `vips` and `is_drained`.
+        :param soonest_takeover: as in `Candidacy`; so are `vips`, `is_drained` and `is_second_choice`.
         :raises ElectionError: when the election ends by itself; its own exceptions pass through.
         """
         scope, standing = CancelScope(shield=True), True
@@ -95,6 +96,7 @@ class Campaign:
             shares_lease=True,
             vips=vips,
             is_drained=is_drained or Latest(False),
+            is_second_choice=is_second_choice or Latest(False),
         )
 
         async def campaign() -> None:

@@ -27,7 +27,7 @@ GROWTH, LONGEST_RISE_SECONDS, STEADY_SECONDS = 4.0, 600.0, 60.0
 #: How fit a node is that cannot hold one address of several: a node that can hold them all is preferred.
 PARTLY_FIT = 25
 
-#: The parts that fail on purpose: by `kubevip drain`, and by `Group.is_drained`.
+#: The parts that lower the fitness on purpose: `kubevip drain`; `Group.is_drained` and `Group.is_second_choice`.
 DRAINS = ("drain", "source")
 
 
@@ -51,7 +51,7 @@ class Fitness:
     def __init__(self) -> None:
         self.value: Latest[int] = Latest(int(Level.GOOD))
         self.reason = ""
-        self.is_drained = Latest(False)
+        self.is_drained, self.is_second_choice = Latest(False), Latest(False)
         self._addresses: dict[str, int] = {}  # with the fitness that each leaves while it cannot be held
         self._down: set[str] = set()  # the addresses that count as down
         self._counted: dict[str, _Part] = {}
@@ -166,9 +166,10 @@ class Fitness:
             self.reason, level = f"{part}: {worst.reason}" if worst.reason else "", worst.level
         if self._addresses and len(self._down) == len(self._addresses):
             level = int(Level.FAILED)  # none can be held here, so there is nothing to lose by going elsewhere
-        is_drained = any(self._counted[it].level == Level.FAILED for it in DRAINS if it in self._counted)
-        if is_drained != self.is_drained.value:
-            self.is_drained.set(is_drained)
+        on_purpose = {self._counted[it].level for it in DRAINS if it in self._counted}
+        for flag, its_level in ((self.is_drained, Level.FAILED), (self.is_second_choice, PARTLY_FIT)):
+            if (its_level in on_purpose) != flag.value:
+                flag.set(not flag.value)
         if level != self.value.value:
             self.value.set(level)
 

@@ -152,6 +152,7 @@ class GroupTask:
             soonest_takeover=self._soonest_takeover,
             vips=self._vips,
             is_drained=self._state.fitness.is_drained,
+            is_second_choice=self._state.fitness.is_second_choice,
         )
         if supports(election, SupportsFitness):
             await campaign()

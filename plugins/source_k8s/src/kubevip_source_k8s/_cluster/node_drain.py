@@ -43,9 +43,7 @@ def _kept_with_labels(node: JsonObject, prefix: str | None) -> JsonObject:
 
 
 class NodeDrain:
-    """Calls `on_change` when `reason`, `ban`, `own` or `drained_nodes` changes.
-
-    `reason` is one of `states`, "deleted", or "".
+    """Calls `on_change` when `reason`, `ban` or `own` changes. `reason` is one of `states`, "deleted", or "".
 
     :param is_last_resort: a drained node holds the addresses that no other node can, so there is never a `ban`. The
         label then counts only while some node lacks it: in a cluster of control-plane nodes alone it would drain them
@@ -67,8 +65,6 @@ class NodeDrain:
     ) -> None:
         self.reason = Latest("")
         self.ban: Ban | None = None
-        self.drained_nodes = frozenset[str]()
-        """The names of all nodes that are in one of `states`; empty until this node follows the others."""
         self.own: JsonObject = {}
         """The "labels" and "annotations" of this node, as they were last known."""
         self._node, self._states, self._memory, self._on_change = node, states, memory, on_change
@@ -105,13 +101,8 @@ class NodeDrain:
         """Return when this node may hold addresses."""
         await self.reason.wait_until(lambda reason: self._is_last_resort or not reason)
 
-    def follow_others(self) -> None:
-        """Follow all Nodes from now on, to know `drained_nodes`."""
-        if self._states:
-            self._needs_others.set()
-
     async def run(self) -> None:
-        """Follow this Node until cancelled; all Nodes once this one is drained, or `follow_others` is called."""
+        """Follow this Node until cancelled, and all Nodes once this one is drained."""
         async with create_task_group() as tg:
             tg.start_soon(self._own.run, self._on_nodes)
             if not self._is_last_resort:
@@ -131,21 +122,12 @@ class NodeDrain:
         if (own := next(iter(self._own.objects.values()), self.own)) != self.own:
             self.own = own
             self._on_change()
-        if (drained := self._find_drained()) != self.drained_nodes:
-            self.drained_nodes = drained
-            self._on_change()
         reason = self._find_reason()
         if reason != self.reason.value:
             self._set_reason(reason)
         if self.ban is not None or not self._was_listed:  # a node that starts has nothing to move
             self._update_ban()
         self._was_listed |= bool(self._own.objects)
-
-    def _find_drained(self) -> frozenset[str]:
-        states, nodes = set(self._states), self._all.objects
-        if self._is_last_resort and all(it.get(NodeState.EXCLUDED.value) for it in nodes.values()):
-            states.discard(NodeState.EXCLUDED)
-        return frozenset(name for (_, name), it in nodes.items() if any(it.get(state.value) for state in states))
 
     def _find_reason(self) -> str:
         if self._was_listed and not self._own.objects:
@@ -172,7 +154,8 @@ class NodeDrain:
     def _update_ban(self) -> None:
         ban = None
         if self.reason.value and not self._is_last_resort:
-            others = frozenset(name for _, name in self._all.objects) - self._find_drained()
+            nodes = self._all.objects.items()
+            others = frozenset(name for (_, name), it in nodes if not any(it.get(each.value) for each in self._states))
             ban = Ban(node=self._node, reason=self.reason.value, others=others if self._all.synced.value else None)
         if ban != self.ban:
             self.ban = ban

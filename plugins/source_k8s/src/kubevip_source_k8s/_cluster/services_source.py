@@ -351,7 +351,7 @@ class ServicesSource:
         self._publication.touch()
 
     def _on_drain(self) -> None:
-        self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban, self._drain.drained_nodes)
+        self._translator.set_drained(bool(self._drain.reason.value), self._drain.ban)
         self._remember()
         self._update_announcer()
         self._publication.touch()
@@ -385,5 +385,3 @@ class ServicesSource:
 
     def _grant(self, granted: PersistentMap[Hashable, tuple[IPAddress, ...]]) -> None:
         self._writer.granted(cast("PersistentMap[Key, tuple[IPAddress, ...]]", granted))
-        if self._translator.has_yielded:
-            self._drain.follow_others()

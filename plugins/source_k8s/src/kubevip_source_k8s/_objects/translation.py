@@ -117,10 +117,7 @@ class Translator:
         self._terms, self._may_hold = terms, may_hold
         self.announcers: tuple[Instance, ...] = ()
         """The announcers that the source configures itself."""
-        self.has_yielded = False
-        """Whether this node has ever left an address to a node with more ready endpoints."""
         self._is_drained = False
-        self._drained_nodes = frozenset[str]()
         self._ban: Ban | None = None
         self._subnets = Subnets()
         self._advertising = Advertising()
@@ -224,15 +221,12 @@ class Translator:
             self._advertising = advertising
             self.reconsider(None)
 
-    def set_drained(self, is_drained: bool, ban: Ban | None, drained_nodes: frozenset[str]) -> None:
-        """Set whether this node leaves all groups to others; under a `ban` it stands for none.
-
-        :param drained_nodes: this node leaves no address to these, since they would not hold it.
-        """
+    def set_drained(self, is_drained: bool, ban: Ban | None) -> None:
+        """Set whether this node leaves all groups to others; under a `ban` it stands for none."""
         if ban != self._ban:
             self._ban = ban
             self.reconsider(None)
-        self._is_drained, self._drained_nodes = is_drained, drained_nodes
+        self._is_drained = is_drained
         self._dirty_addresses.update({address: None for address, it in self._grants.items() if it.group is not None})
 
     def work(self, most: int) -> bool:
@@ -382,13 +376,15 @@ class Translator:
             return evolve(grant, vip=evolve(vip, group=ANYCAST, moves_group=False))
         is_far = vip.interface == "auto" and self._subnets.lack(address)
         if is_alone or first.lease is not None:
-            leases, yields = list(self._leases(first)), self._is_ready_only_elsewhere(local)
-            self.has_yielded |= yields
+            leases, ready = list(self._leases(first)), self._ready_services_by_node(local)
+            own = ready.get(terms.node, set())
+            # A better node may announce nothing. So only a node whose endpoints all terminate withdraws for it.
+            has_better_node = any(own < other for other in ready.values())
             group = Group(
                 name=group_with_leases(vip.name, leases) if leases else vip.name,
                 election=ANYCAST if way.is_anycast else terms.local_election,
-                is_drained=self._is_drained or yields,
-                is_second_choice=is_far,
+                is_drained=self._is_drained or (has_better_node and not own),
+                is_second_choice=is_far or has_better_node,
                 places=first.places,
             )
             return evolve(grant, vip=evolve(vip, group=group.name, places=first.places), group=group)
@@ -404,15 +400,14 @@ class Translator:
                 if request.lease is not None and not request.why_not_share(address, first, {}):
                     yield request.lease
 
-    def _is_ready_only_elsewhere(self, requests: Sequence[AddressRequest]) -> bool:
-        """Return whether another node has ready endpoints of the same Services as this node, and of one more."""
-        ready: dict[str, set[Hashable]] = {}
+    def _ready_services_by_node(self, requests: Sequence[AddressRequest]) -> dict[str, set[Key]]:
+        """Return for each node the Services of `requests` that have a ready endpoint on it."""
+        ready: dict[str, set[Key]] = {}
         for request in requests:
             for it in self.endpoints(request.service):
-                if it.is_ready and it.node and it.node not in self._drained_nodes:
+                if it.is_ready and it.node:
                     ready.setdefault(it.node, set()).add(request.service)
-        own = ready.get(self._terms.node, set())
-        return any(own < other for other in ready.values())
+        return ready
 
     def _nodes_of(self, request: AddressRequest) -> set[str]:
         """Return the nodes that have an endpoint of `request` to send clients to."""
