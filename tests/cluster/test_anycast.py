@@ -27,6 +27,9 @@ def test_control_plane_starts_at_a_routed_address_and_survives_its_first_node(no
             nodes.tool("kubeadm", node, role)
             joined.append(node)
             wait_until_served_by(nodes, joined)
+        for node in ROLES:  # the Pod starts before the API server, and must attract no client until that is ready
+            log = nodes.sh(node, "cat /var/log/pods/*kubevip*/kubevip/0.log")
+            assert log.index("health fit") < log.index("vip announced")
         assert f"https://{ADDRESS}:6443" in nodes.kubectl("config view")
 
         nodes.tool("off", "n1")

@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 
 from kubevip import (
     Candidacy,
+    CheckResult,
     Desired,
     Following,
     Group,
@@ -16,6 +17,7 @@ from kubevip import (
     Kind,
     Latest,
     LoadBalancer,
+    NodeCheck,
     Placement,
     Provider,
     Section,
@@ -163,3 +165,34 @@ async def test_second_choice_keeps_its_routes_with_the_worst_preference(tmp_path
             app.set(evolve(desired, groups=(evolve(group, is_second_choice=is_second_choice),)))
             await sleep(10)
         assert ranks == [None, 0, None]
+
+
+@pytest.mark.parametrize(("seconds", "is_good", "announced"), [(1.5, True, [1.5]), (1.5, False, []), (60, True, [4.0])])
+async def test_node_that_starts_announces_after_the_first_check(tmp_path, seconds, is_good, announced):
+    times = []
+
+    class SlowCheck:
+        async def probe(self, target):
+            await sleep(seconds)
+            return CheckResult(is_good=is_good, reason="" if is_good else "starts")
+
+    class Routes:
+        @asynccontextmanager
+        async def announce(self, vip, tenure, report):
+            times.append(current_time() - began)
+            yield
+
+    section = Section(provider="anycast", data={"whenUnfit": "withdraw"})
+    desired = Desired(
+        instances=(
+            Instance(kind=Kind.ELECTION, name="anycast", section=section),
+            Instance(kind=Kind.CHECK, name="slow", section=Section(provider="slow")),
+        ),
+        groups=(Group(name="api", election="anycast", health_check=NodeCheck(check="slow", timeout_seconds=100)),),
+        vips=(VirtualIP(name="api", address=ip_address("192.0.2.1"), group="api", announcers=("routes",)),),
+    )
+    providers = {"announcers": [provide("routes", Routes())], "checks": [provide("slow", SlowCheck())]}
+    began = current_time()
+    async with running_app(desired, state_dir=tmp_path, elections=[ANYCAST], **providers):
+        await sleep(10)
+    assert times == pytest.approx(announced, abs=0.2)

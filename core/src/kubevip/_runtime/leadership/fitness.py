@@ -52,6 +52,8 @@ class Fitness:
         self.value: Latest[int] = Latest(int(Level.GOOD))
         self.reason = ""
         self.is_drained, self.is_second_choice = Latest(False), Latest(False)
+        self.pending_checks = Latest(frozenset[str]())
+        """The health checks that have not answered yet, and are presumed to pass."""
         self._addresses: dict[str, int] = {}  # with the fitness that each leaves while it cannot be held
         self._down: set[str] = set()  # the addresses that count as down
         self._counted: dict[str, _Part] = {}

@@ -42,6 +42,9 @@ ASIDE_SECONDS = 2.0
 #: again: an unfit holder is better than none, and each offer silences the addresses.
 HOLD_SECONDS = 60.0
 
+#: A group with many holders waits so long for the first answers of its checks. An upgrade keeps its routes for longer.
+FIRST_ANSWER_SECONDS = 4.0
+
 
 class GroupState:
     """A group's campaign and this node's fitness for it; both outlive every restart around the group."""
@@ -123,6 +126,9 @@ class GroupTask:
                             await announcer.content.wait_until(lambda service: service is not None)
                     if not self._group.has_many_holders:
                         self._unheld_groups.follow(self._group.name, None, self._why_nobody_leads)
+                    elif fitness.pending_checks.value:  # routers would send clients to a node that may be unfit
+                        with move_on_after(FIRST_ANSWER_SECONDS):
+                            await fitness.pending_checks.wait_until(lambda pending: not pending)
                     await supervise(
                         f"group {self._group.name}",
                         lambda: self._election.while_filled(self._stand),

@@ -62,6 +62,7 @@ class NodeCheckTask:
         self._group, self._check, self._slot, self._fitness = group, check, slot, fitness
         self._tally = Tally(rise=check.rise, fall=check.fall)
         self._store, self._observers, self._rng = context.store, context.observers, context.rng
+        fitness.pending_checks.set(fitness.pending_checks.value | {self._part})
 
     async def run(self) -> None:
         """Check the node until cancelled. A check that raises has failed, and is tried again after a pause."""
@@ -75,7 +76,11 @@ class NodeCheckTask:
     def forget(self) -> None:
         """Leave the check out of the group's fitness: it is no longer wanted."""
         self._fitness.forget(self._part)
+        self._end_pending()
         self._store.touch()
+
+    def _end_pending(self) -> None:
+        self._fitness.pending_checks.set(self._fitness.pending_checks.value - {self._part})
 
     async def _watch(self, check: Check) -> None:
         while True:
@@ -102,4 +107,5 @@ class NodeCheckTask:
             self._observers.notify("unfit", result.reason, group=self._group)
         level = Level.GOOD if result.is_good else Level.FAILED
         self._fitness.report(self._part, Health(level=level, reason="" if result.is_good else result.reason))
+        self._end_pending()
         self._store.touch()
