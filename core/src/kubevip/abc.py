@@ -401,7 +401,8 @@ class Provider(Generic[ConfigT, ServiceT_co]):
     """Sources: returns the items that the source names for any input, for `kubevip check` and `plan`.
 
     These are its own elections and groups, and an item that stands for all of its kind. Their problems are placed in
-    the source's section if they have no line.
+    the source's section if they have no line. A virtual IP that is `incomplete` is shown as one whose address comes
+    later.
     """
     cleanup: Callable[[str, Path], Sequence[str]] | None = None
     """`cleanup(instance, state_dir)` removes the leftovers of a dead process of that instance.

@@ -9,6 +9,7 @@ from anyio import create_task_group, current_time, sleep
 from tests.plugins.cloud_provider.running import change, cluster_with, put_service, service
 
 import kubevip_address_dhcp.plugin
+from kubevip._cli.main import main
 from kubevip.testing import check_plugin, make_host
 from kubevip_address_dhcp import _agent, _client
 from kubevip_address_dhcp._client import Client
@@ -190,3 +191,18 @@ def test_damaged_lease_counts_as_none(text):
 def test_source_refuses_bad_entries(entries, problem):
     with pytest.raises(ValueError, match=problem):
         DhcpSourceConfig(addresses=tuple(LeasedIPConfig(**it) for it in entries))
+
+
+def test_check_and_plan_show_the_addresses_that_come_by_dhcp(tmp_path, capsys):
+    (file := tmp_path / "config.yaml").write_text("""
+apiVersion: kubevip/v1
+elections: {single: {}}
+sources: {dhcp: {addresses: [{name: web, hostName: shop}]}}
+virtualIPs: [{name: fixed, address: 192.0.2.10, interface: lo, announce: [address]}]
+loadBalancers: [{name: web, type: tcp, port: 80, bindTo: [web], backends: [{address: 192.0.2.20, port: 8080}]}]
+""")
+    assert (main(["check", str(file)]), main(["plan", str(file)])) == (0, 0)
+    printed = " ".join(capsys.readouterr().out.split())
+    assert printed.count("2 groups, 2 virtual IPs (1 by dhcp), 1 load balancer.") == 2
+    assert "while leading web web: the address from dhcp (address, arp) 80/tcp on web -> 192.0.2.20:8080" in printed
+    assert "198.19." not in printed  # the placeholder

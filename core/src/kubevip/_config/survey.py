@@ -8,24 +8,25 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
-from attrs import evolve, frozen
+from attrs import evolve, field, frozen
 
 from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import load, load_plugins, node_name
+from kubevip._config.resolve import resolve
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
-from kubevip._contract.desired import Kind
+from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Severity
 from kubevip.errors import ConfigError
 from kubevip.status._words import NOT_EXCLUSIVE
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
     from kubevip._config.options import Options
     from kubevip._config.resolved import Resolved, ResolvedInstance
-    from kubevip._contract.desired import Desired, LoadBalancer, VirtualIP
+    from kubevip._contract.desired import LoadBalancer, VirtualIP
     from kubevip._contract.machine import Machine
     from kubevip._contract.places import Problem
     from kubevip._plugins.registry import PluginRegistry
@@ -62,6 +63,11 @@ class Survey:
     problems: tuple[Problem, ...]
     is_refused: bool = False
     """Whether the text is wrong in itself, and not only for this machine."""
+    awaited: Mapping[str, Sequence[VirtualIP]] = field(factory=dict[str, "Sequence[VirtualIP]"])
+    """The virtual IPs whose addresses a source has yet to learn, by source. Their `address` is a placeholder.
+
+    `resolved` has their groups and load balancers; its `vips` lacks them.
+    """
 
     @property
     def errors(self) -> tuple[Problem, ...]:
@@ -79,18 +85,19 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
     registry = registry or load_plugins(options)
     loaded = load(options, registry)
     judged = judge((loaded.base,), loaded.file, registry)
-    resolved, machine, is_here = judged.resolved, read_machine(), True
+    resolved, awaited = _add_awaited((loaded.base, loaded.file), judged.resolved, registry)
+    machine, is_here, later = read_machine(), True, [vip for vips in awaited.values() for vip in vips]
     try:
         node = node_name(options, node_name=resolved.node_name, members=resolved.members, machine=machine)
     except ConfigError:
         if not is_about_file and not judged.errors:
             raise
         node, is_here = resolved.members[0].name, False
-    answers = _ask_providers(options, resolved, node, machine)
+    answers = _ask_providers(options, resolved, node, machine, later)
     if is_here:
         problems = [*_problems_of(answers), *_never_held(resolved.vips, node, machine)]
     else:  # the nodes may have the devices and keys that this machine lacks
-        without_keys = _problems_of(_ask_providers(options._replace(insecure=True), resolved, node, machine))
+        without_keys = _problems_of(_ask_providers(options._replace(insecure=True), resolved, node, machine, later))
         errors = errors_of(_problems_of(answers))
         problems = [it if it in without_keys else evolve(it, severity=Severity.WARNING) for it in errors]
     return Survey(
@@ -104,7 +111,30 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
         answers=tuple(answers),
         problems=tuple(in_file_order((*judged.problems, *problems))),
         is_refused=bool(judged.errors),
+        awaited=awaited,
     )
+
+
+def _add_awaited(
+    known: Sequence[Desired], resolved: Resolved, registry: PluginRegistry
+) -> tuple[Resolved, dict[str, list[VirtualIP]]]:
+    """Return `Survey.resolved` and `Survey.awaited`; a source foresees an awaited virtual IP as incomplete."""
+    named: list[VirtualIP] = []
+    source_of: dict[str, str] = {}
+    fixed = {vip.name for vip in resolved.vips}
+    for source in resolved.of_kind(Kind.SOURCE):
+        foreseen: Desired = Desired() if source.provider.foresee is None else source.provider.foresee(source.config)
+        for vip in foreseen.vips:
+            if ("virtual IP", vip.name) in foreseen.incomplete and vip.name not in fixed:
+                named.append(vip)
+                source_of[vip.name] = source.name
+    if not named:
+        return resolved, {}
+    whole, awaited = resolve((*known, Desired(vips=tuple(named))), registry), dict[str, list["VirtualIP"]]()
+    for vip in whole.vips:
+        if vip.name in source_of:
+            awaited.setdefault(source_of[vip.name], []).append(vip)
+    return evolve(whole, vips=resolved.vips), awaited
 
 
 @frozen(kw_only=True)
@@ -149,8 +179,13 @@ def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Itera
             )
 
 
-def _ask_providers(options: Options, resolved: Resolved, node: str, machine: Machine) -> list[Answer]:
-    """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers."""
+def _ask_providers(
+    options: Options, resolved: Resolved, node: str, machine: Machine, awaited: Iterable[VirtualIP] = ()
+) -> list[Answer]:
+    """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers.
+
+    :param awaited: virtual IPs without an address. Load balancers may name them, and no provider gets them.
+    """
     machine = machine.without_held({vip.address for vip in resolved.vips})
     devices = {vip.name: machine.device_for(vip.address, vip.interface) for vip in resolved.vips}
     base = Outlook(
@@ -173,7 +208,7 @@ def _ask_providers(options: Options, resolved: Resolved, node: str, machine: Mac
             ask(Kind.PROXY, name, evolve(base, vips=tuple(vips), load_balancers=own), group)
 
     vips_of, bound_to = defaultdict[str, list["VirtualIP"]](list), defaultdict[str, list["LoadBalancer"]](list)
-    group_of = {vip.name: vip.group for vip in resolved.vips}
+    group_of = {vip.name: vip.group for vip in (*resolved.vips, *awaited)}
     for vip in resolved.vips:
         vips_of[vip.group].append(vip)
     for balancer in resolved.load_balancers:

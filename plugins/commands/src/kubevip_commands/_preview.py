@@ -40,9 +40,11 @@ def render_plan(survey: Survey) -> str:
 def summary(survey: Survey) -> str:
     """Sum up file and node: "config.yaml: native, 3 groups, ... Node n2 (ens18 192.168.0.71/24), ..."."""
     found = survey.resolved
+    awaited = sum(map(len, survey.awaited.values()))
+    sources = ", ".join(f"{len(vips)} by {source}" for source, vips in survey.awaited.items())
     counts = [
         _count(len(found.groups), "group"),
-        _count(len(found.vips), "virtual IP"),
+        _count(len(found.vips) + awaited, "virtual IP") + (f" ({sources})" if awaited else ""),
         _count(len(found.load_balancers), "load balancer"),
     ]
     what = ", ".join([survey.form, *counts] if survey.form else counts)
@@ -98,9 +100,13 @@ def _groups(survey: Survey) -> Iterator[str]:
     by_group = defaultdict[str | None, list["Answer"]](list)
     for answer in survey.answers:
         by_group[answer.group].append(answer)
+    awaited = defaultdict[str, list[str]](list)
+    for source, vips in survey.awaited.items():
+        for vip in vips:
+            awaited[vip.group].append(f"{vip.name}: the address from {source} ({', '.join(vip.announcers)})")
     for group in survey.resolved.groups:
         answers = by_group[group.name]
-        announced = _packed(_joined(answers, Kind.ANNOUNCER), WIDTH - width)
+        announced = _packed([*awaited[group.name], *_joined(answers, Kind.ANNOUNCER)], WIDTH - width)
         lines = [*announced, *_joined(answers, Kind.PROXY), *_checks(group, answers)] or ["nothing on this machine"]
         if group.election in witnessed:
             lines = ["never here: this node votes, and holds nothing"]
