@@ -18,6 +18,7 @@ import pytest
 from tests.integration import looking
 
 from kubevip.control import Client
+from kubevip_keeper._protocol import HANDOVER_VARIABLE
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.lab import Lab, open_lab
 from kubevip_lab._network.lab import plan as lab_plan
@@ -34,6 +35,8 @@ READY_SECONDS = 60.0
 KEPT = 10
 #: Old and new workers share the sockets, so it is milliseconds; but other tests may keep all processors busy.
 LONGEST_SILENCE_SECONDS = 5.0
+#: The pause of an upgrade outlasts a lease of the relaxed timing, which no stall of a busy machine does.
+SLOW_START = f"import os, time\nif {HANDOVER_VARIABLE!r} in os.environ:\n    time.sleep(1.5)\n"
 eventually = partial(looking.eventually, seconds=READY_SECONDS)
 
 
@@ -68,7 +71,7 @@ def lab_of(nodes: int, folder: Path) -> Generator[tuple[Lab, Kubevip]]:
     subject: list[Kubevip] = []
 
     def make(network: Any, plan: Any) -> Kubevip:
-        subject.append(prepare_kubevip(network, plan, folder, "native"))
+        subject.append(prepare_kubevip(network, plan, folder, "native", timing="relaxed"))
         for file in folder.glob("n?.yaml"):
             file.write_text(file.read_text() + "  drain: 10m\n")
         return subject[0]
@@ -84,6 +87,8 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
     """
     install(tmp_path / "old", "1.0.0")
     install(tmp_path / "new", "1.1.0")
+    with (tmp_path / "new" / "kubevip" / "_version.py").open("a") as module:
+        module.write(SLOW_START)
 
     def body() -> dict[str, Any]:
         with lab_of(3, tmp_path) as (lab, subject), open_watch(lab, 0.01) as watch:

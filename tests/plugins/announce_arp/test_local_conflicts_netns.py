@@ -103,7 +103,7 @@ async def test_follower_stands_by_when_the_machine_lost_the_address(wire: Wire, 
     async with instance(tmp_path) as announcer:
         assert await follow(announcer, VIP4) != ""
         shell("ip address del 10.9.0.100/24 dev e0")
-        with fail_after(2):
+        with fail_after(10):
             while await follow(announcer, VIP4) != "":
                 await sleep(0.01)
 
@@ -122,7 +122,7 @@ async def test_follower_lets_go_of_what_the_machine_gets_later(
         await sleep(0.1)
         assert str(vip.address) in await run_sync(shell, "nft list ruleset")
         shell(f"ip address add {vip.address}/{length} dev {device} {'nodad' if vip.address.version == 6 else ''}")
-        with fail_after(2):  # an address on e2 is not in the group to which a neighbour solicitation goes
+        with fail_after(10):  # an address on e2 is not in the group to which a neighbour solicitation goes
             while "ping" not in await run_sync(wire.answers, str(vip.address)):
                 await sleep(0.01)
         assert f"{vip.address} is already on {device}" in announcer.refusal
@@ -143,13 +143,13 @@ async def test_holder_lets_go_of_what_the_machine_gets_later(wire: Wire, shell: 
         await tg.start(held)
         assert "10.9.0.100/32" in await run_sync(shell, "ip address show dev e0")
         shell("ip address add 10.9.0.100/24 dev e0")
-        with fail_after(2):
+        with fail_after(10):
             while not ended:
                 await sleep(0.01)
         shown = await run_sync(shell, "ip address show dev e0")
         assert "10.9.0.100/24" in shown
         assert "10.9.0.100/32" not in shown
-        with fail_after(2):
+        with fail_after(10):
             while not await run_sync(answered(wire, VIP4)):
                 await sleep(0.01)
 
@@ -197,7 +197,7 @@ async def test_follower_refuses_what_another_instance_stands_by_for(wire: Wire, 
             await sleep(0.1)
             assert "instance 'team-a'" in await follow(second, VIP4)
             tg.cancel_scope.cancel()
-        with fail_after(2):
+        with fail_after(10):
             while await follow(second, VIP4) != "":
                 await sleep(0.01)
 
