@@ -45,6 +45,24 @@ def test_only_nodes_with_an_endpoint_announce_under_local(cluster):
     eventually(lambda: len(Counter(cluster.ask(address)[0] for _ in range(20))) == 2, "answers of both Pods")
 
 
+def test_shared_address_goes_to_the_node_with_more_services_while_that_announces(cluster):
+    address = "192.0.2.9"
+    for port, (name, nodes) in enumerate((("web", ["n2", "n3"]), ("mail", ["n2"])), 80):
+        spec = {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "loadBalancerIP": address}
+        spec |= {"selector": {"app": "none"}, "ports": [{"port": port}]}  # sharing needs equal selectors
+        service = {"apiVersion": "v1", "kind": "Service", "spec": spec}
+        endpoints = [{"addresses": [f"10.244.{it[1]}.{port}"], "nodeName": it} for it in nodes]
+        its_slice = {"apiVersion": "discovery.k8s.io/v1", "kind": "EndpointSlice", "addressType": "IPv4"}
+        metadata = {"metadata": {"name": name, "labels": {"kubernetes.io/service-name": name}}}
+        for it in (service, its_slice | {"ports": [{"port": port}], "endpoints": endpoints}):
+            cluster.kubectl("apply -f -", input=json.dumps(it | metadata))
+    eventually(lambda: cluster.routed_to(address) == ["n2"], "a route to the node of both Services")
+    cluster.kubectl("cordon n2")
+    eventually(lambda: cluster.routed_to(address) == ["n3"], "a route to the node of one Service")
+    cluster.kubectl("uncordon n2")
+    eventually(lambda: cluster.routed_to(address) == ["n2"], "a route to the node of both Services")
+
+
 def test_cordoned_node_withdraws_its_routes(cluster):
     address = cluster.address_of("shop")
     with cluster.watching("ping", address) as seen:
