@@ -288,7 +288,7 @@ def test_cleanup_names_the_process_that_runs(tmp_path: Path, capsys: pytest.Capt
         assert main(["cleanup", "--state-dir", str(tmp_path)]) == 1
     finally:
         os.close(lock.fd)
-    assert f"is held by pid {os.getpid()}" in capsys.readouterr().err
+    assert f"runs (pid {os.getpid()}), so nothing was removed; stop it" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize("command", ["check", "plan", "run"])

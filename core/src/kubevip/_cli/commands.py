@@ -97,7 +97,8 @@ def cleanup(parsed: argparse.Namespace, options: Options) -> int:
     try:
         lock = Lock(str(options.state_dir / "lock"))
     except LockHeldError as error:
-        raise ControlError(f"instance {options.instance!r} runs, so nothing was removed: {error}") from None
+        who = f" (pid {error.pids[0]})" if error.pids else ""
+        raise ControlError(f"instance {options.instance!r} runs{who}, so nothing was removed; stop it first") from None
     except (FileNotFoundError, NotADirectoryError):
         pass  # the instance never ran, or its state was removed: its leftovers may still be on the machine
     except OSError as error:
