@@ -53,8 +53,12 @@ def test_node_survives_a_typo_and_a_crash(tmp_path):
             os.kill(crashed, signal.SIGKILL)
             eventually(lambda: subject.control_process("n1") not in (None, crashed), "another process")
             eventually(lambda: status(subject)["config"]["refused"] and holders(lab), "the address and the refusal")
+            file.write_text(SINGLE.replace(VIP, f"{VIP}, interface: nope0"))
+            warned = kubevip(subject, "n1", "reload")
+            assert (warned.returncode, "config.yaml:3" in warned.stdout, "nope0" in warned.stdout) == (0, True, True)
             file.write_text(SINGLE.replace(VIP, "10.77.0.101"))
             mended = kubevip(subject, "n1", "reload")
+            assert mended.stdout == "the configuration was read again\n"
             eventually(lambda: "10.77.0.101" in looking.addresses(lab.network.hosts["n1"]), "the new address")
             return [
                 (it.returncode, "config.yaml:4: loadBalancer: unknown key" in it.stderr) for it in (*refused, mended)

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from attrs import evolve
 
-from kubevip._config.judgement import judge
+from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import base_of, load, node_name
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.machine import read_machine
@@ -84,5 +84,5 @@ class LastGood:
             with suppress(ConfigError):
                 node = node_name(self._options, node_name=file.node_name, members=file.members, machine=machine)
                 judge_change = ChangeJudge(options=self._options, registry=self._registry, node=node)
-                return bool(judge_change((loaded.base,), loaded.file, kept.file))
+                return bool(errors_of(judge_change((loaded.base,), loaded.file, kept.file)))
         return bool(judge((loaded.base,), loaded.file, self._registry).errors)  # the machine has no address yet

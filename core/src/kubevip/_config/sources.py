@@ -12,7 +12,7 @@ from anyio import Event
 from anyio.lowlevel import checkpoint
 from attrs import evolve, frozen
 
-from kubevip._config.judgement import judge, problems_to_log
+from kubevip._config.judgement import errors_of, judge, problems_to_log
 from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
 from kubevip._config.resolve import resolve
@@ -49,10 +49,10 @@ class Sources:
 
     `base` is the command line's snapshot; it comes first, so no source overrides it. `status` has the node's status,
     which sources may write back. `report(problems, digest)` is called when the problems, the digest or `refused`
-    change. `judge_text(known, desired, before)` returns the errors of a text that comes after the snapshots `known` and
-    would replace `before`; it is called in any thread. `loaded` has the files that were read before the start, by
-    source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no source has to publish
-    its file again.
+    change. `judge_text(known, desired, before)` returns the errors, else the warnings, of a text that comes after the
+    snapshots `known` and would replace `before`; it is called in any thread. `loaded` has the files that were read
+    before the start, by source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no
+    source has to publish its file again.
     """
 
     def __init__(
@@ -70,6 +70,8 @@ class Sources:
         self.has_published = Event()
         self.reload = Latest(0)
         self.since: float | None = None
+        self.warnings: dict[str, tuple[Problem, ...]] = {}
+        """The warnings of each text that was accepted since the last `read_and_wait` began, by source."""
         self._base, self._registry = base, registry
         self._status, self._report = status, report
         self._judge_text = judge_text if judge_text is not None else self._judge_names
@@ -131,7 +133,7 @@ class Sources:
 
     async def read_and_wait(self) -> Refusal | None:
         """Ask all sources to read again, and wait for the verdict on each file; return the newest standing refusal."""
-        seen = self._verdicts.value
+        seen, self.warnings = self._verdicts.value, {}
         self.read_again()
         await self._verdicts.wait_until(lambda now: all(now.get(name) != count for name, count in seen.items()))
         return self.refused
@@ -157,7 +159,10 @@ class Sources:
         before = by_source.pop(name, None)
         earlier = takewhile(lambda each: each != name, _followed(self._base, by_source | {name: desired}))
         known = [self._base if each == "" else by_source.get(each, _NOTHING) for each in earlier]
-        return self._judge_text(known, desired, before)
+        problems = self._judge_text(known, desired, before)
+        if not (errors := errors_of(problems)):
+            self.warnings[name] = problems
+        return errors
 
     def _judge_names(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
         return judge(known, desired, self._registry).errors

@@ -139,28 +139,32 @@ def _add_awaited(
 
 @frozen(kw_only=True)
 class ChangeJudge:
-    """Finds the errors for which `kubevip check` on the node `node` would refuse a changed text. From any thread."""
+    """Finds the problems that `kubevip check` on the node `node` would print for a changed text. From any thread."""
 
     options: Options
     registry: PluginRegistry
     node: str
 
     def __call__(self, known: Sequence[Desired], desired: Desired, before: Desired | None) -> tuple[Problem, ...]:
-        """Return the errors of `desired`, which comes after `known`.
+        """Return the errors of `desired`, which comes after `known`; without errors, return its warnings.
 
         `before` is the running snapshot. An error that it has on this machine, too, does not count against `desired`.
         """
         judged = judge(known, desired, self.registry)
-        if judged.errors or not (errors := self._errors_here(judged.resolved)):
+        if judged.errors:
             return judged.errors
-        had = set[str]() if before is None else self._errors_here(judge(known, before, self.registry).resolved)
-        return tuple(problem for message, problem in errors.items() if message not in had)
+        here = self._problems_here(judged.resolved)
+        if errors := {problem.message: problem for problem in errors_of(here)}:
+            had = () if before is None else errors_of(self._problems_here(judge(known, before, self.registry).resolved))
+            for problem in had:
+                errors.pop(problem.message, None)
+        warnings = (it for it in (*judged.problems, *here) if it.severity is Severity.WARNING)
+        return tuple(errors.values() or warnings)
 
-    def _errors_here(self, resolved: Resolved) -> dict[str, Problem]:
+    def _problems_here(self, resolved: Resolved) -> Sequence[Problem]:
         machine = read_machine()
         answers = _ask_providers(self.options, resolved, self.node, machine)
-        problems = in_file_order((*_problems_of(answers), *_never_held(resolved.vips, self.node, machine)))
-        return {problem.message: problem for problem in errors_of(problems)}
+        return in_file_order((*_problems_of(answers), *_never_held(resolved.vips, self.node, machine)))
 
 
 def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Iterator[Problem]:

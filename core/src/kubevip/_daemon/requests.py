@@ -96,7 +96,8 @@ class Requests:
         if (refusal := await self._sources.read_and_wait()) is not None:
             problems = "\n".join(map(str, refusal.problems))
             raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in force:\n{problems}")
-        return "the configuration was read again"
+        warnings = [str(problem) for problems in tuple(self._sources.warnings.values()) for problem in problems]
+        return "\n".join(("the configuration was read again", *warnings))
 
     async def _move(self, group: str, to: str) -> str:
         found = next((it for it in self._store.snapshot().groups if it.name == group), None)
