@@ -100,7 +100,7 @@ def _node(node: _Table) -> Iterator[Metric]:
     )
     yield node.gauge("kubevip_uptime_seconds", "How long the control process runs.", "up_seconds")
     yield config.expand(lambda it: [it], digest="digest").gauge(
-        "kubevip_config_info", "The configuration in force.", lambda _: 1
+        "kubevip_config_info", "The part of the configuration that all nodes share.", lambda _: 1
     )
     yield config.gauge("kubevip_config_applied_timestamp_seconds", "Since when the configuration is in force.", "since")
     yield config.gauge(

@@ -201,10 +201,8 @@ def _requests(wanted: ManifestOptions) -> Json:
     Raft uses far less of a processor than this. But the request is also the Pod's weight against busy neighbours, and a
     late heartbeat costs the address; so it weighs as much as kubeadm's API server. A Lease allows seconds of delay.
     """
-    if (
-        wanted.routing is not None or wanted.metallb is not None
-    ):  # BFD must be on time, too, and ExaBGP needs its memory
-        return {"cpu": "250m", "memory": "192Mi"}
+    if wanted.routing is not None or wanted.metallb is not None:
+        return {"cpu": "250m", "memory": "192Mi"}  # BFD must be on time, too, and ExaBGP needs its memory
     return {"cpu": "250m" if wanted.election is ElectionKind.RAFT else "50m", "memory": "128Mi"}
 
 
