@@ -151,6 +151,18 @@ async def test_request_sends_the_token_and_decodes_the_answer(tmp_path: Path) ->
     assert b"Authorization: Bearer secret-1\r\n" in server.requests[0]
 
 
+async def test_clean_up_may_send_requests_after_a_cancellation(tmp_path: Path) -> None:
+    async with serving(answer(200, {"major": "1"})) as server:
+        with anyio.CancelScope() as stop:
+            async with open_api(Access(kubeconfig=kubeconfig(tmp_path, server.port))) as api:
+                await api.request("GET", "/version", timeout_seconds=30)
+                stop.cancel()
+                with anyio.CancelScope(shield=True):
+                    await anyio.wait_all_tasks_blocked()
+                    await api.request("GET", "/version", timeout_seconds=30)
+    assert len(server.requests) == 2
+
+
 async def test_request_sends_the_body_with_its_type(tmp_path: Path) -> None:
     async with (
         serving(answer(201, {})) as server,

@@ -8,7 +8,7 @@ from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from typing import TYPE_CHECKING, Any, cast
 
-from anyio import create_task_group, fail_after
+from anyio import CancelScope, create_task_group, fail_after
 from anyio.lowlevel import checkpoint
 
 from kubevip_k8s._api import JSON, NO_QUERY, JsonObject
@@ -37,17 +37,24 @@ async def open_api(access: Access) -> AsyncGenerator[HttpApi]:
     """Open the API as `access` says, for the duration of the block. Opening sends no request. Needs asyncio.
 
     Credentials are read at once, and again when their files change or the server refuses them: while a kubeconfig is
-    not there, requests fail with `NoAccess`. A connection is kept for the next request.
+    not there, requests fail with `NoAccess`. A connection is kept for the next request. The API stays open until the
+    block has ended, so a clean-up may send requests after a cancellation.
     """
     failure: Exception | None = None
+    sessions, following = Sessions(access), CancelScope(shield=True)
+
+    async def follow() -> None:
+        with following:
+            await sessions.follow()
+
     async with create_task_group() as tg:
-        sessions = Sessions(access)
-        tg.start_soon(sessions.follow)
+        tg.start_soon(follow)
         try:
             yield HttpApi(sessions)
         except Exception as error:  # raised below, as it is: callers look for ApiError, not for groups
             failure = error
-        tg.cancel_scope.cancel()
+        finally:
+            following.cancel()
     if failure is not None:
         raise failure
 
