@@ -287,13 +287,14 @@ def test_speaker_that_dies_or_hangs_is_replaced(lab, word, number):
 @pytest.mark.parametrize("number", [signal.SIGSTOP, signal.SIGKILL])
 def test_kernel_worker_that_dies_or_hangs_leaves_no_route(lab, number):
     node, _ = lab
-    configure(node, [MAIN], [vip("192.0.2.1", "route")], watchdog="2s")
-    node.wait_for(lambda: kernel_routes(node.host, "198"))
+    address = f"192.0.2.{100 + number}"  # the test before may have left the route of another one
+    configure(node, [MAIN], [vip(address, "route")], watchdog="2s")
+    node.wait_for(lambda: address in str(kernel_routes(node.host, "198")))
     worker = node.process(".kernel")
     with watching_routes(node.host) as changes:
         send([worker], number)
         node.wait_for(lambda: node.process(".kernel") != worker and kernel_routes(node.host, "198"))
-    assert [line.startswith("Deleted") for line in changes if "table 198" in line] == [True, False]
+    assert [line.startswith("Deleted") for line in changes if "table 198" in line and address in line] == [True, False]
 
 
 def test_killed_control_process_leaves_nothing(lab):

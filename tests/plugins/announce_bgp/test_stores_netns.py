@@ -57,6 +57,10 @@ class Site:
     def wait_for_routes(self, *names):
         self.wait_for(lambda: self.meds().keys() == set(names), explain=self.meds)
 
+    def wait_for_choice(self, *names):
+        """Wait until the router sends clients to these nodes, and to no others."""
+        self.wait_for(lambda: self.router.next_hops(VIP) == {ADDRESSES[it] for it in names}, explain=self.meds)
+
     def outbid(self):
         """Cut the holder off; the router must prefer the successor while it has both routes."""
         (old,) = self.wait_for(lambda: len(meds := self.meds()) == 1 and meds, explain=self.meds)
@@ -134,14 +138,15 @@ def test_routes_of_a_shared_address_follow_the_local_endpoints(site):
     site.wait_for_routes("n1", "n2")
 
     place("mail", n2=True)  # n1 would drop its clients
-    site.wait_for_routes("n2")
+    site.wait_for_choice("n2")
+    assert site.meds().keys() == {"n1", "n2"}  # n1 serves if n2 announces nothing
     place("mail", n1=True, n2=True)
-    site.wait_for_routes("n1", "n2")
+    site.wait_for_choice("n1", "n2")
 
     place("web", n1=True, n2=False)  # a rolling update of one Service
-    site.wait_for_routes("n1")
+    site.wait_for_choice("n1")
     place("web", n1=False, n2=True)
-    site.wait_for_routes("n2")
+    site.wait_for_choice("n2")
 
     with site.without_api():
         # The nodes' acknowledgements of this event are answered with a reset, which ends their watches.
@@ -149,5 +154,5 @@ def test_routes_of_a_shared_address_follow_the_local_endpoints(site):
         for node in site.nodes.values():
             node.wait_for(lambda node=node: "source k8s" in str(node.status()["problem_details"]), explain=node.status)
         place("web", n1=True)
-        assert site.meds().keys() == {"n2"}
-    site.wait_for_routes("n1")
+        assert site.router.next_hops(VIP) == {ADDRESSES["n2"]}
+    site.wait_for_choice("n1")
