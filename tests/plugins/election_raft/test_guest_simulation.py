@@ -32,6 +32,21 @@ def test_invariants_hold_with_guests(chunk: int) -> None:
     assert found == []
 
 
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(3527, id="a removed guest takes itself for a voter"),
+        pytest.param(8671, id="the same, beside a single voter"),
+        pytest.param(7207, id="a voter has a later term, and a list without the leader"),
+        pytest.param(7979, id="a removal is given up"),
+    ],
+)
+def test_every_member_takes_part_again_after_rare_faults(seed: int) -> None:
+    world = WithGuests(seed)
+    world.run()
+    assert not world._find_wrong_members()
+
+
 def test_simulator_draws_every_kind_of_group() -> None:
     drawn = [draw_guests(Random(seed)) for seed in range(200)]
     assert {(weather.founders, weather.most_voters) for weather in drawn} == {(1, 3), (1, 5), (3, 3), (3, 5), (3, 0)}

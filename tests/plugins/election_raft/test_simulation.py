@@ -328,7 +328,7 @@ def changes_members_twice_within_a_promise(node: Node) -> None:
     def at_once(member: MemberRecord, *, is_removal: bool, now: float) -> MembersResponse:
         if node.raft.leader is not None:
             node.raft.leader.members_since = -math.inf
-            node.placing.leaving_members.add(member.name)
+            node.placing.leaving_members[member.name] = now
         return change(member, is_removal=is_removal, now=now)
 
     node.change_members = at_once

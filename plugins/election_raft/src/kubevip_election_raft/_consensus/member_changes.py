@@ -59,8 +59,10 @@ class MemberChanges:
         """
         name, leader, roster, timing = member.name, self._leader, self._roster, self._leader.timing
         is_moving = now < self._placing.placer.next_part_at + timing.promise_seconds  # some groups may still move
-        if is_removal and name in self._placing.leaving_members and is_moving:
-            return self._groups_first
+        if is_removal and name in self._placing.leaving_members:
+            self._placing.leaving_members[name] = now
+            if is_moving:
+                return self._groups_first
         if is_removal and name in roster.guests:
             return self._remove_guest(name, now)
         if is_removal == (name not in roster.members):
@@ -79,7 +81,7 @@ class MemberChanges:
             self._resign("gives its vote to another member" if stays else "is removed", now)
             return refuse("another member has to lead first", self._leader.timing.promise_seconds)
         if not stays and name not in self._placing.leaving_members:
-            self._placing.leaving_members.add(name)
+            self._placing.leaving_members[name] = now
             self._placing.place_and_send(now)
             return self._groups_first
         members = tuple(record for record in self._roster.records if record.name != name)
@@ -105,7 +107,7 @@ class MemberChanges:
         if self._roster.process.disk_id and count - len(unheard) <= count // 2:
             why = f"{', '.join(unheard)} does not answer yet, and the others are no majority: start it first"
             return refuse(why, self._leader.timing.promise_seconds)
-        self._placing.leaving_members.discard(changed)
+        self._placing.leaving_members.pop(changed, None)
         self._placing.propose(command, now)
         self._placing.place(now)
         self._leader.beat(now)
@@ -134,10 +136,10 @@ class MemberChanges:
     def _remove_guest(self, name: str, now: float) -> MembersResponse:
         placing = self._placing
         if name not in placing.leaving_members and placing.placer.held[name]:
-            placing.leaving_members.add(name)
+            placing.leaving_members[name] = now
             placing.place_and_send(now)
             return self._groups_first
-        placing.leaving_members.discard(name)
+        placing.leaving_members.pop(name, None)
         placing.propose(SetGuests(removed=(name,)), now)
         placing.place_and_send(now)
         return MembersResponse(request=0)

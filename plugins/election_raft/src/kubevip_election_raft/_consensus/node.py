@@ -409,9 +409,7 @@ class Node:
         if self.voter.promises.is_dead(sender):
             return
         if peer is None:  # a leader is followed that only the newest list leaves out, which is not agreed on (4.1)
-            is_append = (
-                isinstance(message, wire.AppendEntries | wire.InstallSnapshot) and message.term >= self.raft.term
-            )
+            is_append = isinstance(message, wire.AppendEntries | wire.InstallSnapshot)  # an older term gets a refusal
             if is_append and not is_far_ahead and self.roster.is_agreed_voter(sender):
                 self._dispatch(sender, message, now)
             return

@@ -20,6 +20,9 @@ from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 #: For so long a group that is placed for the first time waits for a preferred member.
 PREFER_HEARTBEATS = 10
 
+#: A removal that is not requested again for so long, beyond a promise, was given up: the member may hold again.
+ABANDONED_SECONDS = 4.0
+
 #: The offers of a witness; one object, so that it is looked at once.
 _NOTHING: Mapping[str, Offer] = {}
 
@@ -47,7 +50,7 @@ class Placing:
             settle_seconds=heartbeat_seconds,
             prefer_seconds=PREFER_HEARTBEATS * heartbeat_seconds,
         )
-        self.leaving_members = set[str]()
+        self.leaving_members: dict[str, float] = {}  # with the time of the last request
         self._excused_until = now  # the leader's lateness until then is left out of the silence of followers
         self._silence_at: float | None = None  # when a holder is silent, unless it is heard before; None: not known
         self.placer.record_placement(leader.log.agreed.placements)
@@ -68,6 +71,10 @@ class Placing:
 
     def tick(self, now: float) -> None:
         """Place groups if that is due, or if members have come or gone."""
+        for name, asked_at in tuple(self.leaving_members.items()):
+            if now > asked_at + self._leader.timing.promise_seconds + ABANDONED_SECONDS:
+                del self.leaving_members[name]
+                self.place_soon(now)
         if self._silence_at is not None and now + self._leader.timing.heartbeat_seconds >= self._silence_at:
             self._silence_at = None  # holders that were heard since it was worked out are silent later: no alarm
         if now >= self.deadline or self._find_gone(now) != self.placer.gone:
@@ -148,7 +155,7 @@ class Placing:
         for name, peer in roster.peers.items():
             if peer.process is not None and peer.offers is not None and not self._why_gone(peer.process, now):
                 live[name] = LiveMember.of(peer.process, peer.offers)
-        for name in self.leaving_members & live.keys():
+        for name in self.leaving_members.keys() & live.keys():
             live[name] = evolve(live[name], is_leaving=True)
         for name, follower in self._leader.followers.items():
             if follower.disk.is_on_probation and name in live:

@@ -177,7 +177,9 @@ class Roster:
     def introduce_to(self, peer: str = "") -> Introduction:
         """Return the introduction that this member sends to `peer`; it says so if that peer is a guest."""
         own = self.introductions.own_record
-        is_outside = not self.is_member or (self.removed_by is not None and self.most_voters > 0)
+        # A leader may have lost the entry that made this member a voter, and then removed it as a guest.
+        is_doubtful = self.removed_by is not None or all(it.name != self.process.name for it in self.agreed_voters)
+        is_outside = not self.is_member or (is_doubtful and self.most_voters > 0)
         guests = (own,) if own is not None and is_outside else ()
         if self.is_new:
             return Introduction(has_state=False, members=self.introductions.listed, guests=guests)
