@@ -14,9 +14,10 @@ COPY constraints.txt ./
 RUN python -m venv /opt/builder && /opt/builder/bin/pip install --quiet --constraint constraints.txt hatchling
 COPY pyproject.toml README.md CHANGELOG.md LICENSE ./
 COPY core core
+COPY libs libs
 COPY plugins plugins
 COPY tools tools
-RUN for part in core plugins/*/ .; do (cd "$part" && /opt/builder/bin/hatchling build --target wheel --directory /opt/dist) || exit; done
+RUN for part in core libs/*/ plugins/*/ .; do (cd "$part" && /opt/builder/bin/hatchling build --target wheel --directory /opt/dist) || exit; done
 # The versions that were tested; and these very wheels, whatever an index has under their names.
 RUN { cat constraints.txt; for wheel in /opt/dist/*.whl; do echo "$(basename "$wheel" | cut -d- -f1) @ file://$wheel"; done; } > /opt/dist/constraints.txt
 

@@ -43,7 +43,8 @@ __all__ = [
 ROOT = Path(__file__).parents[1]
 PARTS: dict[str, tuple[Path, dict[str, Any]]] = {
     project["name"]: (file.parent, project)
-    for file in (*ROOT.glob("core/pyproject.toml"), *sorted(ROOT.glob("plugins/*/pyproject.toml")))
+    for pattern in ("core", "libs/*", "plugins/*")
+    for file in sorted(ROOT.glob(f"{pattern}/pyproject.toml"))
     for project in [tomllib.loads(file.read_text())["project"]]
 }
 """Folder and table `project` of each distribution beside this one; empty in an sdist."""

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.checkout import PARTS
 from tests.integration import looking
 
 from kubevip.control import Client
@@ -42,7 +43,7 @@ eventually = partial(looking.eventually, seconds=READY_SECONDS)
 
 def install(folder: Path, version: str) -> None:
     """Have every package of kubevip in a folder, as pip would put it there."""
-    for source in (ROOT / "core/src", *(ROOT / "plugins").glob("*/src")):
+    for source in (part / "src" for part in PARTS):
         shutil.copytree(source, folder, dirs_exist_ok=True)
     (folder / "kubevip" / "_version.py").write_text(f'"""The version."""\n\n__version__ = "{version}"\n')
 

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from tests.checkout import PARTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -31,7 +32,7 @@ def run(*command: str | Path, **options: Any) -> subprocess.CompletedProcess[str
 
 def third_party() -> Iterable[str]:
     """Return what the distributions of this checkout require of others, extras included."""
-    for file in (ROOT / "core" / "pyproject.toml", *ROOT.glob("plugins/*/pyproject.toml")):
+    for file in (part / "pyproject.toml" for part in PARTS):
         project = tomllib.loads(file.read_text())["project"]
         for texts in (project["dependencies"], *project.get("optional-dependencies", {}).values()):
             yield from (text for text in texts if not text.startswith("kubevip"))
@@ -78,7 +79,7 @@ def copy_checkout(folder: Path, *plugins: str) -> Path:
     if not (ROOT / ".git").exists():
         pytest.skip("not a git checkout")
     for name in run("git", "ls-files", "-co", "--exclude-standard", cwd=ROOT).stdout.splitlines():
-        is_wanted = not plugins or not name.startswith("plugins/") or name.split("/")[1] in plugins
+        is_wanted = not plugins or not name.startswith(("libs/", "plugins/")) or name.split("/")[1] in plugins
         if is_wanted and (ROOT / name).is_file():
             (folder / name).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy2(ROOT / name, folder / name)

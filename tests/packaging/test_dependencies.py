@@ -14,13 +14,11 @@ from typing import TYPE_CHECKING, Any
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from tests.checkout import CORE, LIBRARIES, PARTS, PLUGINS, ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-ROOT = Path(__file__).parents[2]
-PARTS = (ROOT / "core", *sorted(file.parent for file in ROOT.glob("plugins/*/pyproject.toml")))
-PLUGINS = [part for part in PARTS if list(part.glob("src/*/plugin.py"))]
 PUBLIC = (
     "kubevip",
     "kubevip.abc",
@@ -101,6 +99,26 @@ def test_plugins_import_the_public_core_only(part: Path) -> None:
         if module.partition(".")[0] == "kubevip" and module not in PUBLIC
     ]
     assert private == []
+
+
+@each_part
+def test_distribution_imports_only_the_layers_below_it(part: Path) -> None:
+    """The core knows nothing else of ours, and nothing imports a plugin. A library has to be declared."""
+    above = (*LIBRARIES, *PLUGINS) if part == CORE else PLUGINS
+    forbidden = {package for other in above if other != part for package in own_packages(other)}
+    found = [f"{file.relative_to(ROOT)}: {name}" for file, name in imports(part) if name.partition(".")[0] in forbidden]
+    assert found == []
+
+
+def test_folder_plugins_holds_all_plugins_and_no_library() -> None:
+    assert [part for part in PARTS if list(part.glob("src/*/plugin.py"))] == list(PLUGINS)
+
+
+def test_only_the_client_imports_the_kubernetes_packages() -> None:
+    users = {
+        part.name for part in PARTS for _, name in imports(part) if name.split(".")[0] in ("kubernetes", "aiohttp")
+    }
+    assert users == {"k8s_client"}
 
 
 def test_entry_modules_load_nothing_heavy() -> None:

@@ -13,11 +13,12 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
+from tests.checkout import PARTS
 
 import kubevip
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = (ROOT, ROOT / "core", *sorted(file.parent for file in ROOT.glob("plugins/*/pyproject.toml")))
+FOLDERS = (ROOT, *PARTS)
 PYPROJECTS: dict[Path, dict[str, Any]] = {
     folder: tomllib.loads((folder / "pyproject.toml").read_text()) for folder in FOLDERS
 }

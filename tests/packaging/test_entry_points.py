@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
+from tests.checkout import PARTS
 
 from kubevip._plugins.plugin import installed, load_plugin
 
@@ -21,7 +22,7 @@ REMEDY = "the environment is not that of this checkout: run make setup"
 def declared() -> set[tuple[str, str, str]]:
     """Distribution, name and module of each entry point that this checkout declares."""
     entries = set[tuple[str, str, str]]()
-    for file in ROOT.glob("plugins/*/pyproject.toml"):
+    for file in (part / "pyproject.toml" for part in PARTS):
         project = tomllib.loads(file.read_text())["project"]
         points = project.get("entry-points", {}).get("kubevip", {})
         entries |= {(project["name"], name, module) for name, module in points.items()}

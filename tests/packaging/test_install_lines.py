@@ -8,6 +8,7 @@ import tomllib
 import pytest
 import yaml
 from packaging.requirements import Requirement
+from tests.checkout import PARTS
 
 from kubevip._cli.main import main
 from kubevip._config.resolve import resolve
@@ -16,7 +17,7 @@ from kubevip_source_file._reading import read_configuration
 
 from .conftest import ROOT
 
-FILES = (ROOT / "pyproject.toml", ROOT / "core" / "pyproject.toml", *ROOT.glob("plugins/*/pyproject.toml"))
+FILES = tuple(folder / "pyproject.toml" for folder in (ROOT, *PARTS))
 PROJECTS = {it["name"]: it for it in (tomllib.loads(file.read_text())["project"] for file in FILES)}
 
 _INSTALL = re.compile(r"install (?:'kubevip\[([\w,-]+)\]|/opt/kubevip/\S+ ([\w,-]+))")

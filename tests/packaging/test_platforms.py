@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 from packaging.requirements import Requirement
+from tests.checkout import PARTS
 
 ROOT = Path(__file__).parents[2]
 
@@ -42,7 +43,7 @@ def image_needs() -> set[str]:
 
 
 def is_ours(path: Path) -> bool:
-    return path.parent == ROOT or path.parent.parent.name == "plugins" or path.parent.name == "core"
+    return path.parent in (ROOT, *PARTS)
 
 
 def with_what_they_need(needed: set[str]) -> dict[str, str]:

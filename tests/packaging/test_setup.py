@@ -138,7 +138,7 @@ def test_pip_installs_the_checkout_part_by_part(checkout: Path) -> None:
     parts = (
         "./core",
         "./plugins/commands",
-        "./plugins/netfilter",
+        "./libs/netfilter",
         "./plugins/source_file",
         "./plugins/election_raft",
         ".",

@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from tests.checkout import PARTS
 
 from .conftest import run
 
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
     from email.message import Message
 
 ROOT = Path(__file__).parents[2]
-FOLDERS = (ROOT, ROOT / "core", *sorted(file.parent for file in ROOT.glob("plugins/*/pyproject.toml")))
+FOLDERS = (ROOT, *PARTS)
 PROJECTS: dict[str, tuple[Path, dict[str, Any]]] = {
     project["name"]: (folder, project)
     for folder in FOLDERS

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any
 
-from tests.plugins.dataplane.bench import Bench
+from tests.libs.dataplane.bench import Bench
 
 from kubevip_dataplane.worker import Message, Target
 from kubevip_proxy_http._config import HttpOptions, wire_options

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from tests.plugins.dataplane.bench import Server
+from tests.libs.dataplane.bench import Server
 
 from .bench import HttpBench
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from random import Random
 
 import pytest
-from tests.plugins.dataplane.bench import Server, is_readable, reset
+from tests.libs.dataplane.bench import Server, is_readable, reset
 
 from .bench import HttpBench
 

@@ -9,7 +9,7 @@ from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
-from tests.plugins.dataplane.bench import Server, is_readable
+from tests.libs.dataplane.bench import Server, is_readable
 
 from kubevip_proxy_http._config import AccessLog, Route
 from kubevip_proxy_http._message.routing import Route as Rule

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.plugins.dataplane.bench import Server
+from tests.libs.dataplane.bench import Server
 
 from .bench import HttpBench
 

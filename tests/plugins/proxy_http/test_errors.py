@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.plugins.dataplane.bench import Server, SilentServer, reset
+from tests.libs.dataplane.bench import Server, SilentServer, reset
 
 from .bench import GET, OK, HttpBench
 

@@ -6,7 +6,7 @@ import json
 from ipaddress import IPv4Network
 
 import pytest
-from tests.plugins.dataplane.bench import Server
+from tests.libs.dataplane.bench import Server
 
 from kubevip import RequestCounts
 from kubevip_proxy_http._config import AccessLog

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 
 import pytest
-from tests.plugins.dataplane.bench import Server, is_writable
+from tests.libs.dataplane.bench import Server, is_writable
 
 from .bench import GET, OK, HttpBench
 

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Callable
 
 import pytest
-from tests.plugins.dataplane.bench import Server, is_readable
+from tests.libs.dataplane.bench import Server, is_readable
 
 from kubevip_dataplane.worker import RETRY_SECONDS
 

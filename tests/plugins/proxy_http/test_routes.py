@@ -6,7 +6,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 
 import pytest
-from tests.plugins.dataplane.bench import Server
+from tests.libs.dataplane.bench import Server
 
 from kubevip_proxy_http._config import Headers, Route
 from kubevip_proxy_http._message import routing

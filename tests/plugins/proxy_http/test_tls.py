@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.plugins.dataplane.bench import Server, reset
+from tests.libs.dataplane.bench import Server, reset
 
 from kubevip_dataplane.worker import Target
 from kubevip_proxy_http._config import BackendTls, Certificate, FrontTls

@@ -1,4 +1,4 @@
-"""The soak of `tests/plugins/dataplane/test_soak.py` for the kernel, with listeners that come and go as well."""
+"""The soak of `tests/libs/dataplane/test_soak.py` for the kernel, with listeners that come and go as well."""
 
 from __future__ import annotations
 
@@ -9,8 +9,8 @@ from random import Random
 import anyio
 import pytest
 from attrs import evolve
-from tests.plugins.dataplane.bench import reset
-from tests.plugins.dataplane.test_soak import SECONDS, kill, size
+from tests.libs.dataplane.bench import reset
+from tests.libs.dataplane.test_soak import SECONDS, kill, size
 from tests.plugins.proxy_nft.kernels import Scene, ask, ignore, listener, play, run, say_soon
 
 from kubevip import BackendCheck, Duration

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Sequence
 from typing import Any
 
-from tests.plugins.dataplane.bench import Bench, Server, SilentServer, is_readable, reset
+from tests.libs.dataplane.bench import Bench, Server, SilentServer, is_readable, reset
 
 from kubevip_dataplane.tcp import TcpListener, TcpSettings
 from kubevip_dataplane.worker import Message, Target

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from anyio import CancelScope, create_task_group, current_time, fail_after, sleep
 from anyio.lowlevel import checkpoint
-from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Backend, Tenure
 from kubevip.abc import Proxy

@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 from anyio import create_task_group, current_time, fail_after, sleep
 from attrs import evolve
-from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Listener, Standby, Tenure
 from kubevip.abc import Proxy, SupportsStandby

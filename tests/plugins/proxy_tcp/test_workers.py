@@ -15,7 +15,7 @@ from typing import Any, cast
 import pytest
 from anyio import CancelScope, sleep
 from anyio.lowlevel import checkpoint
-from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server
+from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server
 
 from kubevip import Duration
 from kubevip.abc import Proxy

@@ -12,7 +12,7 @@ from typing import Any, cast
 
 import pytest
 from anyio import current_time, fail_after, sleep
-from tests.plugins.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
+from tests.libs.dataplane.bench import PATIENCE_SECONDS, Server, is_readable, own_address
 
 from kubevip import Backend, Host, Listener, ListenerHealth, Tenure
 from kubevip.abc import Proxy

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 import anyio
 import pytest
 from tests.apiserver.servers import ApiServer, find_kubectl
-from tests.plugins.k8s_client.both_servers import (
+from tests.libs.k8s_client.both_servers import (
     MERGE,
     SECONDS,
     Client,

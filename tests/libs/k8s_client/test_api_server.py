@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.plugins.k8s_client.both_servers import (
+from tests.libs.k8s_client.both_servers import (
     APPLY,
     JSON_PATCH,
     MERGE,

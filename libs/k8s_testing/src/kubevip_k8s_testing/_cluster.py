@@ -1,7 +1,7 @@
 """A Kubernetes API in memory, without sockets and clock: requests in, answers out, and injected faults.
 
 It has no admission, controllers, garbage collection, field managers or quotas, and keeps unknown fields.
-`tests/plugins/k8s_client/test_api_server.py` holds it to the real server.
+`tests/libs/k8s_client/test_api_server.py` holds it to the real server.
 """
 
 from __future__ import annotations

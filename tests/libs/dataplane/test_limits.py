@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Callable, Generator, Sequence
 
 import pytest
-from tests.plugins.dataplane.bench import Bench, Server, is_readable, reset
+from tests.libs.dataplane.bench import Bench, Server, is_readable, reset
 from tests.plugins.proxy_http.bench import GET, OK, HttpBench
 from tests.plugins.proxy_tcp.bench import TcpBench
 

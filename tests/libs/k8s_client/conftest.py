@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 import anyio
 import pytest
 from tests.apiserver.servers import ApiServer, fake_server
-from tests.plugins.k8s_client.both_servers import (
+from tests.libs.k8s_client.both_servers import (
     SECONDS,
     Client,
     numbers,
