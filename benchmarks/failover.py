@@ -54,7 +54,7 @@ if __name__ == "__main__":
     parser.add_argument("--timing", choices=TIMINGS, default="default")
     parser.add_argument("--election", choices=ELECTIONS, default="raft")
     parser.add_argument("--against", choices=PEER_NAMES, default="keepalived")
-    parser.add_argument("--interval", default="1ms", help="between questions")
+    parser.add_argument("--interval", default="1ms", help="between probes")
     parser.add_argument("--hold", default="0.5s", help="how long a fault lasts after somebody took over")
     options = parser.parse_args()
     passed = ("timing", "election", "against", "interval", "hold")

@@ -112,7 +112,7 @@ def wait_until_spread(cluster: Cluster, pinger: Pinger) -> None:
 def find_silent(pinger: Pinger) -> set[str]:
     """Ask all addresses, a thousand a second; return those without an answer after two turns."""
     began = time.monotonic()
-    for _ in range(2 * len(pinger.last) // SURVEYED + 1):  # by questions, not by time: this client may be late itself
+    for _ in range(2 * len(pinger.last) // SURVEYED + 1):  # by probes, not by time: this client may be late itself
         if pinger.pump(TICK_SECONDS, lambda: min(pinger.last) >= began):
             break
     return {str(FIRST_ADDRESS + place) for place, last in enumerate(pinger.last) if last < began}

@@ -69,7 +69,7 @@ def run(directory: Path, before: str) -> list[dict[str, Any]]:
             rows = [
                 row("policy Cluster: longest silence of an address", silences[:EACH], "ms"),
                 row("policy Local: longest silence of an address", silences[EACH:], "ms"),
-                row("answered by two nodes", [len(pinger.doubles)], "questions"),
+                row("answered by two nodes", [len(pinger.doubles)], "probes"),
                 row("the client itself was late", [1000 * pinger.late_seconds], "ms"),
             ]
         return [asdict(each) for each in rows]

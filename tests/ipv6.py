@@ -1,7 +1,7 @@
 """Waits until the kernel receives for the IPv6 addresses that it was given.
 
 Also without duplicate address detection an address gets its local route a moment after it was added, from a work queue
-that all namespaces share (`addrconf_dad_work`). Until then the machine answers no question about it, and a connection
+that all namespaces share (`addrconf_dad_work`). Until then the machine answers no probe about it, and a connection
 that the machine opens to it leaves by the device and fails after 3 s.
 """
 

@@ -1,7 +1,7 @@
 """A program: asks an address again and again until its standard input ends, and prints what was lost as JSON.
 
 Arguments: `ping` or `http`, and the address. It prints "answered" when it begins to count. An outage lasts from the
-last question that was answered before a loss to the first one after it, so a pause of this program alone is none.
+last probe that was answered before a loss to the first one after it, so a pause of this program alone is none.
 """
 
 import json
@@ -20,7 +20,7 @@ def ping(address, number):
         raw.connect((address, 0))
         raw.settimeout(0.05)
         raw.send(request)
-        while True:  # a late answer to an earlier question counts, too: the address has a holder
+        while True:  # a late answer to an earlier probe counts, too: the address has a holder
             if raw.recv(100)[20] == 0:
                 return True
 

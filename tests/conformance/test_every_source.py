@@ -92,6 +92,6 @@ def rig(request: pytest.FixtureRequest) -> Rig:
 
 
 async def test_source_keeps_its_duties(rig: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_source, "LOOK_SECONDS", 0.1)  # files are watched in real time, of which this needs less
+    monkeypatch.setattr(_source, "POLL_SECONDS", 0.1)  # files are watched in real time, of which this needs less
     edits = rig.prepare(tmp_path)
     await check_source(lambda: rig.open(tmp_path), edits, notice_within_seconds=1.5)

@@ -35,7 +35,7 @@ def find_program(name: str) -> str:
 
 
 class Pair:
-    """`answers` has the hosts that answered the newest question for each of `watched`; `doubles` all that two did."""
+    """`answers` has the hosts that answered the newest probe for each of `watched`; `doubles` all that two did."""
 
     def __init__(self, network, folder, stack: ExitStack) -> None:
         self.network, self.folder, self._stack = network, folder, stack

@@ -40,7 +40,7 @@ class Rig:
         self.address = "198.51.100.7/24"
         self.found: list[str | None] = []
         monkeypatch.setattr(identity, "read_machine", self.machine)
-        monkeypatch.setattr(identity, "LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(identity, "POLL_SECONDS", 0.01)
 
     def machine(self) -> Machine:
         device = Interface(name="e0", addresses=(IPv4Interface(self.address),))

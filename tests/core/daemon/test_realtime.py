@@ -126,7 +126,7 @@ async with RealTime().held(1):
 @needs_permission
 def test_process_is_ordinary_after_the_end() -> None:
     said = run("""
-realtime.LOOK_SECONDS = 0.01
+realtime.POLL_SECONDS = 0.01
 real_time = RealTime()
 async with real_time.held(1):
     real_time.end()
@@ -221,7 +221,7 @@ def test_large_start_is_ordinary_until_its_work_is_done() -> None:
     said = run("""
 import gc
 from kubevip._daemon.scheduling import large_start
-realtime.LOOK_SECONDS, large_start._CALM_SECONDS = 0.01, 100
+realtime.POLL_SECONDS, large_start._CALM_SECONDS = 0.01, 100
 real_time = RealTime()
 async with anyio.create_task_group() as tg:
     starting, started = anyio.CancelScope(), anyio.Event()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kubevip import BackendCheck
-from kubevip_dataplane._worker.checks import QUESTIONS_PER_SECOND, Checker, Pace
+from kubevip_dataplane._worker.checks import PROBES_PER_SECOND, Checker, Pace
 from kubevip_dataplane._worker.probe import Expectation
 from kubevip_dataplane.worker import Loop
 
@@ -39,7 +39,7 @@ class CheckBench:
             self.loop.turn(0.001)
         raise AssertionError("it does not happen")
 
-    def next_question(self, server: Server) -> socket.socket:
+    def next_probe(self, server: Server) -> socket.socket:
         """Let time pass until `server` is asked, and return the connection."""
         while not is_readable(server.listening):
             self.time += 0.1
@@ -63,7 +63,7 @@ class CheckBench:
     def answer(self, server: Server, *answers: bytes) -> None:
         """Answer the next checks with `answers`."""
         for answer in answers:
-            taken = self.next_question(server)
+            taken = self.next_probe(server)
             self.request(taken)
             taken.send(answer)
             taken.close()
@@ -93,7 +93,7 @@ def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench
     """Scenario 87: after `fall` answers, until `rise` good ones."""
     ill = Server()
     bench = make_bench(ill, type="http", path="/healthz")
-    taken = bench.next_question(ill)
+    taken = bench.next_probe(ill)
     assert bench.request(taken).startswith(b"GET /healthz HTTP/1.1\r\nHost: 127.0.0.1\r\n")
     taken.send(GOOD)
     bench.answer(ill, BAD, BAD)
@@ -151,27 +151,27 @@ def test_backends_are_asked_in_turn_when_there_are_many() -> None:
     now, asked = 1000.0, list[int]()
     loop = Loop(lambda: now)
     pace = Pace(loop)
-    for number in range(3 * QUESTIONS_PER_SECOND):
+    for number in range(3 * PROBES_PER_SECOND):
         pace.call(lambda number=number: asked.append(number))
     counts: list[int] = []
     for _ in range(300):
         now += 0.01
         loop.turn(0)
         counts.append(len(asked))
-    assert counts[99] == pytest.approx(QUESTIONS_PER_SECOND, rel=0.05)
-    assert asked == list(range(3 * QUESTIONS_PER_SECOND))
+    assert counts[99] == pytest.approx(PROBES_PER_SECOND, rel=0.05)
+    assert asked == list(range(3 * PROBES_PER_SECOND))
 
 
 def test_check_begins_with_the_proxy_header(make_bench: Callable[..., CheckBench]) -> None:
     """But not on another port, where another program answers."""
     server, agent = Server(), Server()
     bench = make_bench(server, type="http", proxyProtocol="v1")
-    taken = bench.next_question(server)
+    taken = bench.next_probe(server)
     line = f"PROXY TCP4 127.0.0.1 127.0.0.1 {taken.getpeername()[1]} {server.port}\r\n"
     assert bench.request(taken).startswith(line.encode() + b"GET / ")
     bench = make_bench(Server(), type="http", proxyProtocol="v1", port=agent.port)
     bench.servers += (agent,)
-    assert bench.request(bench.next_question(agent)).startswith(b"GET / ")
+    assert bench.request(bench.next_probe(agent)).startswith(b"GET / ")
 
 
 def test_all_backends_are_checked_at_once_after_a_start(make_bench: Callable[..., CheckBench]) -> None:
@@ -183,7 +183,7 @@ def test_all_backends_are_checked_at_once_after_a_start(make_bench: Callable[...
 def test_answer_that_stays_open_without_the_text_is_bad(make_bench: Callable[..., CheckBench]) -> None:
     server = Server()
     bench = make_bench(server, sendHex=b"ROLE\r\n\r\n".hex(), expectHex=b"master".hex())
-    taken = bench.next_question(server)
+    taken = bench.next_probe(server)
     assert bench.request(taken) == b"ROLE\r\n\r\n"
     taken.send(b"slave")
     bench.loop.turn(1)

@@ -35,7 +35,7 @@ def test_worker_without_a_processor_has_more_time() -> None:
         assert asked(liveness, waits) == MOST_WHILE_WAITING
 
 
-def test_one_answer_is_enough_for_all_questions() -> None:
+def test_one_answer_is_enough_for_all_probes() -> None:
     liveness = Liveness()
     for _ in range(1000):
         assert liveness.ask(0.0)

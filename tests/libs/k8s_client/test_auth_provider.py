@@ -168,7 +168,7 @@ async def test_issuer_renews_a_valid_token_that_is_refused(tmp_path: Path, monke
 
 @pytest.mark.usefixtures("children")
 async def test_client_renews_by_itself_with_the_newest_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    for name in ("RETRY_SECONDS", "LOOK_SECONDS"):
+    for name in ("RETRY_SECONDS", "POLL_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
     monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     async with running(Issuer(lasts=timedelta(0)), tmp_path) as issuer, create_task_group() as tg:

@@ -136,7 +136,7 @@ def with_command(tmp_path: Path, *arguments: str) -> Path:
 @pytest.mark.usefixtures("children")
 async def test_token_of_a_command_is_renewed_when_it_expires(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Requests go on with the old token while the child runs."""
-    for name in ("RETRY_SECONDS", "LOOK_SECONDS"):
+    for name in ("RETRY_SECONDS", "POLL_SECONDS"):
         monkeypatch.setattr(f"kubevip_k8s._http.session.{name}", 0.01)
     monkeypatch.setattr(kubeconfig, "SHORTEST_USE", timedelta(0))
     file = with_command(tmp_path, "-c", COMMAND, '{"expirationTimestamp": "2020-01-01T00:00:00Z"}')

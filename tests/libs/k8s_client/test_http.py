@@ -102,7 +102,7 @@ def kubeconfig(place: Path, port: int, token: str = "secret-1") -> Path:
 def quicken(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let the client check its files all the time."""
     monkeypatch.setattr(session, "RETRY_SECONDS", 0.01)
-    monkeypatch.setattr(session, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(session, "POLL_SECONDS", 0.01)
 
 
 async def until_sent(api: Api, server: Server, text: bytes) -> None:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from kubevip_k8s import BadAnswer, ChangeKind, Gone, JsonObject
-from kubevip_k8s._copies.reflection import Reflection
+from kubevip_k8s._cache.reflection import Reflection
 from kubevip_k8s._http.client import Lines
 
 

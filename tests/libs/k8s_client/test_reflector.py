@@ -21,7 +21,7 @@ from kubevip_k8s import (
     TooManyRequests,
     Unreachable,
 )
-from kubevip_k8s._copies.reflector import SLICE_CHANGES
+from kubevip_k8s._cache.reflector import SLICE_CHANGES
 from kubevip_k8s._errors import TooLarge
 
 if TYPE_CHECKING:

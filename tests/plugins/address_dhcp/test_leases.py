@@ -15,7 +15,7 @@ from kubevip_address_dhcp import _agent, _client
 from kubevip_address_dhcp._client import Client
 from kubevip_address_dhcp._config import DhcpAgentConfig, DhcpSourceConfig, LeasedIPConfig
 from kubevip_address_dhcp._lease import Identity, read_lease
-from kubevip_address_dhcp._messages import Answer, Kind, Question, build_question, peek_xid, read_answer
+from kubevip_address_dhcp._messages import Answer, Kind, Request, build_request, peek_xid, read_answer
 from kubevip_k8s import SERVICES
 from kubevip_k8s.pools import LEASED, condition_of, leased_address
 from kubevip_k8s.testing import Fail
@@ -34,19 +34,19 @@ class Server:
     """Stands for the network, with one server that never gives an address twice."""
 
     def __init__(self):
-        self.is_up, self.leases, self.questions, self._next = True, {}, [], IPv4Address(FIRST)
+        self.is_up, self.leases, self.requests, self._next = True, {}, [], IPv4Address(FIRST)
 
-    async def ask(self, question, xid, seconds):
-        self.questions.append(question)
+    async def ask(self, request, xid, seconds):
+        self.requests.append(request)
         if not self.is_up:
             await sleep(seconds)
             raise TimeoutError
-        client = question.identity.hardware_address
-        if question.kind is Kind.DISCOVER and client not in self.leases:
+        client = request.identity.hardware_address
+        if request.kind is Kind.DISCOVER and client not in self.leases:
             self.leases[client], self._next = self._next, self._next + 1
-        kind = Kind.ACK if self.leases.get(client) == question.address else Kind.NAK
+        kind = Kind.ACK if self.leases.get(client) == request.address else Kind.NAK
         return Answer(
-            kind=Kind.OFFER if question.kind is Kind.DISCOVER else kind,
+            kind=Kind.OFFER if request.kind is Kind.DISCOVER else kind,
             xid=xid,
             hardware_address=client,
             address=self.leases.get(client, IPv4Address(0)),
@@ -90,7 +90,7 @@ async def test_client_keeps_the_address_until_the_lease_ends(server):
     client = Client("web", IDENTITY)
     async with running(client.run, server, Random(1), lambda: None):
         await sleep(2 * LEASE_SECONDS)
-        assert [it.kind for it in server.questions] == [Kind.DISCOVER, *[Kind.REQUEST] * 5]
+        assert [it.kind for it in server.requests] == [Kind.DISCOVER, *[Kind.REQUEST] * 5]
         server.is_up = False
         await sleep(LEASE_SECONDS - 5)
         assert (str(client.lease.address), client.describe_problem().kind) == (FIRST, "lease-not-renewed")
@@ -151,7 +151,7 @@ async def test_service_chooses_its_identity_only_if_trusted(server, tmp_path, is
     wishes |= {"loadbalancerIPs": "0.0.0.0", "loadbalancerHostname": "Shop.example.com"}
     put_service(cluster, "shop/a", annotations={f"kube-vip.io/{key}": it for key, it in wishes.items()})
     async with leasing(cluster, tmp_path, trust_annotations=is_trusted):
-        first = server.questions[0]
+        first = server.requests[0]
         await change(cluster, "shop/a", {"metadata": {"annotations": {"kube-vip.io/loadbalancerHostname": "a b"}}})
         assert leased_address(service(cluster, "shop/a")) == FIRST
     chosen = [first.identity.hardware_address == "00:00:6c:01:02:03", first.identity.interface == "eth9"]
@@ -160,7 +160,7 @@ async def test_service_chooses_its_identity_only_if_trusted(server, tmp_path, is
 
 
 def test_client_survives_every_damaged_answer():
-    frame = bytearray(build_question(Question(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
+    frame = bytearray(build_request(Request(kind=Kind.DISCOVER, identity=IDENTITY), 7, bytes(6)))
     frame[42], frame[58:62] = 2, IPv4Address(FIRST).packed
     frame[282:] = bytes([53, 1, 5, 54, 4, 192, 168, 0, 1, 51, 4, 255, 255, 255, 255, 255])
     answer = read_answer(bytes(frame))

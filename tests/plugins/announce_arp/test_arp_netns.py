@@ -17,7 +17,7 @@ from tests.event_loops import on_asyncio
 from kubevip import Duration, Health, Level, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._arp.frames import announcement, mark_of, question
+from kubevip_announce_arp._arp.frames import announcement, mark_of, probe
 from kubevip_announce_arp._config import ArpConfig, OnConflict
 from kubevip_announce_arp.plugin import ARP
 
@@ -200,7 +200,7 @@ async def test_holder_logs_a_rival_and_defends_the_address_once(
 
 @pytest.mark.parametrize("vip", [VIP4, VIP6], ids=["arp", "ndp"])
 async def test_holder_announces_again_when_a_node_asks(wire: Wire, tmp_path: Path, vip: VirtualIP) -> None:
-    frame = question(vip.address, wire.peer_mac, mark=mark_of("test", "api"))
+    frame = probe(vip.address, wire.peer_mac, mark=mark_of("test", "api"))
     async with ARP.open(ArpConfig(count=1), make_host(tmp_path)) as announcer:
         async with announcer.announce(vip, make_tenure(group="api"), lambda health: None):
             await sleep(0.05)
@@ -285,7 +285,7 @@ async def test_announcer_ignores_malformed_frames(wire: Wire, tmp_path: Path) ->
             for length in range(14, 42):
                 wire.send(whole[:length])
             wire.send(whole[:18] + b"\x14\x04" + whole[20:] + bytes(1400))  # hardware addresses of 20 bytes
-            wire.send(wire.arp(1, "10.9.0.2", "10.9.0.100"))  # a question, which claims nothing
+            wire.send(wire.arp(1, "10.9.0.2", "10.9.0.100"))  # a probe, which claims nothing
             wire.send(wire.arp(9, "10.9.0.100", "10.9.0.100"))
             await sleep(0.1)
             assert healths == [Health()]

@@ -224,7 +224,7 @@ async def test_node_sends_no_probe_after_its_tenure(wire: Any, tmp_path: Any) ->
         tenure.end()
         assert not await address.raise_all([(VIPS[0], tenure)])
     probes = [frame for frame in wire.heard() if frame[38:42] == VIPS[0].address.packed]
-    assert [frame for frame in probes if not any(frame[42:])] == []  # a standby's question bears a mark
+    assert [frame for frame in probes if not any(frame[42:])] == []  # a standby's probe bears a mark
 
 
 @pytest.mark.parametrize(("layout", "staying"), [(2, 20), (99, 0)])

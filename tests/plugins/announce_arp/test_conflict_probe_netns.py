@@ -67,7 +67,7 @@ async def claim(announcer: Any, vip: VirtualIP, term: int = 1) -> float:
 
 
 def probes(wire: Wire, vip: VirtualIP) -> int:
-    """How often a node that wants the address has asked; one that stands by marks its question."""
+    """How often a node that wants the address has asked; one that stands by marks its probe."""
     frames = [frame for frame in wire.heard() if vip.address.packed in frame and b"kvip" not in frame]
     return sum(
         frame[28:32] == bytes(4) if frame[12:14] == b"\x08\x06" else frame[54] == 135 and frame[22:38] == bytes(16)

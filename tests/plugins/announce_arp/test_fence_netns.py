@@ -46,10 +46,10 @@ class Watch:
 
     def watch(self, seconds: float) -> None:
         until = time.monotonic() + seconds
-        next_question, heard_at = 0.0, time.monotonic()
+        next_probe, heard_at = 0.0, time.monotonic()
         while (now := time.monotonic()) < until:
-            if now >= next_question:
-                next_question = now + 0.003
+            if now >= next_probe:
+                next_probe = now + 0.003
                 self._wire.send(self._wire.arp(1, "10.9.0.2", "10.9.0.100"))
                 self._wire.send(self._wire.solicitation("2001:db8:9::100"))
                 for address in PACKED:

@@ -22,7 +22,7 @@ from kubevip_announce_arp._arp.frames import (
     Claim,
     announcement,
     mark_of,
-    question,
+    probe,
     read_claim,
 )
 
@@ -70,7 +70,7 @@ def test_probe_names_no_sender() -> None:
     expected = Ether(src=MAC.hex(":"), dst="ff:ff:ff:ff:ff:ff") / ARP(
         op=1, hwsrc=MAC.hex(":"), psrc="0.0.0.0", hwdst="00:00:00:00:00:00", pdst=str(A4)
     )
-    assert question(A4, MAC) == bytes(expected)
+    assert probe(A4, MAC) == bytes(expected)
 
 
 def test_solicitation_goes_to_the_solicited_node_group() -> None:
@@ -79,7 +79,7 @@ def test_solicitation_goes_to_the_solicited_node_group() -> None:
         / IPv6(src="::", dst="ff02::1:ff77:abcd", hlim=255)
         / ICMPv6ND_NS(tgt=str(A6))
     )
-    assert question(A6, MAC) == bytes(expected)
+    assert probe(A6, MAC) == bytes(expected)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_advertisement_bears_the_last_mark_inside_the_packet() -> None:
 
 
 @pytest.mark.parametrize("address", [A4, A6])
-def test_marked_question_is_a_probe_with_a_mark(address: IPAddress) -> None:
-    frame = question(address, MAC, mark=MEMBER)
+def test_probe_bears_its_mark(address: IPAddress) -> None:
+    frame = probe(address, MAC, mark=MEMBER)
     assert read_claim(frame) == Claim(address, MAC, True, (MEMBER,))
     assert frame == bytes(Ether(frame)) or address.version == 4  # its checksum is right

@@ -40,7 +40,7 @@ def test_schedule_begins_again_with_all_repeats_after_a_restart() -> None:
     assert schedule.due_at == 31.0
 
 
-def test_question_makes_announcement_due_once_a_second_at_most() -> None:
+def test_probe_makes_announcement_due_once_a_second_at_most() -> None:
     schedule = AnnouncementSchedule(1, 1.0, 60.0, 0.0)
     schedule.sent(0.0)
     schedule.hasten(0.25)

@@ -102,8 +102,8 @@ class Bird(Router):
         self.run_daemon("bird", "-f", "-c", self.folder / "bird.conf", "-s", self.folder / "bird.ctl")
         wait_for((self.folder / "bird.ctl").exists, explain=(self.folder / "log").read_text)
 
-    def ask(self, question):
-        command = [shutil.which("birdc", path=SYSTEM_PATH), "-s", self.folder / "bird.ctl", question]
+    def ask(self, query):
+        command = [shutil.which("birdc", path=SYSTEM_PATH), "-s", self.folder / "bird.ctl", query]
         return subprocess.run(command, capture_output=True, text=True, check=False).stdout
 
     def paths(self, prefix):
@@ -152,8 +152,8 @@ class Frr(Router):
             self.run_daemon(name, *places, "--vty_socket", self.folder, "-P", 0, "--log", "stdout")
             wait_for((self.folder / f"{name}.vty").exists, explain=(self.folder / "log").read_text)
 
-    def ask(self, question):
-        return json.loads(run(self.host, "vtysh", "--vty_socket", str(self.folder), "-c", f"{question} json"))
+    def ask(self, query):
+        return json.loads(run(self.host, "vtysh", "--vty_socket", str(self.folder), "-c", f"{query} json"))
 
     def paths(self, prefix):
         found = {}

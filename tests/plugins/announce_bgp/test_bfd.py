@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from kubevip_announce_bgp._rules.bfd import BfdSession, BfdSettings, State
+from kubevip_announce_bgp._protocol.bfd import BfdSession, BfdSettings, State
 
 SETTINGS = BfdSettings(send_microseconds=100_000, receive_microseconds=100_000, multiplier=3)
 ROUTER = 77

@@ -6,10 +6,10 @@ from random import Random
 
 import pytest
 
-from kubevip_announce_bgp._rules.dialogue import Dialogue
-from kubevip_announce_bgp._rules.peering import WORST_MED
-from kubevip_announce_bgp._rules.session import Session
-from kubevip_announce_bgp._rules.table import Route, RouteTable
+from kubevip_announce_bgp._protocol.dialogue import Dialogue
+from kubevip_announce_bgp._protocol.peering import WORST_MED
+from kubevip_announce_bgp._protocol.session import Session
+from kubevip_announce_bgp._protocol.table import Route, RouteTable
 
 NEXT_HOPS = {"ipv4": "10.0.0.2", "ipv6": "fd00::2"}
 A, B = (Session(name, f"10.0.0.{it}", "10.0.0.2", 1, 2, "10.0.0.2", NEXT_HOPS) for name, it in (("a", 8), ("b", 9)))

@@ -36,7 +36,7 @@ def test_bgp_keeps_the_duties_of_an_announcer(hosts, tmp_path, backend):
     config = BgpConfig(asn=NODE_AS, peers=(PeerConfig(address=ip_address("10.0.1.1"), asn=ROUTER_AS),), watchdog=60)
 
     async def is_reachable():
-        """The announcer has sent its update; the router reads it while it answers two questions."""
+        """The announcer has sent its update; the router reads it while it answers two probes."""
         answers = [router.paths("192.0.2.1/32") for _ in range(3)]
         return bool(answers[-1])
 

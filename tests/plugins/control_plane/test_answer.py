@@ -31,7 +31,7 @@ def ask(server: Server) -> str:
     return anyio.run(ask_server, server, "/readyz", "kubernetes")
 
 
-def test_question_is_one_request_that_ends_the_connection() -> None:
+def test_check_sends_one_request_that_ends_the_connection() -> None:
     ask(server := Server(WELL))
     assert server.asked == (
         b"GET /readyz HTTP/1.1\r\nHost: kubernetes\r\nUser-Agent: kubevip\r\nAccept: */*\r\nConnection: close\r\n\r\n"

@@ -138,7 +138,7 @@ async def test_vote_is_saved_before_it_is_sent() -> None:
 
 
 async def test_driver_sends_early_messages_while_the_disk_works() -> None:
-    """Raft thesis 10.2.1: a candidate's questions, a leader's entries, a holder's requests."""
+    """Raft thesis 10.2.1: a candidate's requests, a leader's entries, a holder's requests."""
     rig = Rig()
 
     def stand(node: Node, now: float) -> Ready:

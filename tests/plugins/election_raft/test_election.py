@@ -198,13 +198,13 @@ async def test_move_is_retried_when_the_leader_has_changed(tmp_path: Path, monke
         await until(lambda: all(knows_all(election) for election in rig.elections.values()))
         leader = str(rig.elections[first].status()["leader"])
         second, third = (name for name in rig.stands if name != leader)
-        questions, outdated = rig.elections[second]._leader_requests, [third]
-        find = questions._leader
+        requests, outdated = rig.elections[second]._leader_requests, [third]
+        find = requests._leader
 
         async def find_late() -> str | None:
             return outdated.pop() if outdated else await find()
 
-        monkeypatch.setattr(questions, "_leader", find_late)
+        monkeypatch.setattr(requests, "_leader", find_late)
         target = next(name for name in rig.stands if name != first)
         await rig.elections[second].move("api", target)
         assert outdated == []

@@ -131,9 +131,9 @@ async def test_member_learns_from_peers_that_its_removal_is_done() -> None:
     """The removed member hears no leader any more."""
     node = SimpleNamespace(process=SimpleNamespace(name="n3"), roster=SimpleNamespace(membership=Membership.MEMBER))
     state = Latest(SimpleNamespace(leader=None))
-    questions = LeaderRequests(SimpleNamespace(node=node), state, clock=Clock(), rng=Random(1))
+    requests = LeaderRequests(SimpleNamespace(node=node), state, clock=Clock(), rng=Random(1))
     async with create_task_group() as tg:
-        tg.start_soon(partial(questions.change, MemberRecord(name="n3"), is_removal=True))
+        tg.start_soon(partial(requests.change, MemberRecord(name="n3"), is_removal=True))
         await sleep(0.05)
         node.roster.membership = Membership.REMOVED
 

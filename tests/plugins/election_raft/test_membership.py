@@ -1,4 +1,4 @@
-"""Groups that find their members themselves: keys by a shared key, the own address, the question at the virtual IP."""
+"""Groups that find their members themselves: keys by a shared key, the own address, the request at the virtual IP."""
 
 from __future__ import annotations
 
@@ -178,7 +178,7 @@ def test_group_file_says_how_to_find_the_group(tmp_path: Path) -> None:
             discovery_of(config)
 
 
-# The question
+# The request
 
 
 def peer(name: str, port: int, folder: Path, key: Path) -> Peer:
@@ -199,7 +199,7 @@ async def test_member_tells_whoever_proves_its_name_of_the_group(tmp_path: Path,
         assert isinstance(found, FoundGroup)
         assert (found.answered_by, [record.name for record in found.members]) == ("n1", list(NAMES))
         assert isinstance(await look_up(at, stranger.identity, stranger.transport._keyring), NoGroup)
-    assert not one.met  # it was a question
+    assert not one.met  # it was a request
 
 
 @pytest.mark.anyio

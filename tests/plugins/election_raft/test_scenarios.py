@@ -168,7 +168,7 @@ def test_lost_holder_is_succeeded_when_its_promises_end() -> None:
 
 
 def test_move_takes_no_time_but_that_of_its_messages() -> None:
-    """No disk, no election and no question lies between the withdrawal and the take-over."""
+    """No disk, no election and no request lies between the withdrawal and the take-over."""
     group = Group(3)
     group.elect()
     group.advance(0.1)

@@ -207,7 +207,7 @@ def test_9_6_pre_vote_is_refused_by_who_knows_a_newer_term() -> None:
     assert answer.message == PreVoteResponse(term=5, asked=3, is_granted=False)
 
 
-def test_9_6_candidate_repeats_its_question_with_a_newer_term() -> None:
+def test_9_6_candidate_repeats_its_request_with_a_newer_term() -> None:
     group = free_group()
     group["n1"].raft.timer.at = group.now
     group.do("n1", lambda node, now: node.tick(now))

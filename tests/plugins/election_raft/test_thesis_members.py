@@ -266,7 +266,7 @@ def test_4_2_3_leader_refuses_votes_while_it_is_heard() -> None:
 def test_4_2_3_member_ignores_strangers() -> None:
     """Scenario A 16."""
     group = free_group()
-    question = PreVoteRequest(term=9, last_index=0, last_term=0, fitness=100, rank=0)
-    for message in (vote_request(9), append(9), question, Goodbye()):
+    request = PreVoteRequest(term=9, last_index=0, last_term=0, fitness=100, rank=0)
+    for message in (vote_request(9), append(9), request, Goodbye()):
         assert group.say("n9", "n1", message) == Ready()
     assert group["n1"].raft.term == 1

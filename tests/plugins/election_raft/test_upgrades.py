@@ -14,7 +14,7 @@ from kubevip import Latest
 from kubevip_election_raft._consensus.node import Node
 from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._handover import handing_over
-from kubevip_election_raft._plain import parse, to_plain
+from kubevip_election_raft._serialization import parse, to_plain
 
 from .simulator import ViolationError, World
 from .test_driver import VOTE, Rig

@@ -41,7 +41,7 @@ def figures(fault: str, subject: str, *outages: float, **fields: Any) -> Figures
     return Figures(fault=fault, subject=subject, interval_ms=1.0, rounds=rounds)
 
 
-def test_comparison_has_a_row_for_each_fault_and_question() -> None:
+def test_comparison_has_a_row_for_each_fault_and_measure() -> None:
     ours = figures("cut", "kubevip", 10.0, 30.0, 20.0)
     theirs = figures("cut", "keepalived", 40.0, two_holders_ms=7.0)
     alone = figures("move", "kubevip", 5.0)

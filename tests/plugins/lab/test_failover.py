@@ -126,7 +126,7 @@ def test_probers_measure_an_outage_of_known_length(interval: float, arena: Arena
     assert seen["least"] >= outage_seconds
     for silence, asked_after in (seen[name] for name in names):
         assert seen["least"] - interval / 2 <= silence < seen["most"]
-        assert asked_after < 0.2  # questions pass again, and the prober hides no delay of its own
+        assert asked_after < 0.2  # probes pass again, and the prober hides no delay of its own
 
 
 @pytest.mark.netns

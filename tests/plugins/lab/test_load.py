@@ -35,7 +35,7 @@ def held(host: str, start: float, end: float) -> Stretch:
 @pytest.mark.parametrize(
     ("stretches", "expected"),
     [
-        pytest.param([held("n1", 0.002, 9.998)], (0, 0), id="held throughout, but for the first and last question"),
+        pytest.param([held("n1", 0.002, 9.998)], (0, 0), id="held throughout, but for the first and last probe"),
         pytest.param([held("n1", 0.002, 4), held("n1", 4.5, 9.998)], (1, 0.5), id="a silence of the holder"),
         pytest.param([held("n1", 0.002, 4), held("n2", 4.25, 9.998)], (1, 0.25), id="another holder"),
         pytest.param([held("n1", 2, 8)], (2, 2), id="late to begin, early to end"),

@@ -63,14 +63,14 @@ def test_silence_ignores_the_order_of_answers(moments: list[float], a: float, b:
 
 
 @pytest.mark.parametrize(
-    ("answers", "questions"),
+    ("answers", "probes"),
     [
         pytest.param(claims(a=range(100)), 0, id="one holder"),
         pytest.param([], 0, id="none"),
-        pytest.param(claims(a=range(50), b=range(50, 100)), 0, id="hand-over from one question to the next"),
+        pytest.param(claims(a=range(50), b=range(50, 100)), 0, id="hand-over from one probe to the next"),
         pytest.param(claims(a=range(50), b=range(70, 100)), 0, id="hand-over with a silence"),
-        pytest.param(claims(a=range(51), b=range(50, 100)), 1, id="one question answered by both"),
-        pytest.param(claims(a=range(60), b=range(50, 100)), 10, id="both for ten questions"),
+        pytest.param(claims(a=range(51), b=range(50, 100)), 1, id="one probe answered by both"),
+        pytest.param(claims(a=range(60), b=range(50, 100)), 10, id="both for ten probes"),
         pytest.param(claims(a=[0, 1, 2, 6, 7], b=[4]), 1, id="one answer between two of the other's"),
         pytest.param(
             claims(a=[1, 3, 5, 7], b=[2, 4, 6, 8]), 6, id="in turn: from the second's first to the first's last"
@@ -80,8 +80,8 @@ def test_silence_ignores_the_order_of_answers(moments: list[float], a: float, b:
         pytest.param(claims(a=[*range(10), *range(60, 70)], b=range(20, 100)), 10, id="back without being let"),
     ],
 )
-def test_two_holders_are_counted_by_questions(answers: list[Answer], questions: int) -> None:
-    assert two_holders_seconds(answers, INTERVAL) == pytest.approx(questions * INTERVAL)
+def test_two_holders_are_counted_by_probes(answers: list[Answer], probes: int) -> None:
+    assert two_holders_seconds(answers, INTERVAL) == pytest.approx(probes * INTERVAL)
 
 
 @given(st.integers(1, 200), st.integers(0, 50), st.integers(1, 200))
@@ -92,7 +92,7 @@ def test_clean_hand_over_is_never_two_holders(first: int, silence: int, second: 
 
 
 @given(st.sets(st.integers(0, 300), min_size=1), st.sets(st.integers(0, 300), min_size=1))
-def test_question_with_two_answers_is_always_two_holders(a: set[int], b: set[int]) -> None:
+def test_probe_with_two_answers_is_always_two_holders(a: set[int], b: set[int]) -> None:
     both = len(a & b)
 
     assert two_holders_seconds(claims(a=a, b=b), INTERVAL) >= both * INTERVAL - 1e-9

@@ -8,7 +8,7 @@ import pytest
 
 from kubevip_lab._programs import probes
 
-INTERVAL, QUESTIONS = 0.01, 50
+INTERVAL, PROBES = 0.01, 50
 
 
 class Nobody:
@@ -34,7 +34,7 @@ class Nobody:
         self.records.append(record)
 
     def flush(self, now):
-        if len(self.asked_at) == QUESTIONS:
+        if len(self.asked_at) == PROBES:
             raise BrokenPipeError
 
 
@@ -44,7 +44,7 @@ def test_prober_asks_at_every_tick_without_answers(monkeypatch) -> None:
     monkeypatch.setattr(probes, "select", nobody)
     with pytest.raises(BrokenPipeError):
         probes.run([(nobody, 1)], nobody, INTERVAL)
-    assert nobody.asked_at == pytest.approx([INTERVAL * (1 + tick) for tick in range(QUESTIONS)])
+    assert nobody.asked_at == pytest.approx([INTERVAL * (1 + tick) for tick in range(PROBES)])
     assert nobody.records == []
 
 
@@ -55,10 +55,10 @@ def test_http_prober_waits_for_no_handshake(monkeypatch) -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=0) as server:
         asker = probes.HttpAsker(*server.getsockname(), Nobody())
         try:
-            for number in range(QUESTIONS):
+            for number in range(PROBES):
                 asker.ask(number)
             assert asker._connecting
-            assert len(asker._connecting) + len(asker._asked) == QUESTIONS
+            assert len(asker._connecting) + len(asker._asked) == PROBES
         finally:
             asker.epoll.close()
             for _, _, connection in (*asker._connecting.values(), *asker._asked.values()):

@@ -21,8 +21,8 @@ from kubevip_lab._network.sandbox import call
 
 A, B, CLIENT = (f"02:00:00:00:00:0{it}" for it in "abc")
 VIP, ALL = "192.0.2.75", "ff:ff:ff:ff:ff:ff"
-QUESTION = Ether(src=CLIENT, dst=ALL) / ARP(hwsrc=CLIENT, psrc="192.0.2.2", pdst=VIP)
-QUESTION6 = Ether(src=CLIENT, dst=ALL) / IPv6(src="fe80::c", dst="ff02::1:ff00:75") / ICMPv6ND_NS(tgt="2001:db8::75")
+PROBE = Ether(src=CLIENT, dst=ALL) / ARP(hwsrc=CLIENT, psrc="192.0.2.2", pdst=VIP)
+PROBE6 = Ether(src=CLIENT, dst=ALL) / IPv6(src="fe80::c", dst="ff02::1:ff00:75") / ICMPv6ND_NS(tgt="2001:db8::75")
 
 
 def answer(who):
@@ -64,7 +64,7 @@ def test_listen_tells_each_news_once_and_sums_up(read) -> None:
         / IPv6(src="fe80::b", dst="ff02::12")
         / VRRPv3(vrid=6, ipcount=1, adv=10, addrlist=["::6"])
     )
-    frames = [advert(A, **secret), advert(A, **secret), QUESTION, answer(A), QUESTION, answer(A), announcement(B), six]
+    frames = [advert(A, **secret), advert(A, **secret), PROBE, answer(A), PROBE, answer(A), announcement(B), six]
     status, text = read(frames)
     assert (status, [line[13:] for line in text.splitlines()[:4]]) == (
         0,
@@ -91,10 +91,10 @@ def test_listen_tells_each_news_once_and_sums_up(read) -> None:
 @pytest.mark.parametrize(
     ("frames", "subjects"),
     [
-        ([QUESTION, answer(A), answer(B)], [VIP]),
-        ([QUESTION6, answer6(A), answer6(B)], ["2001:db8::75"]),
+        ([PROBE, answer(A), answer(B)], [VIP]),
+        ([PROBE6, answer6(A), answer6(B)], ["2001:db8::75"]),
         ([announcement(A), announcement(B), announcement(A)], [VIP]),
-        ([QUESTION, answer(A), QUESTION, answer(B), announcement(B)], []),
+        ([PROBE, answer(A), PROBE, answer(B), announcement(B)], []),
         ([advert(A), advert(A), advert(B, priority=150), advert(A), advert(B, priority=150)], []),
     ],
     ids=["two answers", "two answers by NDP", "defended", "takeover", "preemption"],
@@ -111,7 +111,7 @@ def test_conflict_of_routers_names_the_fields_that_differ(read) -> None:
 
 
 def test_spoilt_frames_crash_nothing(read) -> None:
-    rng, good = Random(36), [bytes(it) for it in (QUESTION, QUESTION6, answer(A), answer6(A), advert(A))]
+    rng, good = Random(36), [bytes(it) for it in (PROBE, PROBE6, answer(A), answer6(A), advert(A))]
     cut = [frame[: rng.choice((rng.randrange(14, len(frame)), 99))] for frame in good * 120]
     spoilt = [bytes(rng.randrange(256) if rng.random() < 0.04 else it for it in frame) for frame in cut]
     assert read(spoilt, "--json")[1]["addresses"]

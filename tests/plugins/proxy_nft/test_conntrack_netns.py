@@ -36,8 +36,8 @@ def test_connections_of_many_listeners_are_listed_at_once() -> None:
                 found[index] = len(await closer.connections(place, is_translated=is_translated))
 
             async with anyio.create_task_group() as tg:
-                for index, question in enumerate(asked):
-                    tg.start_soon(look, index, *question)
+                for index, request in enumerate(asked):
+                    tg.start_soon(look, index, *request)
             return found
 
     assert play(act) == [2, 2, 0, 0, 0, 1]

@@ -61,7 +61,7 @@ async def running(path: Path, known: str = "") -> AsyncGenerator[Told]:
 
 @pytest.fixture(autouse=True)
 def quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_source, "LOOK_SECONDS", 0.01)
+    monkeypatch.setattr(_source, "POLL_SECONDS", 0.01)
 
 
 @pytest.fixture
@@ -169,7 +169,7 @@ async def test_source_reads_a_missing_file_when_it_appears(path: Path) -> None:
 
 
 async def test_source_reads_again_when_it_is_asked_to(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(_source, "LOOK_SECONDS", 3600.0)
+    monkeypatch.setattr(_source, "POLL_SECONDS", 3600.0)
     async with running(path) as told:
         await told.until(1)
         told.reload.set(1)
@@ -205,7 +205,7 @@ async def test_source_reads_a_file_when_it_never_rests(path: Path, monkeypatch: 
         return look_at(path)
 
     monkeypatch.setattr(_source, "look_at", look)
-    monkeypatch.setattr(_source, "QUICK_LOOK_SECONDS", 0.001)
+    monkeypatch.setattr(_source, "QUICK_POLL_SECONDS", 0.001)
     async with running(path) as told:
         await told.until(1, _source.MOST_LOOKS + 1)
 

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kubevip.control import Client
 
 #: How long the new version may take until it holds the old version's addresses, and the pause between two requests.
-TAKEOVER_SECONDS, LOOK_SECONDS = 85.0, 0.1
+TAKEOVER_SECONDS, POLL_SECONDS = 85.0, 0.1
 
 _STOPPED = "the daemon was stopped during the upgrade"
 
@@ -55,7 +55,7 @@ def _wait_for_successor(client: Client, before: Mapping[str, Any]) -> str:
     """Wait until the new version holds the addresses of the old one; return a line for the user."""
     until, why = time.monotonic() + TAKEOVER_SECONDS, ""
     while time.monotonic() < until:
-        time.sleep(LOOK_SECONDS)  # noqa: TID251 -- there is no event loop here
+        time.sleep(POLL_SECONDS)  # noqa: TID251 -- there is no event loop here
         try:
             now = _describe_process(client)
         except (NoDaemonError, HungUpError) as error:  # the new version is starting

@@ -52,7 +52,7 @@ TRIAL_SECONDS, SECONDS_PER_TRIAL = 40.0, 5.0
 LEAST_SECONDS, MOST_SECONDS = 8.0, 40.0
 
 #: How long a service may be busy in the last moment, and how often it is asked again.
-BUSY_SECONDS, LOOK_SECONDS = 1.0, 0.01
+BUSY_SECONDS, POLL_SECONDS = 1.0, 0.01
 
 #: The key of the core's own handover, as if the core were a service.
 CORE = ("core", "node")
@@ -185,7 +185,7 @@ class Successor:
                 except BlockingIOError as error:
                     if current_time() > began + BUSY_SECONDS:
                         raise ControlError(f"{error}; try again") from None
-                    await sleep(LOOK_SECONDS)
+                    await sleep(POLL_SECONDS)
             own = Handover(state={**core(), "until": time.monotonic() + self.seconds})
             pause()
             self._execute([*handovers, (*CORE, own)], *keeper)

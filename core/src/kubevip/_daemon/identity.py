@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 
 class Identification:
@@ -54,7 +54,7 @@ class Identification:
                 else:
                     logger.info("this machine is member %s now", name)
                     return self._options._replace(node=name), self._loaded
-                with move_on_after(LOOK_SECONDS):
+                with move_on_after(POLL_SECONDS):
                     await self._asked.wait()
                 self._follow_file()
         return None

@@ -33,7 +33,7 @@ UNSEEN_SECONDS = 3.0
 STALE_HOLDER_SECONDS = 1.0
 
 #: The pause before each look. The first one leaves the processor to the takeover.
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
 class Requests:
@@ -133,7 +133,7 @@ async def _confirm_move(group: str, to: str, store: StatusStore, reconciler: Rec
     names = {vip.name for vip in store.vips.now.values() if vip.group == group}
     began, answering = current_time(), set[str]()
     while True:
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
         seen = _look_here(names, group, store) if to == store.node else await _ask_announcers(group, reconciler)
         answering |= {name for name, answers in seen.items() if answers}
         if names <= answering:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-LOOK_SECONDS = 2.0
+POLL_SECONDS = 2.0
 
 #: The pause before a copy that could not be saved is tried again.
 RETRY_SECONDS = 30.0
@@ -29,7 +29,7 @@ async def watch_state_dir(folder: Path, reconciler: Reconciler) -> None:
     """Keep this node unfit while it cannot write `folder`, until cancelled: it could save no vote, and not restart."""
     thread, known = CapacityLimiter(1), ""
     while True:
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
         problem = await to_thread.run_sync(why_unwritable, folder, abandon_on_cancel=True, limiter=thread)
         if problem != known:
             known = problem

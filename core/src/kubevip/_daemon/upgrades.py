@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.app")
 
-LOOK_SECONDS = 0.05
+POLL_SECONDS = 0.05
 
 
 class Upgrades:
@@ -113,7 +113,7 @@ class Upgrades:
 
     async def _watch_services(self) -> None:
         """Wait a moment; end the process if a service failed to open with its handover."""
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
         for kind, name, task in self._reconciler.services():
             if task.refused is not None or (task.settled.is_set() and (kind.value, name) in self._left):
                 logger.error("kubevip %s cannot take over %s %s, for the reason above", __version__, kind.value, name)

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.service")
 
-_LOOK_SECONDS = 0.01
+_POLL_SECONDS = 0.01
 
 
 class ServiceTask:
@@ -107,7 +107,7 @@ class ServiceTask:
             self._show("opening")
             # After an upgrade an election must give no address away that no announcer here could silence yet.
             while key[0] == Kind.ELECTION.value and any(kind == Kind.ANNOUNCER.value for kind, _ in self._handed_over):
-                await sleep(_LOOK_SECONDS)
+                await sleep(_POLL_SECONDS)
             self._apply_config = None
             host = evolve(self._host, handed_over=self._handed_over.get(key), on_reconfigure=self._on_reconfigure)
             async with self._instance.provider.open(self._instance.config, host) as service:

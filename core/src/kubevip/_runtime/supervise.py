@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.supervise")
 
 #: The pause between two tries after an `Awaited` error.
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 
 def causes(error: BaseException) -> list[BaseException]:
@@ -72,7 +72,7 @@ async def supervise(
             if current_time() - started > backoff.next_seconds:
                 last = ""
                 backoff.reset()
-            pause = LOOK_SECONDS if is_awaited(error) else backoff.next(rng.random())
+            pause = POLL_SECONDS if is_awaited(error) else backoff.next(rng.random())
             if text == last:
                 logger.debug("%s failed again, next try in %.1f s: %s", what, pause, text)
             else:

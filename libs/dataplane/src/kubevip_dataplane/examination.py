@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from anyio import to_thread
 
 from kubevip import Finding
-from kubevip_dataplane._control.holder import find_holder
+from kubevip_dataplane._control.port_owner import find_holder
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

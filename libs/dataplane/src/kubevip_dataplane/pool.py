@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from kubevip_dataplane._backends.choice import Rendezvous, RoundRobin
 from kubevip_dataplane._backends.health import HealthTeller, Traffic, read_requests
-from kubevip_dataplane._control.holder import read_proc_address
 from kubevip_dataplane._control.listening import close_sockets, reserve_port, show_place
+from kubevip_dataplane._control.port_owner import read_proc_address
 from kubevip_dataplane._control.proxy import WorkerProxy
 from kubevip_dataplane._control.serving import serve
 from kubevip_dataplane._control.standby import stand_by

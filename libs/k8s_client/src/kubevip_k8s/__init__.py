@@ -18,10 +18,10 @@ if TYPE_CHECKING:
         JsonObject,
         SupportsRecovery,
     )
+    from kubevip_k8s._cache.pool_maps import PoolMaps
+    from kubevip_k8s._cache.reflection import Change, ChangeKind
+    from kubevip_k8s._cache.reflector import Reflector
     from kubevip_k8s._control_plane import open_control_plane_api, own_server
-    from kubevip_k8s._copies.pool_maps import PoolMaps
-    from kubevip_k8s._copies.reflection import Change, ChangeKind
-    from kubevip_k8s._copies.reflector import Reflector
     from kubevip_k8s._errors import (
         AlreadyExists,
         ApiError,
@@ -123,7 +123,7 @@ __all__ = [
 #: The modules that have these names; the light ones come first.
 _MODULES = (
     *("fields", "_resources", "_errors", "_api", "_access", "_events", "_retries"),
-    *("_copies.reflection", "_copies.reflector", "_copies.pool_maps", "_stand_in", "_http.client", "_control_plane"),
+    *("_cache.reflection", "_cache.reflector", "_cache.pool_maps", "_stand_in", "_http.client", "_control_plane"),
 )
 
 

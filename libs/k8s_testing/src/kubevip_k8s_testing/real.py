@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Sequence
 
 START_SECONDS, STOP_SECONDS = 60.0, 10.0
-_LOOK_SECONDS = 0.1
+_POLL_SECONDS = 0.1
 _ANY, _LOOPBACK = "0.0.0.0", "127.0.0.1"
 _ADMIN_TOKEN = "admin-of-a-test"
 _LOG_CHARACTERS = 2000
@@ -173,7 +173,7 @@ def _await_ready(url: str, process: subprocess.Popen[bytes], log: Path, context:
         if process.poll() is not None or time.monotonic() > deadline:
             tail = log.read_text(errors="replace")[-_LOG_CHARACTERS:]
             raise RuntimeError(f"{url} was not ready within {START_SECONDS:g} s: {tail}")
-        time.sleep(_LOOK_SECONDS)  # noqa: TID251 -- a process outside says nothing when it is ready
+        time.sleep(_POLL_SECONDS)  # noqa: TID251 -- a process outside says nothing when it is ready
 
 
 def _is_ready(url: str, context: ssl.SSLContext | None) -> bool:

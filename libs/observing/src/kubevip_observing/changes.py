@@ -30,7 +30,7 @@ EventName = Literal["started", "gained", "lost", "unfit", "fit", "stopped"]
 _PROMPTS = frozenset(("leading", "following", "announced", "withdrawn", "fitness"))
 
 #: The pause before a look, in which a takeover ends; and the longest time before the first look.
-SETTLE_SECONDS, FIRST_LOOK_SECONDS = 0.02, 1.0
+SETTLE_SECONDS, FIRST_POLL_SECONDS = 0.02, 1.0
 
 #: A look at thousands of groups is long work. The rest after it is so many times as long, to leave time for takeovers.
 REST_FACTOR, LONGEST_REST_SECONDS = 5.0, 10.0
@@ -171,7 +171,7 @@ class GroupChanges:
                 self._has_waiting.set()
 
     async def _keep_looking(self) -> None:
-        timeout: float | None = FIRST_LOOK_SECONDS
+        timeout: float | None = FIRST_POLL_SECONDS
         while True:
             with move_on_after(timeout):
                 await self._is_prompted.wait()
@@ -180,7 +180,7 @@ class GroupChanges:
             began = current_time()
             await self._look(is_last=False)
             await sleep(min(REST_FACTOR * (current_time() - began), LONGEST_REST_SECONDS))
-            timeout = FIRST_LOOK_SECONDS if self._resuming else None
+            timeout = FIRST_POLL_SECONDS if self._resuming else None
 
     async def _look(self, *, is_last: bool) -> None:
         status = await self._host.status()

@@ -17,7 +17,7 @@ from attrs import evolve
 from kubevip import Backoff
 from kubevip.status import ProblemDetail
 from kubevip_address_dhcp._lease import Lease
-from kubevip_address_dhcp._messages import Kind, Question
+from kubevip_address_dhcp._messages import Kind, Request
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -89,12 +89,12 @@ class Client:
     async def _attempt(self, network: Network, xid: int) -> float | None:
         """Ask once for a lease or a renewal; return when the next renewal is due, None after a failure."""
         asked_at = current_time()  # the lease counts from before the request (RFC 2131 4.4.1)
-        question = Question(kind=Kind.REQUEST, identity=self.identity, address=self._requested)
+        request = Request(kind=Kind.REQUEST, identity=self.identity, address=self._requested)
         try:
             if self.lease is None:
-                offer = await network.ask(evolve(question, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
-                question = evolve(question, address=offer.address, server=offer.server)
-            answer = await network.ask(question, xid, ANSWER_SECONDS)
+                offer = await network.ask(evolve(request, kind=Kind.DISCOVER), xid, ANSWER_SECONDS)
+                request = evolve(request, address=offer.address, server=offer.server)
+            answer = await network.ask(request, xid, ANSWER_SECONDS)
         except TimeoutError:
             self._note_problem("no DHCP server answers")
             return None
@@ -102,7 +102,7 @@ class Client:
             self._note_problem(f"cannot ask on device {self.identity.interface}: {error.strerror or error}")
             return None
         if answer.kind is Kind.NAK:
-            self._note_problem(f"the DHCP server {answer.server} refuses {question.address}")
+            self._note_problem(f"the DHCP server {answer.server} refuses {request.address}")
             self.lease = self._requested = None
             return None
         self._accept(answer, asked_at)

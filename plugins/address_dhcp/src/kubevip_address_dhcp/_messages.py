@@ -45,7 +45,7 @@ class Kind(enum.IntEnum):
 
 
 @frozen(kw_only=True)
-class Question:
+class Request:
     """A DISCOVER or a REQUEST. `address` is the wanted one; `server` names the server whose offer is taken."""
 
     kind: Kind
@@ -67,24 +67,24 @@ class Answer:
     lease_seconds: int = 0
     renewal_seconds: float = 0.0
 
-    def answers(self, question: Question) -> bool:
-        """Return whether this answers a question of the same transaction."""
-        if self.hardware_address != question.identity.hardware_address or question.server not in (None, self.server):
+    def answers(self, request: Request) -> bool:
+        """Return whether this answers a request of the same transaction."""
+        if self.hardware_address != request.identity.hardware_address or request.server not in (None, self.server):
             return False
-        if question.kind is Kind.DISCOVER:
+        if request.kind is Kind.DISCOVER:
             return self.kind is Kind.OFFER
-        return self.kind is Kind.NAK or (self.kind is Kind.ACK and self.address == question.address)
+        return self.kind is Kind.NAK or (self.kind is Kind.ACK and self.address == request.address)
 
 
-def build_question(question: Question, xid: int, sender: bytes) -> bytes:
-    """Return the broadcast frame of a question. It asks for a broadcast answer, which every node can receive.
+def build_request(request: Request, xid: int, sender: bytes) -> bytes:
+    """Return the broadcast frame of a request. It asks for a broadcast answer, which every node can receive.
 
     :param sender: the MAC address of the device.
     """
-    identity = question.identity
-    given = {"requested_ip": question.address, "server_id": question.server, "host_name": identity.host_name}
+    identity = request.identity
+    given = {"requested_ip": request.address, "server_id": request.server, "host_name": identity.host_name}
     options = {"parameter_list": _PARAMETERS, **{name: str(value) for name, value in given.items() if value}}
-    message = _encode(question.kind, identity.hardware_address, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
+    message = _encode(request.kind, identity.hardware_address, {"xid": xid, "flags": _BROADCAST_FLAG}, options)
     return b"\xff" * 6 + sender + _wrap(message, _NOBODY, _EVERYBODY)
 
 

@@ -1,4 +1,4 @@
-"""Sends the questions of all clients, through one packet socket for each device, and hands out the answers."""
+"""Sends the requests of all clients, through one packet socket for each device, and hands out the answers."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from kubevip_address_dhcp._messages import (
     CLIENT_PORT,
     ETHERTYPE_IP,
     Answer,
-    build_question,
     build_release,
+    build_request,
     peek_xid,
     read_answer,
 )
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
     from kubevip import Host
     from kubevip_address_dhcp._lease import Lease
-    from kubevip_address_dhcp._messages import Question
+    from kubevip_address_dhcp._messages import Request
 
 log = logging.getLogger("kubevip.dhcp")
 
@@ -48,19 +48,19 @@ class Network:
     def __init__(self, host: Host, tasks: TaskGroup) -> None:
         self._host, self._tasks = host, tasks
         self._sockets: dict[str, socket.socket] = {}
-        self._waiting: dict[int, tuple[Question, Latest[Answer | None]]] = {}
+        self._waiting: dict[int, tuple[Request, Latest[Answer | None]]] = {}
         self._turn = Lock()
 
-    async def ask(self, question: Question, xid: int, seconds: float) -> Answer:
-        """Send a question once, and return its answer.
+    async def ask(self, request: Request, xid: int, seconds: float) -> Answer:
+        """Send a request once, and return its answer.
 
         :raises TimeoutError: when none comes within `seconds`.
         :raises OSError: when the device is missing or down, or the capability NET_RAW is.
         """
         answer: Latest[Answer | None] = Latest(None)
-        self._waiting[xid] = question, answer
+        self._waiting[xid] = request, answer
         try:
-            await self._send(question.identity.interface, lambda sender: build_question(question, xid, sender))
+            await self._send(request.identity.interface, lambda sender: build_request(request, xid, sender))
             with fail_after(seconds):
                 found = await answer.wait_until(lambda it: it is not None)
         finally:
@@ -91,7 +91,7 @@ class Network:
         return device
 
     async def _read(self, interface: str) -> None:
-        """Read answers until the device goes down or away; the next question then opens another socket."""
+        """Read answers until the device goes down or away; the next request then opens another socket."""
         with ExitStack() as stack:
             opened = stack.enter_context(self._sockets[interface])
             stack.callback(self._sockets.pop, interface)
@@ -110,13 +110,13 @@ class Network:
     def _dispatch(self, frame: bytes) -> None:
         if (waiting := self._waiting.get(peek_xid(frame))) is None:
             return
-        question, cell = waiting
+        request, cell = waiting
         try:
             answer = read_answer(frame)
         except ValueError as error:
             log.debug("ignored an answer: %s", error)
             return
-        if cell.value is None and answer.answers(question):
+        if cell.value is None and answer.answers(request):
             cell.set(answer)
 
 

@@ -11,7 +11,7 @@ from anyio import move_on_after, to_thread, wait_readable
 
 from kubevip import Finding
 from kubevip.status import rows, text
-from kubevip_announce_arp._arp.frames import question, read_claim, show
+from kubevip_announce_arp._arp.frames import probe, read_claim, show
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import FencePolicy
@@ -169,7 +169,7 @@ async def _ask(address: IPAddress, device: str, hardware_address: bytes) -> Sequ
 
     :raises OSError: when this process has no right to raw sockets.
     """
-    frame = question(address, hardware_address)
+    frame = probe(address, hardware_address)
     found: dict[str, None] = {}
     with open_packet_socket(device, ethertype_of(address), [address]) as asking, move_on_after(ANSWER_SECONDS):
         asking.send(frame)

@@ -13,5 +13,5 @@ BATCH = 128
 #: So many addresses have their lifetime renewed at a time, where a fence silences abandoned addresses.
 RENEWED_AT_ONCE = 100
 
-#: A node on standby asks for so many addresses in a row; the holder announces an address for each question.
+#: A node on standby asks for so many addresses in a row; the holder announces an address for each probe.
 ASKED_AT_ONCE = 20

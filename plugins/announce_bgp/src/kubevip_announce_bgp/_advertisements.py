@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._config import BgpOptions, read_community
-from kubevip_announce_bgp._rules.table import Route
+from kubevip_announce_bgp._protocol.table import Route
 
 if TYPE_CHECKING:
     from kubevip import VirtualIP

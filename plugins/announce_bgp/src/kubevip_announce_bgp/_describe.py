@@ -8,7 +8,7 @@ from kubevip import Description, Places, Severity
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import WhenUnfit
-from kubevip_announce_bgp._rules.session import family_of
+from kubevip_announce_bgp._protocol.session import family_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence

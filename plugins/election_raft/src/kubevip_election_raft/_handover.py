@@ -21,13 +21,13 @@ from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
 from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
-from kubevip_election_raft._plain import parse, to_plain
+from kubevip_election_raft._serialization import parse, to_plain
 
 #: How long another member may take to lead, and the voters to promise.
 LEADER_SECONDS, PROMISE_SECONDS = 1.0, 3.0
 
 #: A node counts as fit again some seconds after it is: so long it counts as fit as before.
-READY_SECONDS, LOOK_SECONDS = 5.0, 0.1
+READY_SECONDS, POLL_SECONDS = 5.0, 0.1
 
 
 @frozen(kw_only=True)
@@ -144,12 +144,12 @@ class PreviousHoldings:
     async def wait_until_down(self, group: str) -> None:
         """Return when `may_be_up` is false for `group`."""
         while self.may_be_up(group):
-            await sleep(LOOK_SECONDS)
+            await sleep(POLL_SECONDS)
 
     async def run(self) -> None:
         """Return when the handover is over: soon after the core holds all groups, or when the promises end."""
         while self._is_valid and self._unclaimed:
-            await sleep(LOOK_SECONDS)
+            await sleep(POLL_SECONDS)
         if self._is_valid:
             await sleep(READY_SECONDS)
         self._until = 0.0

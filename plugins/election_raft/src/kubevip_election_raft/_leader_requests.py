@@ -38,7 +38,7 @@ MOVE_SECONDS = 5.0
 CHANGE_SECONDS = 10.0
 
 #: Whether a target holds a group already is seen from the promises of this member, which change without notice.
-LOOK_SECONDS = 0.002
+POLL_SECONDS = 0.002
 
 #: A node in one of these states knows that there is a group, and that it is none of its members.
 _LEFT_OUT = (Membership.STRANGER, Membership.REMOVED)
@@ -112,7 +112,7 @@ class LeaderRequests:
         """Wait until `group` is promised to the member `by`; return whether it was in time."""
         with move_on_after(ANSWER_SECONDS):
             while self._node.promised_to(group, self._clock.now()) != by:
-                await sleep(LOOK_SECONDS)
+                await sleep(POLL_SECONDS)
             return True
         return False
 

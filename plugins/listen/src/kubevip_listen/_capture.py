@@ -9,7 +9,7 @@ import time
 from typing import TYPE_CHECKING
 
 from kubevip.errors import KubevipError, NotPermittedError
-from kubevip_listen._frames import dissect, make_question
+from kubevip_listen._frames import dissect, make_probe
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -63,13 +63,13 @@ def capture(device: str, seconds: float, ask: Sequence[IPAddress]) -> Iterator[F
                 raise KubevipError(f"{device} is no Ethernet device; name one with --interface")
             membership = struct.pack("iHH8x", socket.if_nametoindex(device), _ALL_MULTICAST, 0)
             receiver.setsockopt(_SOL_PACKET, _ADD_MEMBERSHIP, membership)
-            questions = [make_question(device, hardware_address.hex(":"), address) for address in ask]
+            probes = [make_probe(device, hardware_address.hex(":"), address) for address in ask]
             ask_at, end = time.monotonic(), time.monotonic() + seconds
             while (now := time.monotonic()) < end:
                 if now >= ask_at:
                     ask_at = now + _ASK_EVERY_SECONDS
-                    for question in questions:
-                        sender.sendto(question, (device, 0))  # another socket, so that the first one hears it
+                    for probe in probes:
+                        sender.sendto(probe, (device, 0))  # another socket, so that the first one hears it
                 receiver.settimeout(min(ask_at, end) - now)
                 try:
                     data = receiver.recv(_LONGEST_BYTES)

@@ -1,4 +1,4 @@
-"""The code that needs scapy: dissects frames, builds questions, and reads and writes capture files."""
+"""The code that needs scapy: dissects frames, builds probes, and reads and writes capture files."""
 
 from __future__ import annotations
 
@@ -57,8 +57,8 @@ def read_frame(frame: Frame) -> Claim | Advert | None:
             verb: Verb = "announces" if arp.psrc == arp.pdst or frame.fields.get("dst") == _BROADCAST else "answers"
             if isinstance(arp.hwsrc, str) and isinstance(arp.psrc, str) and len(arp.original) >= 28:
                 return Claim(time=time, address=str(ip_address(arp.psrc)), hardware_address=arp.hwsrc, verb=verb)
-        elif question := frame.getlayer(_inet6.ICMPv6ND_NS):
-            return Claim(time=time, address=question.tgt, hardware_address=sender, verb="asks")
+        elif probe := frame.getlayer(_inet6.ICMPv6ND_NS):
+            return Claim(time=time, address=probe.tgt, hardware_address=sender, verb="asks")
         elif (answer := frame.getlayer(_inet6.ICMPv6ND_NA)) and len(answer.original) >= 24:
             option = answer.getlayer(_inet6.ICMPv6NDOptDstLLAddr)
             verb = "answers" if answer.S else "announces"
@@ -98,7 +98,7 @@ def find_device(address: IPAddress | None) -> str:
     return str(_conf.iface)
 
 
-def make_question(device: str, hardware_address: str, address: IPAddress) -> bytes:
+def make_probe(device: str, hardware_address: str, address: IPAddress) -> bytes:
     """Return a frame that asks who has an address.
 
     It comes from an address of the device, because a probe from none would look like a rival's claim (RFC 5227 2.1.1).

@@ -13,7 +13,7 @@ Verb = Literal["asks", "answers", "announces"]
 
 #: A machine that claims an address again so soon after another one did has not handed it over.
 _RIVALRY_SECONDS = 3.0
-#: Two answers belong to one question only if they are so close together.
+#: Two answers belong to one probe only if they are so close together.
 _ANSWERS_SECONDS = 0.5
 MOST_ADDRESSES, _MOST_CLAIMANTS, MOST_ROUTERS = 65_536, 8, 1024
 
@@ -104,7 +104,7 @@ class Segment:
         self.routers: dict[tuple[int, str], Router] = {}
         self.conflicts: dict[Conflict, None] = {}
         self.dropped = 0
-        self._answers: dict[str, Claim] = {}  # to the newest question for each address
+        self._answers: dict[str, Claim] = {}  # to the newest probe for each address
 
     def hear(self, heard: Claim | Advert) -> Iterator[str]:
         """Record a message; yield a line for each new claimant, router or conflict."""

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.nft")
 
 #: How often a listener checks whether its draining connections are over.
-LOOK_SECONDS = 0.2
+POLL_SECONDS = 0.2
 #: How long a listener that is left waits for the kernel: a transaction takes milliseconds.
 SETTLE_SECONDS = 5.0
 #: For backends of TCP without a `healthCheck`. The kernel tries no second backend, so one failure takes a backend out.
@@ -159,7 +159,7 @@ class KernelListener:
             mine = await self._connections() if self._had else []
             while any(not one.is_over for one in mine) and current_time() < self._left_at + self._drain_seconds:
                 self._has_changed = Event()
-                with move_on_after(LOOK_SECONDS):
+                with move_on_after(POLL_SECONDS):
                     await self._has_changed.wait()
                 began = {one.tuple_ for one in mine}  # a successor may have others
                 mine = [one for one in await self._connections() if one.tuple_ in began]

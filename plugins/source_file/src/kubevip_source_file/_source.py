@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.file")
 
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 
 #: A file that has changed at so many looks in a row changes all the time: then a quick second look has to do, and
 #: after so many more it is read as it is.
 SLOW_LOOKS, MOST_LOOKS = 3, 30
-QUICK_LOOK_SECONDS = 0.1
+QUICK_POLL_SECONDS = 0.1
 
 #: The path that stands for the standard input of `kubevip check` and `plan`; a daemon cannot follow it.
 STANDARD_INPUT = "-"
@@ -82,7 +82,7 @@ class FileSource:
         known = await self._read(feed, feed.known)
         seen, restless = known, 0
         while True:
-            with move_on_after(LOOK_SECONDS if restless < SLOW_LOOKS else QUICK_LOOK_SECONDS):
+            with move_on_after(POLL_SECONDS if restless < SLOW_LOOKS else QUICK_POLL_SECONDS):
                 await feed.reload.wait_until(partial(ne, asked))
             if feed.reload.value != asked:
                 asked = feed.reload.value

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.starboard")
 
 #: The machine's addresses are read so often; until the rules follow a takeover, kube-proxy serves the address.
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 #: Where there are thousands of addresses, the pause is so many times as long as reading them took.
 PAUSE_PER_WORK = 50
 
@@ -64,7 +64,7 @@ class Starboard:
                 ranges = await self._ranges.wait_until(lambda ranges: ranges is not None)
                 began = current_time()
                 wanted = await to_thread.run_sync(self._read_wanted, ranges or {}, limiter=self._limiter)
-                pause = max(LOOK_SECONDS, PAUSE_PER_WORK * (current_time() - began))
+                pause = max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
                 if wanted != self._kept or current_time() >= check_at:
                     await self._keep(wanted, report)
                     self._kept, check_at = wanted, current_time() + self._backend.look_seconds

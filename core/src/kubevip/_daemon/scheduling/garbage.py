@@ -29,7 +29,7 @@ _MIDDLE, _NEVER = 1, 1_000_000_000
 _FEW_LOTS = 5
 _SETTLE_SECONDS = 60.0
 #: With many items a takeover replaces more than a lot in a second.
-_MANY_ITEMS, _LOOK_SECONDS, _SELDOM_SECONDS = 250, 0.5, 5.0
+_MANY_ITEMS, _POLL_SECONDS, _SELDOM_SECONDS = 250, 0.5, 5.0
 _GROWTH, _SPARE_BYTES = 2, 64_000_000
 #: The memory of an address, a group or a listener, roughly. A node that got more of them has not leaked.
 _ITEM_BYTES = 40_000
@@ -108,7 +108,7 @@ class GarbageCollection:
                 while True:
                     if has_many := self._items() > _MANY_ITEMS:
                         self.collect_overdue()
-                    await sleep(_LOOK_SECONDS if has_many else _SELDOM_SECONDS)
+                    await sleep(_POLL_SECONDS if has_many else _SELDOM_SECONDS)
             self.settle()
 
     def _next_limit(self) -> int:

@@ -46,7 +46,7 @@ BURST_SECONDS, LONGEST_SECONDS = 0.1, 0.5
 SLICE_SECONDS, _SHORT_PAUSE_SECONDS, _LONG_PAUSE_SECONDS = 0.008, 0.0001, 0.004
 
 #: How often to look for new threads, and to return to real time after too much work.
-LOOK_SECONDS = 2.0
+POLL_SECONDS = 2.0
 
 #: Where real time is refused this may be granted (RLIMIT_NICE): a processor sooner, though not at once.
 FAVOURED_NICENESS = -10
@@ -112,7 +112,7 @@ class RealTime:
 
     async def _keep(self, apply_priority: Callable[[], bool]) -> None:
         while True:
-            await sleep(LOOK_SECONDS)
+            await sleep(POLL_SECONDS)
             if self._is_over:
                 return
             if self._is_resting:

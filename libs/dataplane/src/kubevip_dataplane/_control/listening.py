@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from anyio import CapacityLimiter, to_thread
 
 from kubevip.errors import ProxyError
-from kubevip_dataplane._control.holder import find_holder
+from kubevip_dataplane._control.port_owner import find_holder
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 #: With more backends than can be checked at this rate, each is checked less often than it was configured. A check takes
 #: some 80 µs, so checking never takes a tenth of a processor.
-QUESTIONS_PER_SECOND = 1000
+PROBES_PER_SECOND = 1000
 
 #: A late loop catches up on at most this much time at once.
 _CATCH_UP_SECONDS = 0.02
@@ -85,7 +85,7 @@ class Pace:
         waiting, now = self._waiting, self._loop.now
         self._next_at = max(self._next_at, now - _CATCH_UP_SECONDS)
         while waiting and self._next_at <= now:
-            self._next_at += 1 / QUESTIONS_PER_SECOND
+            self._next_at += 1 / PROBES_PER_SECOND
             waiting[0]()
             waiting.popleft()
         if waiting:

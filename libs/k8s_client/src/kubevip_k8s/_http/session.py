@@ -28,7 +28,7 @@ logger = logging.getLogger("kubevip.k8s")
 
 CONNECT_SECONDS = 5.0
 #: The interval at which the files are checked, and the pause after a failed reading.
-LOOK_SECONDS, RETRY_SECONDS = 5.0, 1.0
+POLL_SECONDS, RETRY_SECONDS = 5.0, 1.0
 #: Without a change of files credentials are read again after this time.
 STALE_SECONDS = 300.0
 
@@ -182,7 +182,7 @@ class Sessions:
             and (self._renew_at is None or datetime.now(UTC) < self._renew_at)
             and file_states(self._session.credentials.files) == seen
         ):
-            with move_on_after(LOOK_SECONDS):
+            with move_on_after(POLL_SECONDS):
                 await self._is_refused.wait()
 
 

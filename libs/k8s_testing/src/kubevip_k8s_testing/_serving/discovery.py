@@ -1,4 +1,4 @@
-"""Answers the first questions of a client: health, version, and the list of resources."""
+"""Answers the first requests of a client: health, version, and the list of resources."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ address beforehand, from the marks of announcements:
 
 A tenure that `needs_probes` always has the two quick probes, whoever announced the address last.
 
-A node that begins to stand by sends one question with its mark, and a holder that runs kubevip announces the address
+A node that begins to stand by sends one probe with its mark, and a holder that runs kubevip announces the address
 again. The election's leader and term prove nothing: the former leader may have been refused the address.
 """
 
@@ -27,8 +27,8 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, move_on_after, sleep, to_thread
 
 from kubevip import in_turns
-from kubevip_announce_arp._address.questions import Question, ask
-from kubevip_announce_arp._arp.frames import question
+from kubevip_announce_arp._address.probes import Probe, ask
+from kubevip_announce_arp._arp.frames import probe
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, PER_TURN
@@ -47,9 +47,9 @@ if TYPE_CHECKING:
 
 _logger = logging.getLogger("kubevip.address")
 
-_RATE_HZ = 20_000  # of questions, when many addresses are claimed at once
+_RATE_HZ = 20_000  # of probes, when many addresses are claimed at once
 #: A node that stands by asks a while after it began, when the holder may have announced the address anyway, and pauses
-#: after some questions, since the holder announces an address for each.
+#: after some probes, since the holder announces an address for each.
 _STANDBY_DELAY_SECONDS, _STANDBY_PAUSE_SECONDS = 0.5, 0.01
 #: It pauses longer until it has heard any holder: when all nodes start together there is none, and all are busy.
 _UNHEARD_SECONDS = 0.2
@@ -58,7 +58,7 @@ _RECORD_PAUSE_SECONDS = 0.001
 #: The probes for an address that a member has most likely announced. Its holder answers within a millisecond.
 _QUICK_PROBES, _QUICK_SECONDS = 2, 0.04
 #: How long `look_for_holder` waits for the answers.
-_LOOK_SECONDS = 0.2
+_POLL_SECONDS = 0.2
 
 
 class ConflictProbe:
@@ -81,10 +81,10 @@ class ConflictProbe:
         self._holders: dict[str, Sender] = {}  # by group: a member was heard, or perhaps one
         self._standing_by: dict[str, dict[IPAddress, Device]] = {}  # by group
         self._to_ask: dict[IPAddress, tuple[str, Device]] = {}
-        self._asked: dict[IPAddress, Question] = {}
+        self._asked: dict[IPAddress, Probe] = {}
         self._announced_by: dict[IPAddress, bytes] = {}  # the other member that announced each last
         self._listeners: list[Callable[[Claim], None]] = []
-        self._changed, self._has_questions, self._limiter = Event(), Event(), CapacityLimiter(1)
+        self._changed, self._has_probes, self._limiter = Event(), Event(), CapacityLimiter(1)
         self._is_recorded, self._sending = True, Lock(fast_acquire=True)
 
     def record_announcement(self, address: IPAddress) -> None:
@@ -106,7 +106,7 @@ class ConflictProbe:
             self._standing_by.setdefault(vip.group, {})[vip.address] = device
             # Ask for a sample of a group, and for the rest when the group is known to have a holder.
             if vip.group in self._holders or len(self._standing_by[vip.group]) <= PER_TURN:
-                self._queue_questions(vip.group, (vip.address,))
+                self._queue_probes(vip.group, (vip.address,))
         try:
             yield
         finally:
@@ -144,11 +144,11 @@ class ConflictProbe:
         wanted = [(vip, tenure, device) for vip, tenure, device in wanted if self.has_to_ask(vip, tenure, device)]
         if not wanted:
             return {}
-        new, known = list[Question](), list[Question]()
+        new, known = list[Probe](), list[Probe]()
         async for vip, tenure, device in in_turns(wanted, BATCH):
-            frame = question(vip.address, device.hardware_address)
+            frame = probe(vip.address, device.hardware_address)
             is_known = tenure.needs_probes or str(vip.address) in self._announced
-            (known if is_known else new).append(Question(vip, tenure, device, frame))
+            (known if is_known else new).append(Probe(vip, tenure, device, frame))
         pauses = [*[self._wait_seconds] * (self._count - 1), 2 * self._wait_seconds]
         asked = {each.vip.address: each for each in (*new, *known)}
         self._asked |= asked
@@ -197,11 +197,11 @@ class ConflictProbe:
                         segment.watch(vip.address)  # a kernel answers at once; a new announcement may take a second
                         stack.callback(segment.unwatch, vip.address)
                     mark = self._marks.own(vip.group)[-1]
-                    segment.send(vip.address, question(vip.address, device.hardware_address, mark=mark))
+                    segment.send(vip.address, probe(vip.address, device.hardware_address, mark=mark))
                     asked[vip.address] = vip
                 if number % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS)
-            with move_on_after(_LOOK_SECONDS if asked else 0):
+            with move_on_after(_POLL_SECONDS if asked else 0):
                 await has_all.wait()
             for segment in tuple(self._segments.values()):
                 await segment.catch_up()
@@ -223,21 +223,21 @@ class ConflictProbe:
     async def _ask_holders(self) -> None:
         """Ask the holders to announce the addresses that this node stands by for, one after the other."""
         while True:
-            await self._has_questions.wait()
+            await self._has_probes.wait()
             await sleep(_STANDBY_DELAY_SECONDS)
             asked = 0
             while self._to_ask:
                 address, (group, device) = self._to_ask.popitem()
                 if address not in self._followed or address in self._certain or device.trouble:
                     continue
-                frame = question(address, device.hardware_address, mark=self._marks.own(group)[-1])
+                frame = probe(address, device.hardware_address, mark=self._marks.own(group)[-1])
                 try:
                     self._segments.opened(device).send(address, frame)
                 except OSError as error:  # then the claim takes longer
                     _logger.debug("device=%s: %s is not asked for: %s", device.name, address, error)
                 if (asked := asked + 1) % ASKED_AT_ONCE == 0:
                     await sleep(_STANDBY_PAUSE_SECONDS if self._holders or not self._to_ask else _UNHEARD_SECONDS)
-            self._has_questions = Event()
+            self._has_probes = Event()
 
     async def _record(self) -> None:
         if self._is_recorded:
@@ -271,14 +271,14 @@ class ConflictProbe:
         for group, sender in senders.items():
             if sender is not Sender.STRANGER and self._holders.get(group) not in (sender, Sender.MEMBER):
                 self._holders[group] = sender  # others of its addresses may have been announced before, too
-                self._queue_questions(group, self._standing_by.get(group, ()))
+                self._queue_probes(group, self._standing_by.get(group, ()))
 
-    def _queue_questions(self, group: str, addresses: Iterable[IPAddress]) -> None:
-        """Queue questions to a group's holder, for the addresses whose last announcer is unknown."""
+    def _queue_probes(self, group: str, addresses: Iterable[IPAddress]) -> None:
+        """Queue probes to a group's holder, for the addresses whose last announcer is unknown."""
         new = [address for address in addresses if address not in self._certain]
         if new:
             self._to_ask |= {address: (group, self._standing_by[group][address]) for address in new}
-            self._has_questions.set()
+            self._has_probes.set()
 
     def _record_address(self, address: IPAddress, *, is_certain: bool) -> None:
         if address not in self._certain and (text := str(address)) not in self._announced:

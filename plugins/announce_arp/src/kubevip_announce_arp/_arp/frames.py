@@ -38,7 +38,7 @@ _MOST_MARKS = 2
 class Claim(NamedTuple):
     """A machine at a hardware address says that it has an address, or (a probe) asks whether another has it.
 
-    `marks` are there when that machine runs kubevip. A probe with a mark is a question of a node that stands by; one
+    `marks` are there when that machine runs kubevip. A probe with a mark comes from a node that stands by; one
     without is of a machine that wants the address.
     """
 
@@ -156,7 +156,7 @@ def announcement(
     return plain, _neighbour_message(hardware_address, packed, _ALL_NODES, message)
 
 
-def question(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: bytes = b"") -> bytes:
+def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: bytes = b"") -> bytes:
     """Return the frame that asks whether a machine has an address. It names no sender: RFC 5227 2.1.1, RFC 4862 5.4.2.
 
     With a mark it says that the sender does not want the address: it stands by for it.

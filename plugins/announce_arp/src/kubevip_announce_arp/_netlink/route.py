@@ -3,7 +3,7 @@
 No library is used, for speed: a takeover sends one message of some 60 bytes for each address.
 
 A virtual IP that was written with a prefix (192.168.0.75/24) may be on a device that has no address of that subnet.
-Then the machine needs a route, or its answers leave by another device, and with `rp_filter` questions are not heard.
+Then the machine needs a route, or its answers leave by another device, and with `rp_filter` probes are not heard.
 The address itself stays a host address, as all are. An IPv4 route names it as its source, so the kernel removes both
 together (fib_sync_down_addr). An IPv6 route has a lifetime like the address, and is renewed with it.
 

@@ -1,7 +1,7 @@
 """The part that both announcers share: it sends a worker the routes, their tenures and each renewal of a lease.
 
 Routes only steer. The fence of the announcer "address" alone guarantees one holder, so a takeover waits for no answer
-of the worker. `_rules/table.py` has the orders.
+of the worker. `_protocol/table.py` has the orders.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
     from kubevip import Lease, Tenure, VirtualIP
     from kubevip_announce_bgp._control.process import WorkerProcess
-    from kubevip_announce_bgp._rules.table import Route
+    from kubevip_announce_bgp._protocol.table import Route
 
 #: Routes that the version before an upgrade announced go after this long, unless this version has taken them over.
 _ADOPTION_SECONDS = 30.0

@@ -20,7 +20,7 @@ from kubevip_announce_bgp._config import read_community
 from kubevip_announce_bgp._control.announcer import RouteAnnouncer
 from kubevip_announce_bgp._control.peers import find_neighbour, make_session, read_password, try_to_listen
 from kubevip_announce_bgp._control.process import WorkerProcess
-from kubevip_announce_bgp._rules.session import family_of, read_session
+from kubevip_announce_bgp._protocol.session import family_of, read_session
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
@@ -28,13 +28,13 @@ if TYPE_CHECKING:
     from kubevip import Handover, Host, VirtualIP
     from kubevip_announce_bgp._config import BgpConfig, PeerConfig
     from kubevip_announce_bgp._control.announcer import Address
-    from kubevip_announce_bgp._rules.session import Session
-    from kubevip_announce_bgp._rules.table import Route
+    from kubevip_announce_bgp._protocol.session import Session
+    from kubevip_announce_bgp._protocol.table import Route
 
 logger = logging.getLogger("kubevip.bgp")
 
 #: Password files, and the way to routers that are not up, are looked at this often.
-_LOOK_SECONDS = 2.0
+_POLL_SECONDS = 2.0
 
 #: A router that has not answered for this long counts as failed.
 _CONNECT_SECONDS = 4.0
@@ -137,7 +137,7 @@ class BgpAnnouncer(RouteAnnouncer):
                     tg.start_soon(self._plan, peer)
             self.send_settings()
             self._review_peers()
-            with move_on_after(_LOOK_SECONDS):
+            with move_on_after(_POLL_SECONDS):
                 await self._reconfigured.wait()
 
     def status(self) -> Mapping[str, object]:

@@ -13,8 +13,8 @@ from anyio import move_on_after, sleep, wait_readable
 
 from kubevip.errors import AnnounceError
 from kubevip_announce_bgp._config import LONGEST_PASSWORD
-from kubevip_announce_bgp._rules.bfd import BfdSettings
-from kubevip_announce_bgp._rules.session import Session
+from kubevip_announce_bgp._protocol.bfd import BfdSettings
+from kubevip_announce_bgp._protocol.session import Session
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -28,7 +28,7 @@ _ALL_NODES, _ALL_ROUTERS = "ff02::1", "ff02::2"
 
 #: An echo request, a router solicitation, and a router advertisement with a lifetime of 0, which offers no route.
 #: FRR and others learn the address of an unnumbered peer only from the last. The kernel fills in the checksums.
-_QUESTIONS = ((b"\x80" + bytes(7), _ALL_NODES), (b"\x85" + bytes(7), _ALL_ROUTERS), (b"\x86" + bytes(15), _ALL_NODES))
+_PROBES = ((b"\x80" + bytes(7), _ALL_NODES), (b"\x85" + bytes(7), _ALL_ROUTERS), (b"\x86" + bytes(15), _ALL_NODES))
 
 _ANSWER_SECONDS, _PAUSE_SECONDS = 0.3, 0.002
 
@@ -160,7 +160,7 @@ async def find_neighbour(device: str) -> IPv6Address:
         asking.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, device.encode())
         asking.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
         asking.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-        for message, group in _QUESTIONS:
+        for message, group in _PROBES:
             asking.sendto(message, (group, 0))
         with move_on_after(_ANSWER_SECONDS):
             while len(found) < 2:

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 
 logger = logging.getLogger("kubevip.routes")
 
-_PING_SECONDS, _LOOK_SECONDS = 0.25, 0.02
+_PING_SECONDS, _POLL_SECONDS = 0.25, 0.02
 _START_SECONDS = 60.0  # Python and its libraries, on a small and busy machine
 _STOP_SECONDS = 0.5  # for the goodbye of BFD
 _SYNC_SECONDS = 0.8  # less than an announcer's grace
@@ -231,7 +231,7 @@ class WorkerProcess:
     async def _wait_for_exit(self) -> None:
         with move_on_after(_STOP_SECONDS, shield=True):
             while not self._has_exited():  # polls: no event reports a child's end
-                await sleep(_LOOK_SECONDS)
+                await sleep(_POLL_SECONDS)
 
     def _has_exited(self) -> bool:
         """Reap the child if it has ended. An adopted one is a child of this process, too."""

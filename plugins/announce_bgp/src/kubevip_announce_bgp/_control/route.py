@@ -18,7 +18,7 @@ from kubevip import Health, Level, in_background
 from kubevip.errors import AnnounceError, NotPermittedError
 from kubevip_announce_bgp._control.announcer import RouteAnnouncer
 from kubevip_announce_bgp._control.process import WorkerProcess
-from kubevip_announce_bgp._rules.table import Route
+from kubevip_announce_bgp._protocol.table import Route
 from kubevip_announce_bgp._worker.leftovers import Owner, delete_recorded, delete_routes
 
 if TYPE_CHECKING:

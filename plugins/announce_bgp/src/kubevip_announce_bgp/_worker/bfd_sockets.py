@@ -8,13 +8,13 @@ import sys
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
-from kubevip_announce_bgp._rules.bfd import BfdSession
+from kubevip_announce_bgp._protocol.bfd import BfdSession
 
 if TYPE_CHECKING:
     from random import Random
 
-    from kubevip_announce_bgp._rules.bfd import BfdSettings
-    from kubevip_announce_bgp._rules.session import Session
+    from kubevip_announce_bgp._protocol.bfd import BfdSettings
+    from kubevip_announce_bgp._protocol.session import Session
 
 SINGLE_HOP_PORT, MULTIHOP_PORT = 3784, 4784
 _SOURCE_PORTS = range(49152, 65536)  # RFC 5881 4

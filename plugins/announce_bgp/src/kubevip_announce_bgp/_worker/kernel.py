@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any
 
 from pyroute2 import IPRoute, NetlinkError
 
-from kubevip_announce_bgp._rules.table import RouteTable
+from kubevip_announce_bgp._protocol.table import RouteTable
 from kubevip_announce_bgp._worker.confinement import die_with_parent
 from kubevip_announce_bgp._worker.leftovers import Owner, find_routes
 from kubevip_announce_bgp._worker.link import connect

@@ -1,6 +1,6 @@
 """The link between the control process and a worker: lines of JSON on a Unix socket, on which neither side blocks.
 
-`_rules/table.py` has the orders about routes. The others, and the worker's reports:
+`_protocol/table.py` has the orders about routes. The others, and the worker's reports:
 
     {"do": "ping"}                       answered by {"status": ...}, which also comes unasked after a change
     {"do": "sync", "number": 7}          answered by {"synced": 7} when all orders before it have had their effect

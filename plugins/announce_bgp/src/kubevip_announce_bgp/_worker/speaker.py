@@ -16,10 +16,10 @@ from contextlib import suppress
 from random import SystemRandom
 from typing import TYPE_CHECKING, Any
 
-from kubevip_announce_bgp._rules.bfd import State
-from kubevip_announce_bgp._rules.dialogue import ASK_SECONDS, Dialogue
-from kubevip_announce_bgp._rules.session import read_session, write_configuration
-from kubevip_announce_bgp._rules.table import RouteTable
+from kubevip_announce_bgp._protocol.bfd import State
+from kubevip_announce_bgp._protocol.dialogue import ASK_SECONDS, Dialogue
+from kubevip_announce_bgp._protocol.session import read_session, write_configuration
+from kubevip_announce_bgp._protocol.table import RouteTable
 from kubevip_announce_bgp._worker.bfd_sockets import BfdPath, receive_packets
 from kubevip_announce_bgp._worker.confinement import die_with_parent
 from kubevip_announce_bgp._worker.link import connect
@@ -27,7 +27,7 @@ from kubevip_announce_bgp._worker.link import connect
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from kubevip_announce_bgp._rules.session import Session
+    from kubevip_announce_bgp._protocol.session import Session
 
 #: ExaBGP's configuration, in the current directory, which only its owner may enter: the file has passwords.
 FILE_NAME = "exabgp.conf"

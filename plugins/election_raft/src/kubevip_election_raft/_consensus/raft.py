@@ -1,7 +1,7 @@
 """Raft itself: elects a leader, and keeps the log of one member equal to the leader's (Raft thesis 3, 4.1, 5, 9.6).
 
 FOLLOWER -> PRE_CANDIDATE (asks whether it would be elected; 9.6) -> CANDIDATE -> LEADER. A leader that a majority does
-not answer is one no more (CheckQuorum, 6.2). Nothing here knows of groups or promises: a `Listener` hears of commits
+not answer is one no more (CheckQuorum, 6.2). Nothing here knows of groups or promises: a `RaftEvents` hears of commits
 and of changes of the leadership. `state.leader` has the leader's side of replication.
 """
 
@@ -46,7 +46,7 @@ from kubevip_election_raft._consensus.values.sizes import MOST_COMMITTED_ENTRIES
 from kubevip_election_raft._consensus.values.timing import Timing
 
 
-class Listener(Protocol):
+class RaftEvents(Protocol):
     """Hears of the events of a `Raft`, each in the moment in which it happens."""
 
     def on_members_changed(self) -> None:
@@ -56,7 +56,7 @@ class Listener(Protocol):
         """The agreed state of the log has changed from `before`; `groups` may be placed differently."""
 
     def on_elected(self, leader: Leader, now: float) -> None:
-        """This member leads; the listener proposes the first entry of the term, and sends it."""
+        """This member leads; the receiver proposes the first entry of the term, and sends it."""
 
     def on_deposed(self, now: float) -> None:
         """This member leads no more."""
@@ -69,9 +69,9 @@ class Raft:
     """
 
     def __init__(
-        self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, listener: Listener, timing: Timing, rng: Random
+        self, roster: Roster, log: Log, voter: Voter, outbox: Outbox, events: RaftEvents, timing: Timing, rng: Random
     ) -> None:
-        self._roster, self.log, self._voter, self._outbox, self._listener = roster, log, voter, outbox, listener
+        self._roster, self.log, self._voter, self._outbox, self._events = roster, log, voter, outbox, events
         self._name, self.timing = roster.process.name, timing
         self.timer = ElectionTimer(self._name, timing, rng)
         self.role = Role.FOLLOWER
@@ -157,7 +157,7 @@ class Raft:
             self.timer.position = roster.position_of(self._name)
         if self.leader is not None:
             self.leader.update_followers()
-        self._listener.on_members_changed()
+        self._events.on_members_changed()
 
     def found_group(self, now: float) -> bool:
         """Found the group, if this member is new and nobody of a majority has state; return whether it did.
@@ -307,14 +307,14 @@ class Raft:
         log, granted, quorum = self.log, self._ballot.granted, self._roster.quorum
         due = self._ballot.due(now, self.timing.ask_seconds, self.timing.heartbeat_seconds)
         if self.role is Role.PRE_CANDIDATE:
-            question = PreVoteRequest(
+            request = PreVoteRequest(
                 term=self.term + 1,
                 last_index=log.last_index,
                 last_term=log.last_term,
                 fitness=self.timer.fitness,
                 rank=self.timer.rank,
             )
-            self._outbox.send(due, question)
+            self._outbox.send(due, request)
             if len(granted) + 1 >= quorum and self._free_at <= now:
                 self._start_election(now)
             return
@@ -335,7 +335,7 @@ class Raft:
         if response.term > self.term:
             self._enter_term(response.term, None, now)
             if was_asking:
-                self._stand(now)  # the same question with the newer term
+                self._stand(now)  # the same request with the newer term
         elif isinstance(response, PreVoteResponse):
             if was_asking and response.asked == self.term + 1:
                 self._count(sender.name, response, now)
@@ -379,7 +379,7 @@ class Raft:
         self.timer.lead()
         self.role, self.leader_name = Role.LEADER, self._name
         self.leader = Leader(self.term, self._roster, self.log, self._outbox, self.timing, now)
-        self._listener.on_elected(self.leader, now)
+        self._events.on_elected(self.leader, now)
 
     def propose(self, command: Command) -> Entry:
         """Append a decision of this leader; it is sent with the next round."""
@@ -449,7 +449,7 @@ class Raft:
     def _follow(self, leader: str | None, now: float) -> None:
         """Become a follower of `leader`, or of nobody."""
         if self.leader is not None:
-            self._listener.on_deposed(now)
+            self._events.on_deposed(now)
         self.role, self.leader_name, self.leader, self._is_succession = Role.FOLLOWER, leader, None, False
         self.timer.wait(now + self.timing.promise_seconds)
 
@@ -514,7 +514,7 @@ class Raft:
         before = self.log.agreed
         if self.log.restore(message.snapshot):
             self.update_members()
-            self._listener.on_committed(before, {**before.placements, **self.log.agreed.placements}, now)
+            self._events.on_committed(before, {**before.placements, **self.log.agreed.placements}, now)
 
     # The log
 
@@ -522,7 +522,7 @@ class Raft:
         """Commit the log up to `index`; return the entries that were not committed before."""
         before = self.log.agreed
         if newly := self.log.commit_to(index):
-            self._listener.on_committed(before, groups_of(newly), now)
+            self._events.on_committed(before, groups_of(newly), now)
         return newly
 
     def compact(self) -> None:

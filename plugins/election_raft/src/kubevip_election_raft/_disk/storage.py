@@ -33,7 +33,7 @@ from kubevip import save_file
 from kubevip.errors import ElectionError, Permanent
 from kubevip_election_raft._consensus.values.entries import Entry, HardState, Saved, SetGuests, SetMembers, Snapshot
 from kubevip_election_raft._consensus.values.ready import Ready
-from kubevip_election_raft._plain import ShapeError, parse, to_json
+from kubevip_election_raft._serialization import ShapeError, parse, to_json
 
 logger = logging.getLogger("kubevip.raft")
 

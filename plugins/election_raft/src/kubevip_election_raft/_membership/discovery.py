@@ -13,12 +13,12 @@ from attrs import frozen
 from kubevip import IPAddress
 from kubevip.errors import Awaited, ElectionError
 from kubevip_election_raft._config import RaftConfig
-from kubevip_election_raft._plain import ShapeError, parse
+from kubevip_election_raft._serialization import ShapeError, parse
 from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 #: A program that starts at the same time has so long to write the file before an error is raised; and how often to
 #: look.
-FILE_SECONDS, LOOK_SECONDS = 10.0, 0.1
+FILE_SECONDS, POLL_SECONDS = 10.0, 0.1
 
 
 class AwaitedFileError(Awaited, ElectionError):
@@ -85,7 +85,7 @@ async def await_discovery(config: RaftConfig) -> Discovery | None:
         except AwaitedFileError:
             if current_time() >= end:
                 raise
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
 
 
 def discovery_of(config: RaftConfig) -> Discovery | None:

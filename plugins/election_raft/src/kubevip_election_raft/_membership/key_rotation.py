@@ -32,7 +32,7 @@ from kubevip_election_raft._wire.tcp.sockets import Endpoint
 
 logger = logging.getLogger("kubevip.raft")
 
-#: The pause between two rounds of questions; it bounds how long members have different keys at the end.
+#: The pause between two rounds of requests; it bounds how long members have different keys at the end.
 ASK_SECONDS = 1.0
 
 #: The first machine gives its previous group up when no member has answered for so long.
@@ -44,7 +44,7 @@ CARRY_OVER = "carry-over"
 
 @frozen(kw_only=True)
 class Survey:
-    """The answers of the other members to a question with the new keys."""
+    """The answers of the other members to a request with the new keys."""
 
     lacking: tuple[str, ...] = ()
     """The members that refused the new keys, or did not answer."""

@@ -34,7 +34,7 @@ SILENCE_SECONDS = 30.0
 LOST_SECONDS = 3.0
 
 #: The interval of these checks.
-LOOK_SECONDS = 2.0
+POLL_SECONDS = 2.0
 
 
 class Absences:
@@ -86,14 +86,14 @@ async def follow_deleted(node: Node, file: Path) -> None:
     limiter = CapacityLimiter(1)
     while True:
         node.roster.deleted = await to_thread.run_sync(read_deleted, file, limiter=limiter)
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
 
 
 async def remove_lost(node: Node, election: RaftElection, clock: Callable[[], float]) -> None:
     """Remove lost and deleted members while this member leads, until cancelled."""
     absences = Absences()
     while True:
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
         if node.state.role is not Role.LEADER:
             absences = Absences()  # a follower does not hear guests
             continue

@@ -29,10 +29,10 @@ FOUNDING_SECONDS = 3.0
 #: So many machines are asked at a time.
 MOST_AT_ONCE = 50
 
-#: The pause between two questions of a machine that founded a group, and is alone.
+#: The pause between two requests of a machine that founded a group, and is alone.
 WATCH_SECONDS = 10.0
 
-#: The pause between two questions.
+#: The pause between two requests.
 ASK_SECONDS = 0.3
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from kubevip_election_raft._plain import (
+from kubevip_election_raft._serialization import (
     LONGEST_LIST,
     ShapeError,
     join_fields,

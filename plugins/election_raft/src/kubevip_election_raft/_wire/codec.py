@@ -4,9 +4,9 @@ A frame is four bytes of length (big endian) and so many bytes of JSON: an objec
 (cluster), `s`, `i` and `b` (name, incarnation and disk id of the sender), `e` (its epoch; left out: 0), `k` (kind of
 the message), `m` (its fields) and, at the end, `r` (its round, if messages of its kind have one). That is the form of
 the first message of a kind on a connection. Each further one is an object of `k`, `d` (see `changes`; left out when
-nothing changed) and `r`. Long lists are packed (see `_plain`); `older_versions` writes for earlier releases. A length
-beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version may add
-some; any other wrong frame raises FrameError and nothing else.
+nothing changed) and `r`. Long lists are packed (see `_serialization`); `older_versions` writes for earlier releases. A
+length beyond the limit is refused before anything is kept of it. Unknown fields are ignored, so that a later version
+may add some; any other wrong frame raises FrameError and nothing else.
 
 At rest a member says the same again and again but for the round, so neither side works out the rest more than once.
 """
@@ -24,7 +24,7 @@ from attrs import evolve, field, frozen
 
 from kubevip_election_raft._consensus.values.entries import COUNT, HIGHEST_COUNT, LEFT_OUT_WHEN_EMPTY
 from kubevip_election_raft._consensus.values.messages import Introduction, Message, Process
-from kubevip_election_raft._plain import ShapeError, parse, parse_dict, parse_name, to_json, write_fields
+from kubevip_election_raft._serialization import ShapeError, parse, parse_dict, parse_name, to_json, write_fields
 from kubevip_election_raft._wire.changes import changes_between, read_changes
 
 #: The versions that this code speaks, oldest first, so that members can be brought up to date one after the other. They

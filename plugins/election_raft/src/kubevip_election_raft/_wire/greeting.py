@@ -15,7 +15,7 @@ from kubevip_election_raft._wire.link import Link
 ANYBODY = ""
 
 
-def is_question(frame: Frame) -> bool:
+def is_request(frame: Frame) -> bool:
     """Return whether the first frame of a connection only asks which group this is."""
     return isinstance(frame.message, Hello) and frame.message.to == ANYBODY
 
@@ -73,7 +73,7 @@ class Greeting:
         :param proven: the names that it has proven; without keys its address decides.
         """
         identity, refusal = self._identity, self._refusal(frame, links, source, proven)
-        if is_question(frame):
+        if is_request(frame):
             introduction = None if refusal else self._introduce(frame.sender.name)
         else:
             introduction = self._meet(frame, refusal, "" if proven is not None else source)

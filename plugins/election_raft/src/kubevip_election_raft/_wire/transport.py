@@ -32,7 +32,7 @@ from anyio import (
 from anyio.abc import TaskGroup
 
 from kubevip_election_raft._consensus.values.messages import Goodbye, Introduction, Message, Process
-from kubevip_election_raft._plain import prepare
+from kubevip_election_raft._serialization import prepare
 from kubevip_election_raft._tls.channel import ChannelError
 from kubevip_election_raft._tls.keyring import Keyring
 from kubevip_election_raft._wire.codec import (
@@ -49,7 +49,7 @@ from kubevip_election_raft._wire.codec import (
 from kubevip_election_raft._wire.connection import Connection, read_first_frames
 from kubevip_election_raft._wire.death_notices import SecretHashes, read_goodbye
 from kubevip_election_raft._wire.goodbye import HEARD
-from kubevip_election_raft._wire.greeting import Greeting, is_question
+from kubevip_election_raft._wire.greeting import Greeting, is_request
 from kubevip_election_raft._wire.identity import Identity
 from kubevip_election_raft._wire.link import Link
 from kubevip_election_raft._wire.tcp.admission import Admission
@@ -349,7 +349,7 @@ class Transport:
             else:
                 self._admission.refuse(source, f"{welcome.refusal} (it says it is {frames[0].sender.name})")
             return []
-        return [] if is_question(frames[0]) else frames
+        return [] if is_request(frames[0]) else frames
 
     async def _listen_to(self, sender: Process, connection: Connection, decoder: Decoder, frames: list[Frame]) -> None:
         if (older := self._incoming.get(sender.name)) is not None:

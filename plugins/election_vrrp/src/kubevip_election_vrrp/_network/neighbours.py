@@ -65,8 +65,8 @@ async def watch_gateway(
         while misses < MISSES:
             misses += 1
             arp.bind((device, _ARP))
-            question = _REQUEST + arp.getsockname()[4] + source.packed + bytes(6) + gateway.packed
-            arp.sendto(question, (device, _ARP, 0, 0, _BROADCAST))
+            probe = _REQUEST + arp.getsockname()[4] + source.packed + bytes(6) + gateway.packed
+            arp.sendto(probe, (device, _ARP, 0, 0, _BROADCAST))
             with move_on_after(ASK_EVERY_SECONDS):
                 await _hear_from(arp, gateway)
                 misses = 0

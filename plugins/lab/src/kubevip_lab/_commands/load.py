@@ -32,7 +32,7 @@ _EDGE_SECONDS = 0.05
 class UnderLoad(Result):
     """The result of `seconds` of load.
 
-    `elections` and `lapses` come from the nodes' status; `signs` name each lapse. `breaks` counts questions in a row
+    `elections` and `lapses` come from the nodes' status; `signs` name each lapse. `breaks` counts probes in a row
     that no node answered, as asked of the nodes themselves, `longest_break_ms` is the longest such time. None of them
     should be: nothing is wrong with any node. `blind_moments` counts those at which the holder did not answer for its
     own address either: they are the network's or the watcher's, and no breaks. `processors` were each kept busy by a
@@ -123,7 +123,7 @@ def _answered(storms: Iterable[Prober]) -> int:
 def breaks(stretches: Iterable[Stretch], address: str, start: float, end: float) -> tuple[int, float]:
     """Return how often between two moments no node held the address, and the longest time in seconds.
 
-    Time before the first answer and after the last, shorter than `_EDGE_SECONDS`, is that of the questions themselves.
+    Time before the first answer and after the last, shorter than `_EDGE_SECONDS`, is that of the probes themselves.
     """
     mine = sorted((each for each in stretches if each.address == address), key=lambda each: each.start)
     if not mine:

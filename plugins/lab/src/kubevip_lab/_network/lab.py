@@ -87,7 +87,7 @@ class Lab:
 
     @property
     def watcher(self) -> Host:
-        """The host that asks who has the virtual IP; the client's own questions would refresh its neighbour table."""
+        """The host that asks who has the virtual IP; the client's own probes would refresh its neighbour table."""
         return self.network.hosts[WATCHER]
 
     def node_of(self, mac: str) -> str | None:

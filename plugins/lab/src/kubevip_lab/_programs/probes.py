@@ -2,7 +2,7 @@
 
 One process asks from several hosts: each asker is given as an open socket of its host, by the descriptor's number,
 with how (`icmp`, `arp`), at every which tick and about which address it asks. Asking happens at fixed times whatever
-became of earlier questions (an open loop: a prober that waits for answers would ask least while nothing answers, and
+became of earlier probes (an open loop: a prober that waits for answers would ask least while nothing answers, and
 hide the outage). Answers are read at the next tick and bear the time at which the kernel received them
 (`kernel_time`): so the process wakes once a tick, which at 1 ms costs a few per cent of a processor, and reading late
 falsifies nothing. Asking late does; so it runs at real-time priority where that is permitted, and says when it was late
@@ -39,14 +39,14 @@ class Asker(Protocol):
     """One way of asking, from one host."""
 
     def ask(self, number: int) -> None:
-        """Send question `number`; never blocks, never raises for a peer that is not there."""
+        """Send probe `number`; never blocks, never raises for a peer that is not there."""
 
     def read_answers(self, ahead: float) -> None:
         """Record the answers that have arrived; the wall clock is `ahead` seconds before the monotonic one."""
 
 
 class IcmpAsker:
-    """Echo requests (RFC 792) from a raw socket; the sequence number finds the question of an answer."""
+    """Echo requests (RFC 792) from a raw socket; the sequence number finds the probe of an answer."""
 
     COUNT = 8192
 
@@ -95,8 +95,8 @@ class IcmpAsker:
 class ArpAsker:
     """Broadcast requests for the address; records every host that answers.
 
-    ARP has no field that ties an answer to its question but the asker's protocol address, which the answer repeats
-    (RFC 826). So questions are asked in turn from 64 addresses of the subnet that no host has.
+    ARP has no field that ties an answer to its probe but the asker's protocol address, which the answer repeats
+    (RFC 826). So probes are asked in turn from 64 addresses of the subnet that no host has.
     """
 
     _FIRST, _COUNT = 128, 64
@@ -144,7 +144,7 @@ class HttpAsker:
         self._records = records
         self._target = (address, port)
         self._request = f"GET / HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n".encode()
-        self._connecting: dict[int, tuple[int, float, socket.socket]] = {}  # in the order of their questions
+        self._connecting: dict[int, tuple[int, float, socket.socket]] = {}  # in the order of their probes
         self._asked: dict[int, tuple[int, float, socket.socket]] = {}
         self.epoll = select.epoll()
 
@@ -163,17 +163,17 @@ class HttpAsker:
         if connection.connect_ex(self._target) not in (0, errno.EINPROGRESS):
             connection.close()  # not sent is not answered
             return
-        question = (number, now, connection)
+        probe = (number, now, connection)
         fd = connection.fileno()
         try:
             connection.send(self._request)  # on one machine the handshake is often over by now
         except BlockingIOError:
-            self._connecting[fd] = question
+            self._connecting[fd] = probe
             self.epoll.register(fd, select.EPOLLOUT)
         except OSError as error:
-            self._end(question, error, now)
+            self._end(probe, error, now)
         else:
-            self._asked[fd] = question
+            self._asked[fd] = probe
             self.epoll.register(fd, select.EPOLLIN)
 
     def read_answers(self, ahead: float) -> None:
@@ -182,27 +182,27 @@ class HttpAsker:
             self._advance(fd, monotonic(), ahead)
 
     def _advance(self, fd: int, now: float, ahead: float) -> None:
-        if (question := self._connecting.pop(fd, None)) is not None:
+        if (probe := self._connecting.pop(fd, None)) is not None:
             try:
-                question[2].send(self._request)
+                probe[2].send(self._request)
             except OSError as error:
-                self._end(question, error, now)
+                self._end(probe, error, now)
             else:
-                self._asked[fd] = question
+                self._asked[fd] = probe
                 self.epoll.modify(fd, select.EPOLLIN)
-        elif (question := self._asked.pop(fd, None)) is not None:
-            number, sent, connection = question
+        elif (probe := self._asked.pop(fd, None)) is not None:
+            number, sent, connection = probe
             try:
                 answer, ancillary, _, _ = connection.recvmsg(1024, ANCILLARY_BYTES)
             except OSError as error:
-                self._end(question, error, now)
+                self._end(probe, error, now)
                 return
             if body := answer.partition(b"\r\n\r\n")[2].strip():
                 self._records.add(ANSWERED, 0, number, sent, received_at(ancillary, ahead), body[:16])
             connection.close()
 
-    def _end(self, question: tuple[int, float, socket.socket], error: OSError, now: float) -> None:
-        number, sent, connection = question
+    def _end(self, probe: tuple[int, float, socket.socket], error: OSError, now: float) -> None:
+        number, sent, connection = probe
         if error.errno in (errno.ECONNREFUSED, errno.ECONNRESET, errno.EPIPE):
             by = b"refused" if error.errno == errno.ECONNREFUSED else b"reset"
             self._records.add(REFUSED, 0, number, sent, now, by)

@@ -1,7 +1,7 @@
 """The fixed-size records that probers write to their pipe. Standard library only.
 
 A record is `kind, asker, number, sent, received, by`: which of the process's askers it is about (0 where there is one),
-the number of the question (questions are counted as they are asked, an interval apart unless the prober was kept from
+the number of the probe (probes are counted as they are asked, an interval apart unless the prober was kept from
 asking in time), two readings of CLOCK_MONOTONIC in seconds, which all processes of a machine share, and up to 16 bytes
 of detail.
 """
@@ -16,7 +16,7 @@ RECORD = struct.Struct("=cBQdd16s")
 _FLUSH_SECONDS = 0.02
 
 ANSWERED = b"a"
-"""`by` answered the question: the name of a backend (http), a hardware address in hex (arp), nothing (icmp)."""
+"""`by` answered the probe: the name of a backend (http), a hardware address in hex (arp), nothing (icmp)."""
 
 REFUSED = b"r"
 """A connection was refused or reset; `by` is "refused" or "reset"."""
@@ -28,7 +28,7 @@ CLOSED = b"c"
 """A held connection ended: opened at `sent`, heard of its end at `received`, `by` "fin" or "reset"."""
 
 LATE = b"l"
-"""The prober itself was late: question due at `sent`, asked at `received`."""
+"""The prober itself was late: probe due at `sent`, asked at `received`."""
 
 
 class Records:

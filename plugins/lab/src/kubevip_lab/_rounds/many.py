@@ -38,7 +38,7 @@ _SETTLE_SECONDS = 3.0
 _MOVE_SECONDS = 30.0
 _EXIT_SECONDS = 1.0
 _SAY_SECONDS = 10.0
-_PAUSE_SECONDS = 1.0  # between two questions to the nodes how they are: an answer names every address
+_PAUSE_SECONDS = 1.0  # between two probes to the nodes how they are: an answer names every address
 
 
 @frozen(kw_only=True)
@@ -46,7 +46,7 @@ class Move:
     """The effect of one fault on the addresses of the node that held most.
 
     `median_ms` and `worst_ms` are their silences. `missing` counts those that no other node answered for within half a
-    minute. `two_holders_ms`: from the first to the last question that two nodes answered, 0 for none. `terms` counts
+    minute. `two_holders_ms`: from the first to the last probe that two nodes answered, 0 for none. `terms` counts
     the elections until all nodes took part again, `log_lines` the lines that the nodes logged until all addresses had
     moved. `client_late_ms`: by how much the client was itself late at worst.
     """

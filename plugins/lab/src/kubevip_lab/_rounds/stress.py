@@ -33,9 +33,9 @@ _SPARE = f"- {{name: spare, address: {VIP - 1}, interface: {DEVICE}, group: {gro
 class Stress:
     """The outcome of `seconds` of stress.
 
-    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the questions
+    `changes` counts the files that nodes put in force, `statuses` their answers, `failed_statuses` the probes
     without one. `terms` counts elections, `lapses` the ended tenures and late renewals, `moved` the
-    addresses that have another holder at the end, and `doubles` the questions that two nodes answered.
+    addresses that have another holder at the end, and `doubles` the probes that two nodes answered.
     `lost_pings` are of about a thousand a second.
     """
 
@@ -94,7 +94,7 @@ def run_stress(nodes: Kubevip, client: Host, show: Show, pinger: Pinger, seconds
         lapses=lapses,
         moved=sum(before != after for before, after in zip(holders, pinger.holders, strict=True)),
         doubles=len(pinger.doubles),
-        lost_pings=max(pinger.open_questions, 0),
+        lost_pings=max(pinger.open_probes, 0),
     )
 
 

@@ -29,7 +29,7 @@ _FIN_SYN_RST = 0b111
 class Wire:
     """The frames that came in on any port of the switch, with the kernel's wall-clock time of each.
 
-    Made inside the switch's namespace. Probers' HTTP connections and ARP questions are left out: they drown the rest.
+    Made inside the switch's namespace. Probers' HTTP connections and ARP probes are left out: they drown the rest.
     """
 
     vip: IPv4Address

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 HOST = "etcd"
 ADDRESS, PORT = SUBNET[6], 2379
 
-_START_SECONDS, _LOOK_SECONDS = 30.0, 0.05
+_START_SECONDS, _POLL_SECONDS = 30.0, 0.05
 
 
 @contextmanager
@@ -65,4 +65,4 @@ def _wait_until_ready(etcd: Daemon, url: str) -> None:
         except OSError:
             if etcd.pid is None or monotonic() > deadline:
                 raise KubevipError(f"etcd does not start: {''.join(etcd.last_lines(1)) or 'it says nothing'}") from None
-            sleep(_LOOK_SECONDS)
+            sleep(_POLL_SECONDS)

@@ -1,7 +1,7 @@
 """Figures from answers: the holders of an address, the silences between them, and their overlaps. Pure.
 
 Times are readings of one clock in seconds at which the kernel received an answer. A host holds from the first answer of
-an unbroken row of them to the last: every question in between was answered. So a stretch is never longer than the host
+an unbroken row of them to the last: every probe in between was answered. So a stretch is never longer than the host
 held, and two stretches of an address that overlap are two holders at one instant, without any allowance.
 """
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
 
-_AT_ONCE_SECONDS = 0.01  # two questions on one way within so much are lost, or not, together
+_AT_ONCE_SECONDS = 0.01  # two probes on one way within so much are lost, or not, together
 
 
 @frozen(kw_only=True)
 class Answer:
-    """One answered question: its number, when it was asked, when the answer was here, and who answered."""
+    """One answered probe: its number, when it was asked, when the answer was here, and who answered."""
 
     number: int
     sent: float
@@ -44,7 +44,7 @@ class Silence:
 
 @frozen(kw_only=True)
 class Stretch:
-    """`host` answered every question about `address` from `start` to `end`."""
+    """`host` answered every probe about `address` from `start` to `end`."""
 
     address: str
     host: str
@@ -69,7 +69,7 @@ class Overlap:
 
 @define
 class Tracker:
-    """Makes stretches of answers, which come in the order of their questions for each address and host.
+    """Makes stretches of answers, which come in the order of their probes for each address and host.
 
     A stretch goes on while the numbers of two answers differ by `widest_step` at most.
     """
@@ -117,7 +117,7 @@ def overlaps(stretches: Iterable[Stretch], tolerance: float = 0.0) -> list[Overl
 def without_blind_moments(stretches: Iterable[Stretch], references: Iterable[Stretch]) -> tuple[list[Stretch], int]:
     """Join two stretches of a host if it did not answer for its own address in between, either.
 
-    Then the network or the asker lost the questions or the answers. Also returns the number of joins.
+    Then the network or the asker lost the probes or the answers. Also returns the number of joins.
 
     :param references: when each host answered for its own address.
     """
@@ -163,9 +163,9 @@ def _silences(answered: Iterable[tuple[float, float]], start: float, end: float)
 def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Silence:
     """Return the longest time between two consecutive receipts that overlaps `start`..`end`.
 
-    This is the silence as the asker saw it, with nothing subtracted: with questions every millisecond an undisturbed
-    run gives about a millisecond. So it is never less than the time in which no question was answered, and longer
-    by one interval between questions at most. A silence that had begun before `start` counts from its
+    This is the silence as the asker saw it, with nothing subtracted: with probes every millisecond an undisturbed
+    run gives about a millisecond. So it is never less than the time in which no probe was answered, and longer
+    by one interval between probes at most. A silence that had begun before `start` counts from its
     beginning. Without an answer before, it counts from `start`; without one after, to `end`: so ask only when the
     answers of some time after `end` are in.
     """
@@ -178,15 +178,15 @@ def longest_silence(answers: Iterable[Answer], start: float, end: float) -> Sile
 def two_holders_seconds(answers: Iterable[Answer], interval: float, quiet: float = 0.1) -> float:
     """Return for how long two or more hosts answered for the address.
 
-    `answers` are answers to a broadcast "who has it", `by` the hardware address, `number` the question's place in a
-    row of questions that are `interval` apart. A host is taken to hold the address from the first question it
+    `answers` are answers to a broadcast "who has it", `by` the hardware address, `number` the probe's place in a
+    row of probes that are `interval` apart. A host is taken to hold the address from the first probe it
     answered to the last one, unless it was silent for more than `quiet` between two of its answers: then it is taken
-    to have let go meanwhile. The result is `interval` times the number of questions during which two or more held:
-    so one question that two answered counts, and so does B's answer between two answers of A; a hand-over, where all
-    of B's answers are to later questions than all of A's, does not. 0.0 means that nothing of the kind was seen.
+    to have let go meanwhile. The result is `interval` times the number of probes during which two or more held:
+    so one probe that two answered counts, and so does B's answer between two answers of A; a hand-over, where all
+    of B's answers are to later probes than all of A's, does not. 0.0 means that nothing of the kind was seen.
     """
-    by_question = (Answer(number=it.number, sent=0.0, received=it.number, by=it.by) for it in answers)
-    found = overlaps(stretches(by_question, interval, quiet))
+    by_probe = (Answer(number=it.number, sent=0.0, received=it.number, by=it.by) for it in answers)
+    found = overlaps(stretches(by_probe, interval, quiet))
     return len({number for it in found for number in range(int(it.start), int(it.end) + 1)}) * interval
 
 

@@ -2,7 +2,7 @@
 
 It has a neighbour table of its own, since the kernel's ends at 1,024 entries: an address is where its last announcement
 came from. To ask 3,000 addresses every few milliseconds would take more than a processor. So it asks in three ways,
-3,500 questions a second together, which takes a seventh of one:
+3,500 probes a second together, which takes a seventh of one:
 
 - An address that is announced from elsewhere is asked at once, and again until it answers. So the moment at which a new
   holder answers is known for each address, by the kernel's time of receipt. When thousands are announced at once, the
@@ -10,7 +10,7 @@ came from. To ask 3,000 addresses every few milliseconds would take more than a 
 - `SAMPLE` addresses, spread evenly over those that are to move, are asked every 4 ms; a single one every 2 ms. That
   tells when the old holder fell silent, for them and for their neighbours in the list.
 - All addresses in turn, a thousand a second, are asked from every node at once, by a broadcast frame. Two answers to
-  one question are two holders. It also finds an address that was never announced.
+  one probe are two holders. It also finds an address that was never announced.
 
 So a silence is known to 4 ms; of 1,000 addresses that move together, the last may seem 20 ms longer, of 3,000 60 ms.
 
@@ -55,7 +55,7 @@ _FRAME_BYTES = 128
 _BUFFER_BYTES = 32 << 20
 _BROADCAST = b"\xff" * 6
 _NOWHERE = b""
-_SURVEY = 1  # the identifier of a question to all nodes; others have 0
+_SURVEY = 1  # the identifier of a probe to all nodes; others have 0
 
 
 class Pinger:
@@ -73,14 +73,14 @@ class Pinger:
         source = (host.address if addresses[0].version == 4 else host.ipv6_address).packed
         self._place = {address.packed: place for place, address in enumerate(addresses)}
         heads = [self._pings.head(mac, source, address.packed) for address in addresses]
-        self._questions = [head + self._pings.question(0, 0, base) for head, base in heads]
+        self._probes = [head + self._pings.probe(0, 0, base) for head, base in heads]
         self._heads = heads
         self._surveyed = cycle(range(count))
         self._sequence = 0
-        self._answered_by: dict[tuple[int, int], bytes] = {}  # to the newest questions to all nodes
+        self._answered_by: dict[tuple[int, int], bytes] = {}  # to the newest probes to all nodes
         self._tick, self._next = 0, monotonic()
         self.holders = [_NOWHERE] * count
-        """Where questions for each address go."""
+        """Where probes for each address go."""
         self.last = [0.0] * count
         """When each address answered last."""
         self.awaited: set[int] = set()
@@ -111,9 +111,9 @@ class Pinger:
         self.gaps = [0.0] * count
         """The longest time between two answers of each address; of use for the sample."""
         self.doubles: list[float] = []
-        """When two nodes answered one question."""
-        self.open_questions = 0
-        """How many of the questions to all nodes have no answer."""
+        """When two nodes answered one probe."""
+        self.open_probes = 0
+        """How many of the probes to all nodes have no answer."""
         self.late_seconds = 0.0
         """By how much this client was itself late."""
 
@@ -137,7 +137,7 @@ class Pinger:
         self._drop_unread()
 
     def unanswered(self) -> int:
-        """Return how many addresses have not answered for two rounds of questions to all."""
+        """Return how many addresses have not answered for two rounds of probes to all."""
         start = monotonic() - 2 * len(self.last) / SURVEYED * TICK_SECONDS - FORGET_SECONDS
         return sum(last < start for last in self.last)
 
@@ -167,7 +167,7 @@ class Pinger:
             each.close()
 
     def _went_in_parts(self) -> bool:
-        """Return whether the old holder went on answering for one address while another missed two questions."""
+        """Return whether the old holder went on answering for one address while another missed two probes."""
         left = [self.left[place] for place in self.sample]
         return max(left) - min(left) > 2 * TICK_SECONDS * WIDE_SAMPLE / SAMPLED
 
@@ -177,10 +177,10 @@ class Pinger:
             self._send(place)
         for place in islice(self._surveyed, min(SURVEYED, len(self.last))):
             self._sequence = (self._sequence + 1) % 0x4000
-            self.open_questions += 1
+            self.open_probes += 1
             head, base = self._heads[place]
             with suppress(OSError):
-                self._sockets[0].send(_BROADCAST + head + self._pings.question(_SURVEY, self._sequence, base))
+                self._sockets[0].send(_BROADCAST + head + self._pings.probe(_SURVEY, self._sequence, base))
         if self._tick % _AGAIN_TICKS == 0:
             for place in islice(tuple(self.awaited), _AGAIN):
                 self._send(place)
@@ -188,7 +188,7 @@ class Pinger:
     def _send(self, place: int) -> None:
         if self.holders[place]:
             with suppress(OSError):  # not sent is not answered
-                self._sockets[0].send(self.holders[place] + self._questions[place])
+                self._sockets[0].send(self.holders[place] + self._probes[place])
 
     def _listen(self, sockets: Iterable[socket.socket]) -> None:
         """Read answers and announcements."""
@@ -204,7 +204,7 @@ class Pinger:
             at = received_at(ancillary, ahead)
             if heard.identifier == _SURVEY:
                 key = place, heard.number
-                self.open_questions -= key not in self._answered_by
+                self.open_probes -= key not in self._answered_by
                 if self._answered_by.setdefault(key, heard.holder) != heard.holder:
                     self.doubles.append(at)
                 if len(self._answered_by) > 1000:

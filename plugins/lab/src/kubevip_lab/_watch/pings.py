@@ -1,4 +1,4 @@
-"""Frames with which a client without a kernel's neighbour table pings: questions, answers, announcements. Pure."""
+"""Frames with which a client without a kernel's neighbour table pings: probes, answers, announcements. Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Heard:
     """A frame about `address` from the hardware address `holder`.
 
     An announcement says that the address is there; else it is an answer, with the identifier and the number of the
-    question.
+    probe.
     """
 
     address: bytes
@@ -38,10 +38,10 @@ class Pings(Protocol):
         ...
 
     def head(self, mac: bytes, source: bytes, target: bytes) -> tuple[bytes, int]:
-        """Return a question's frame from the sender's hardware address to the ICMP header, and `base`."""
+        """Return a probe's frame from the sender's hardware address to the ICMP header, and `base`."""
         ...
 
-    def question(self, identifier: int, number: int, base: int) -> bytes:
+    def probe(self, identifier: int, number: int, base: int) -> bytes:
         """Return an echo request; `base` is the sum of the head's words that the checksum covers."""
         ...
 
@@ -60,7 +60,7 @@ class Ipv4Pings:
         head = struct.pack("!BBHHHBB", 0x45, 0, 28, 0, 0x4000, 64, _ICMP)
         return mac + b"\x08\x00" + head + _checksum(_sum(head + source + target)) + source + target, 0
 
-    def question(self, identifier: int, number: int, base: int) -> bytes:
+    def probe(self, identifier: int, number: int, base: int) -> bytes:
         """As for `Pings`."""
         return _echo_request(8, identifier, number, base)
 
@@ -83,7 +83,7 @@ class Ipv6Pings:
         head = struct.pack("!IHBB", 6 << 28, 8, _ICMPV6, 64)
         return mac + b"\x86\xdd" + head + source + target, _sum(source + target) + 8 + _ICMPV6
 
-    def question(self, identifier: int, number: int, base: int) -> bytes:
+    def probe(self, identifier: int, number: int, base: int) -> bytes:
         """As for `Pings`."""
         return _echo_request(128, identifier, number, base)
 

@@ -38,7 +38,7 @@ ETH_P_ARP = 0x0806
 
 @define
 class Prober:
-    """One prober's records, by kind and in the order of receipt, and its interval between questions."""
+    """One prober's records, by kind and in the order of receipt, and its interval between probes."""
 
     interval: float
     records: dict[bytes, list[Answer]] = field(
@@ -95,7 +95,7 @@ class Watch:
     """The probers by name. Made by `open_watch`.
 
     "icmp" and "http" ask from the client, "arp" from the watcher, "icmp n1" and so on from the nodes: a node that does
-    not hold the address is a client like others. `interval` is the time between two questions, in seconds; from the
+    not hold the address is a client like others. `interval` is the time between two probes, in seconds; from the
     nodes it is 10 ms at least.
     """
 
@@ -198,7 +198,7 @@ class Watch:
 
 @define
 class Asking:
-    """The settings of one asker: name, kind ("icmp", "arp"), socket, ticks between two questions, and address."""
+    """The settings of one asker: name, kind ("icmp", "arp"), socket, ticks between two probes, and address."""
 
     name: str
     kind: str

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("kubevip.manager")
 
-LOOK_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
+POLL_SECONDS, REQUEST_SECONDS, LIST_SECONDS = 10.0, 5.0, 30.0
 #: kube-proxy in IPVS mode parks every Service's address there, and such an address blocks no node.
 _PARKING = "kube-ipvs0"
 
@@ -104,7 +104,7 @@ class LeftoverRemover:
             self._cleared &= suspects
             if suspects - self._cleared:
                 await self._judge(suspects - self._cleared)
-            with move_on_after(LOOK_SECONDS):
+            with move_on_after(POLL_SECONDS):
                 await self._addresses.wait_for_change(known)
                 self._cleared.clear()
 

@@ -36,7 +36,7 @@ class Conntrack(NetlinkSocket):
 
         :raises OSError: when the kernel refuses.
         """
-        listed = (it.body for version in balanced.versions for it in self.ask(messages.question(balanced, version)))
+        listed = (it.body for version in balanced.versions for it in self.ask(messages.request(balanced, version)))
         found = (messages.read(body) for body in listed if messages.place_of(body) is not None)
         return [one for one in found if balanced.address in (None, one.listener[0])]
 
@@ -49,7 +49,7 @@ class Conntrack(NetlinkSocket):
         :raises OSError: when the kernel refuses.
         """
         found: dict[bytes, list[Connection]] = {key: [] for key in listeners}
-        for _, _, body, _ in self.ask(messages.question_for_all(is_translated=is_translated)):
+        for _, _, body, _ in self.ask(messages.request_for_all(is_translated=is_translated)):
             place = messages.place_of(body)
             listener = None if place is None else messages.listener_among(place[0], found)
             if listener is not None:
@@ -61,7 +61,7 @@ class Conntrack(NetlinkSocket):
 
         :raises OSError: when the kernel refuses.
         """
-        for _, _, body, _ in self.ask(messages.question_for_all()):
+        for _, _, body, _ in self.ask(messages.request_for_all()):
             if (place := messages.place_of(body)) is not None and not messages.is_over(body):
                 yield place
 

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("kubevip.nft")
 
 #: How often the settings are read, which takes some 50 µs.
-LOOK_SECONDS = 5.0
+POLL_SECONDS = 5.0
 #: The devices, which may have thousands of addresses, are read once in so many readings of the settings.
 LOOKS_PER_MACHINE = 12
 
@@ -78,7 +78,7 @@ class Settings:
         """Follow the settings until cancelled."""
         while True:
             for _ in range(LOOKS_PER_MACHINE):
-                await sleep(LOOK_SECONDS)
+                await sleep(POLL_SECONDS)
                 self.refresh_settings()
             self._machine = await to_thread.run_sync(self._read_machine)
             self._strict.clear()

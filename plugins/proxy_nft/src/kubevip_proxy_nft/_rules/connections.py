@@ -70,7 +70,7 @@ class Connection:
         return self.backend != self.listener
 
 
-def question(balanced: Balanced, version: int) -> bytes:
+def request(balanced: Balanced, version: int) -> bytes:
     """Encode the request for all connections to a listener; with IPv6 for its port at any address."""
     flags = _PROTOCOL | _DESTINATION_PORT
     ip = b""
@@ -90,7 +90,7 @@ def ending(connection: Connection) -> bytes:
     return _message(_DELETE, REQUEST | ACK, version, nested(_ORIGINAL, connection.tuple_))
 
 
-def question_for_all(*, is_translated: bool = True) -> bytes:
+def request_for_all(*, is_translated: bool = True) -> bytes:
     """Ask for every connection that was given another destination, or none; before Linux 5.18 for every one."""
     status, mask = struct.pack("!I", _TRANSLATED if is_translated else 0), struct.pack("!I", _TRANSLATED)
     return _message(_GET, REQUEST | DUMP, 0, attribute(_STATUS, status) + attribute(_STATUS_MASK, mask))

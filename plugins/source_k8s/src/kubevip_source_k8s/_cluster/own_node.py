@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kubevip_k8s import Api
 
 #: Subnets seldom change, and a holder has to read thousands of addresses to find them.
-LOOK_SECONDS = 30.0
+POLL_SECONDS = 30.0
 
 log = logging.getLogger("kubevip.k8s")
 
@@ -45,7 +45,7 @@ async def follow_subnets(
     on_change(known := await read())
     task_status.started()
     while True:
-        await sleep(LOOK_SECONDS)
+        await sleep(POLL_SECONDS)
         if (found := await read()) != known:
             on_change(known := found)
 

@@ -32,7 +32,7 @@ PAUSE_SECONDS = 0.05
 #: So many objects are translated in one go, each in a tenth of a millisecond; then other tasks run.
 SLICE = 20
 #: How often the source checks whether everything was listed; a refused list wakes no task.
-LOOK_SECONDS = 1.0
+POLL_SECONDS = 1.0
 #: How long changes of the held addresses are gathered.
 GATHER_SECONDS = 0.2
 
@@ -100,7 +100,7 @@ class Publication:
     async def run(self, feed: Feed, is_ready: Callable[[], bool]) -> None:
         """Publish until cancelled; nothing before `is_ready`: an unlisted object could be taken for removed."""
         while not is_ready():
-            with move_on_after(LOOK_SECONDS):
+            with move_on_after(POLL_SECONDS):
                 await self._wakeup.wait()
             self._wakeup = Event()
         self._wakeup.set()

@@ -58,7 +58,7 @@ async function refresh() {
     heardAt = new Date();
     warn("");
   } catch {
-    if (mine !== asking) return; // a newer question took its place
+    if (mine !== asking) return; // a newer request took its place
     warn(`This node has not answered since ${heardAt.toISOString().slice(11, 19)} UTC. What you see is old.`);
   } finally {
     clearTimeout(patience);

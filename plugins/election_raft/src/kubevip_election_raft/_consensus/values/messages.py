@@ -193,7 +193,7 @@ class MoveRequest:
 class MoveResponse:
     """Answers a move request; `refusal` is empty when the leader has placed the group there.
 
-    `wait_seconds` of a refusal: it is worth another question after that time.
+    `wait_seconds` of a refusal: it is worth another request after that time.
     """
 
     request: int = field(validator=COUNT)
@@ -245,7 +245,7 @@ class PreVoteRequest:
 class PreVoteResponse:
     """Answers the pre-vote for `asked`; `term` is the voter's own.
 
-    A refusal with `wait_seconds` above 0 is worth another question after that time.
+    A refusal with `wait_seconds` above 0 is worth another request after that time.
     """
 
     term: int = field(validator=COUNT)

@@ -11,7 +11,7 @@ from anyio.lowlevel import checkpoint
 
 from kubevip import Backoff, Latest
 from kubevip_k8s._api import SupportsRecovery
-from kubevip_k8s._copies.reflection import Change, KeptT, Reflection
+from kubevip_k8s._cache.reflection import Change, KeptT, Reflection
 from kubevip_k8s._errors import (
     ApiError,
     BadAnswer,

@@ -29,7 +29,7 @@ _PAUSE_SECONDS = 0.001
 
 
 @define(eq=False)
-class Question:
+class Probe:
     """A probe for the address of a virtual IP on the network of a device.
 
     `refusal` says why this node cannot have the address, once that is known; `refused` is called then.
@@ -51,7 +51,7 @@ class Question:
         )
 
     def fail(self, error: OSError) -> None:
-        """Note that the question cannot be sent."""
+        """Note that the probe cannot be sent."""
         remedy = " (CAP_NET_RAW is needed)" if error.errno == errno.EPERM else ""
         self._refuse(f"{self.device.name} cannot be asked whether {self.vip.address} is free: {error.strerror}{remedy}")
 
@@ -66,19 +66,19 @@ class Question:
                 self.refused()
 
 
-async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
-    """Send the questions before each of `pauses`, in seconds; return after the last, or when all are answered.
+async def ask(probes: Collection[Probe], segments: Segments, turn: Lock, *, pauses: Collection[float]) -> None:
+    """Send the probes before each of `pauses`, in seconds; return after the last, or when all are answered.
 
     :param turn: held while sending. A dozen callers that send side by side would make each turn of the event loop long.
     """
-    asked: list[tuple[Segment, list[Question]]] = []
-    by_device: defaultdict[Device, list[Question]] = defaultdict(list)
-    still_open = Latest(sum(each.refusal is None for each in questions))
+    asked: list[tuple[Segment, list[Probe]]] = []
+    by_device: defaultdict[Device, list[Probe]] = defaultdict(list)
+    still_open = Latest(sum(each.refusal is None for each in probes))
 
     def count_refusal() -> None:
         still_open.set(still_open.value - 1)
 
-    for each in questions:
+    for each in probes:
         each.refused = count_refusal
         by_device[each.device].append(each)
     try:
@@ -96,7 +96,7 @@ async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *
                 began = current_time()
                 for segment, some in asked:
                     await _send(segment, [each for each in some if each.refusal is None])
-            # Sending thousands is a part of the pause between two questions for one address; not of the last wait.
+            # Sending thousands is a part of the pause between two probes for one address; not of the last wait.
             with move_on_at((began if number < len(pauses) else current_time()) + seconds):
                 await still_open.wait_until(lambda count: count == 0)
         for segment, _ in asked:
@@ -106,9 +106,9 @@ async def ask(questions: Collection[Question], segments: Segments, turn: Lock, *
             segment.unwatch(*(each.vip.address for each in some))
 
 
-async def _send(segment: Segment, questions: list[Question]) -> None:
-    for start in range(0, len(questions), PER_TURN):
-        some = questions[start : start + PER_TURN]
+async def _send(segment: Segment, probes: list[Probe]) -> None:
+    for start in range(0, len(probes), PER_TURN):
+        some = probes[start : start + PER_TURN]
         await sleep(max(segment.delay(len(some)), _PAUSE_SECONDS))
         for each in some:
             try:

@@ -10,13 +10,13 @@ import json
 import math
 from typing import TYPE_CHECKING
 
-from kubevip_announce_bgp._rules.peering import Peering
+from kubevip_announce_bgp._protocol.peering import Peering
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Generator, Iterable
 
-    from kubevip_announce_bgp._rules.session import Session
-    from kubevip_announce_bgp._rules.table import RouteTable
+    from kubevip_announce_bgp._protocol.session import Session
+    from kubevip_announce_bgp._protocol.table import RouteTable
 
 #: An idle ExaBGP is asked this often whether it lives; a reload that had no effect is repeated after as long.
 ASK_SECONDS = 0.25

@@ -9,7 +9,7 @@ from anyio import Event, create_task_group, sleep
 
 from kubevip import in_background
 from kubevip_k8s import fields
-from kubevip_k8s._copies.reflector import Reflector
+from kubevip_k8s._cache.reflector import Reflector
 from kubevip_k8s._resources import CONFIG_MAPS, NAMESPACES, SECRETS
 from kubevip_k8s.options import MANIFEST_POOLS
 from kubevip_k8s.pools import METALLB, LastValid, labels_of, read_pools

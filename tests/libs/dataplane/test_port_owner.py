@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from kubevip_dataplane._control.holder import ListeningSocket, find_holder, parse_sockets
+from kubevip_dataplane._control.port_owner import ListeningSocket, find_holder, parse_sockets
 
 pytestmark = pytest.mark.skipif(sys.byteorder != "little", reason="the sample is little endian")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kubevip_announce_bgp._rules.bfd import BfdSettings
+from kubevip_announce_bgp._protocol.bfd import BfdSettings
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from kubevip_election_raft._consensus.values.entries import Place, Placed, Process
-from kubevip_election_raft._plain import ShapeError, parse, to_plain
+from kubevip_election_raft._serialization import ShapeError, parse, to_plain
 
 
 def place(members: int) -> Place:

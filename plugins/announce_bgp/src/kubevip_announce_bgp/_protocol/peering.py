@@ -6,13 +6,13 @@ import re
 from itertools import islice
 from typing import TYPE_CHECKING, Any
 
-from kubevip_announce_bgp._rules.session import family_of
+from kubevip_announce_bgp._protocol.session import family_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-    from kubevip_announce_bgp._rules.session import Session
-    from kubevip_announce_bgp._rules.table import RouteTable
+    from kubevip_announce_bgp._protocol.session import Session
+    from kubevip_announce_bgp._protocol.table import RouteTable
 
 #: The MED of rank 0. Each higher rank lowers it by one, and routers prefer the lowest (RFC 4271 9.1.2.2).
 WORST_MED = (1 << 31) - 1
