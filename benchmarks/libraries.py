@@ -23,9 +23,10 @@ from attrs import evolve
 from report import Row, arguments, publish, row
 
 from kubevip import PersistentMap
-from kubevip_announce_arp._arp.frames import announcement
-from kubevip_announce_arp._netlink import local_sockets, route
+from kubevip_announce_arp._netlink import route
+from kubevip_netfilter import sock_diag
 from kubevip_netfilter.devices import events
+from kubevip_netfilter.frames import announcement
 from kubevip_netfilter.netlink import numbered
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 from kubevip_proxy_nft._rules import connections
@@ -95,7 +96,7 @@ def address_cases() -> Iterator[Case]:
     yield (
         "build frames",
         "scapy",
-        lambda: [announcement(it, MAC) for it in ADDRESSES],
+        lambda: [announcement(it, MAC, is_router=False) for it in ADDRESSES],
         lambda: list(map(by_scapy, texts)),
     )
 
@@ -130,11 +131,11 @@ def sockets_case(stack: ExitStack) -> Case:
     server = stack.enter_context(socket.create_server(("127.0.0.1", 0), backlog=COUNT))
     for _ in range(COUNT // 2):
         stack.enter_context(socket.create_connection(server.getsockname()))
-    own, theirs = stack.enter_context(NetlinkSocket(local_sockets.NETLINK_SOCK_DIAG)), stack.enter_context(DiagSocket())
+    own, theirs = stack.enter_context(NetlinkSocket(sock_diag.NETLINK_SOCK_DIAG)), stack.enter_context(DiagSocket())
     return (
         "search sockets",
         "pyroute2",
-        lambda: list(local_sockets._list(own, socket.AF_INET, ADDRESSES[:1])),
+        lambda: list(sock_diag._list(own, socket.AF_INET, ADDRESSES[:1])),
         lambda: theirs.get_sock_stats(family=socket.AF_INET),
     )
 

@@ -20,7 +20,8 @@ CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "kube
 STRUCTURES = """
 from ipaddress import ip_address, ip_network
 from kubevip_announce_arp._fence.tables import FenceTables
-from kubevip_announce_arp._netlink import local_sockets, route
+from kubevip_announce_arp._netlink import route
+from kubevip_netfilter import sock_diag
 from kubevip_election_raft._consensus.values.entries import Process
 from kubevip_election_raft._wire.codec import Envelope, Ping
 from kubevip_netfilter import nftables
@@ -30,7 +31,7 @@ for address, subnet in ((four, ip_network("192.0.2.0/24")), (six, ip_network("20
     print(route.set_address(address, 3, "eth0", lifetime_seconds=10, is_new=True).hex())
     print(route.delete_address(address, 3).hex())
     print(route.set_route(subnet, address, 3, lifetime_seconds=10).hex())
-    print(local_sockets.program_for([address]).hex())
+    print(sock_diag.program_for([address]).hex())
 print(Envelope(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk_id=1 << 47)).enclose(Ping()).hex())
 print(nftables.batch(FenceTables("x").install(), 1)[0].hex())
 print(nftables.batch(FenceTables("x").begin({(1, 0): 150}), 1)[0].hex())

@@ -17,9 +17,9 @@ from tests.event_loops import on_asyncio
 from kubevip import Duration, Health, Level, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._arp.frames import announcement, mark_of, probe
 from kubevip_announce_arp._config import ArpConfig, OnConflict
 from kubevip_announce_arp.plugin import ARP
+from kubevip_netfilter.frames import announcement, mark_of, probe
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -272,7 +272,7 @@ async def test_log_says_when_a_member_claims_a_held_address(wire: Wire, tmp_path
     marks = mark_of("test", "api"), mark_of("test", "api", "n2")
     async with ARP.open(ArpConfig(count=1), host) as announcer:
         async with announcer.announce(VIP4, make_tenure(group="api"), healths.append):
-            wire.send(announcement(VIP4.address, RIVAL, marks=marks)[0])
+            wire.send(announcement(VIP4.address, RIVAL, is_router=False, marks=marks)[0])
             await sleep(0.1)
     assert healths[-1].reason == "10.9.0.100: 02:00:00:00:bb:01, a member of this cluster, claims it too"
 

@@ -18,10 +18,10 @@ from tests.event_loops import on_asyncio
 from kubevip import Duration, Health, Latest, VirtualIP
 from kubevip.errors import AnnounceError
 from kubevip.testing import make_host, make_tenure
-from kubevip_announce_arp._arp.frames import announcement, mark_of
 from kubevip_announce_arp._config import AddressConfig
 from kubevip_announce_arp._upkeep.records import read_announced
 from kubevip_announce_arp.plugin import ADDRESS
+from kubevip_netfilter.frames import announcement, mark_of
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,7 +77,7 @@ def probes(wire: Wire, vip: VirtualIP) -> int:
 
 async def squat(wire: Wire, vip: VirtualIP, *marks: bytes) -> None:
     """Be a neighbour that has the address, and says so whenever it is asked for."""
-    frames = announcement(vip.address, wire.peer_mac, marks=marks)
+    frames = announcement(vip.address, wire.peer_mac, is_router=False, marks=marks)
     while True:
         if await wire.hears(vip.address.packed, 5):
             wire.send(frames[-1])
@@ -150,7 +150,7 @@ def host_of(directory: Path, *marks: str) -> Host:
 
 
 def announced(wire: Wire, vip: VirtualIP, *marks: bytes) -> list[bytes]:
-    return list(announcement(vip.address, wire.peer_mac, marks=marks))
+    return list(announcement(vip.address, wire.peer_mac, is_router=False, marks=marks))
 
 
 async def learn(announcer: Any, wire: Wire, vip: VirtualIP, frames: list[bytes]) -> None:

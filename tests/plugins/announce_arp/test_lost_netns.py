@@ -18,9 +18,9 @@ from anyio.to_thread import run_sync
 from kubevip import Listener, VirtualIP
 from kubevip.testing import make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig
-from kubevip_announce_arp._netlink.local_sockets import end_connections
 from kubevip_announce_arp.plugin import ADDRESS
 from kubevip_dataplane._control.listening import open_sockets
+from kubevip_netfilter.sock_diag import end_connections
 
 if TYPE_CHECKING:
     from pathlib import Path

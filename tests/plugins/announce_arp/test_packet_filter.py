@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, mark_of
 from kubevip_announce_arp._arp.packet_socket import Instruction, claims_filter
+from kubevip_netfilter.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, mark_of
 
 OURS4, OURS6 = IPv4Address("192.0.2.1"), IPv6Address("2001:db8::1:2")
 

@@ -7,10 +7,10 @@ from typing import TYPE_CHECKING
 import pytest
 from anyio import create_task_group, fail_after, sleep
 
-from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP
 from kubevip_announce_arp._arp.packet_socket import claims_filter, every_claim_filter
 from kubevip_announce_arp._arp.segment import Segment
 from kubevip_netfilter.devices import Device
+from kubevip_netfilter.frames import ETHERTYPE_ARP
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator

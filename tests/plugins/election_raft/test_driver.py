@@ -32,8 +32,8 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, Role, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
+from kubevip_netfilter.clock import Clock
 
 pytestmark = pytest.mark.anyio
 

@@ -14,7 +14,7 @@ from kubevip_election_raft._consensus.values.epoch import recovered
 from kubevip_election_raft._consensus.values.messages import Introduction
 from kubevip_election_raft._consensus.values.ready import Ready, Role
 from kubevip_election_raft._election import RaftElection
-from kubevip_election_raft._machine.clock import Clock
+from kubevip_netfilter.clock import Clock
 
 from .group import Group
 

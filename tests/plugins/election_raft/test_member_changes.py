@@ -25,8 +25,8 @@ from kubevip_election_raft._consensus.values.messages import (
 )
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft.plugin import RAFT
+from kubevip_netfilter.clock import Clock
 
 from .certificates import make_keys
 from .members import TIMING, Rig, Stand, ask_one_that_dies, config, host, knows_all, membership_of, moved, until

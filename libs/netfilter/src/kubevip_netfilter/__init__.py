@@ -1,5 +1,5 @@
-"""Netlink and nf_tables for kubevip's plugins: messages as bytes, a socket, transactions.
+"""Linux for kubevip's plugins: netlink, nf_tables, ARP and NDP frames, and the boot clock.
 
-Takeovers and last wills (`Host.will`) use these modules, so all but `machine` import the standard library only.
-docs/libraries.md compares them with pyroute2.
+Takeovers and last wills (`Host.will`) use these modules, so all but `machine` and `clock` import the standard
+library only. docs/libraries.md compares them with pyroute2.
 """

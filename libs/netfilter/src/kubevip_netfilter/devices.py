@@ -153,6 +153,20 @@ def _dump(opened: NetlinkSocket, kind: int, body: bytes) -> list[Message]:
     return listed  # at worst with a gap: each change has an event as well
 
 
+def address_family(address: IPv4Address | IPv6Address) -> int:
+    """Return AF_INET or AF_INET6."""
+    return int(socket.AF_INET if address.version == 4 else socket.AF_INET6)
+
+
+def is_ipv6_router(device: str) -> bool:
+    """Return whether the machine forwards IPv6 on that device: it decides the Router flag of an advertisement."""
+    try:
+        with open(f"/proc/sys/net/ipv6/conf/{device}/forwarding", "rb") as setting:
+            return setting.read().strip() != b"0"
+    except OSError:
+        return False
+
+
 def on_link(address: IPv4Address | IPv6Address, index: int) -> IPv4Address | IPv6Address:
     """Return a link-local IPv6 address with the index of its device as scope, any other address as it is.
 

@@ -16,7 +16,7 @@ from kubevip import Candidacy, Cause, Following, Latest, Leading, Lease
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import Holding, SoftState, Takeover
 from kubevip_election_raft._consensus.values.sizes import REPORTS_PER_TURN
-from kubevip_election_raft._machine.clock import Clock
+from kubevip_netfilter.clock import Clock
 
 #: A takeover may be under way for so long, in which no member leads and each keeps its groups.
 LEADERLESS_SECONDS, LEADERLESS_PROMISES = 1.0, 3.0

@@ -38,9 +38,9 @@ from kubevip_election_raft._consensus.values.sizes import (
 )
 from kubevip_election_raft._handover import PreviousHoldings, PreviousMember, handing_over, refuse_if_needed
 from kubevip_election_raft._leader_requests import Answer, LeaderRequests
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._releases import Releases
+from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
 

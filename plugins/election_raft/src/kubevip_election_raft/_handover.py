@@ -19,9 +19,9 @@ from kubevip_election_raft._consensus.values.continuation import Continuation
 from kubevip_election_raft._consensus.values.messages import Offer
 from kubevip_election_raft._consensus.values.ready import SoftState
 from kubevip_election_raft._consensus.values.timing import CLOCK_RATIO
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._serialization import parse, to_plain
+from kubevip_netfilter.clock import Clock
 
 #: How long another member may take to lead, and the voters to promise.
 LEADER_SECONDS, PROMISE_SECONDS = 1.0, 3.0

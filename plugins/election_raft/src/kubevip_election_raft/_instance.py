@@ -19,7 +19,6 @@ from kubevip_election_raft._consensus.values.ready import Outgoing, SoftState
 from kubevip_election_raft._disk.storage import Storage
 from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._handover import PreviousMember
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.last_will import LastWill
 from kubevip_election_raft._machine.pace import keep_pace
@@ -37,6 +36,7 @@ from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
 from kubevip_election_raft._wire.tcp.sockets import Endpoint, listening
 from kubevip_election_raft._wire.transport import Transport
+from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
 

@@ -22,8 +22,8 @@ from kubevip_election_raft._consensus.values.messages import (
     OffersResponse,
 )
 from kubevip_election_raft._consensus.values.ready import Ready, SoftState
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._machine.driver import Driver
+from kubevip_netfilter.clock import Clock
 
 #: How long a leader may take to answer.
 ANSWER_SECONDS = 1.0

@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
     from kubevip import Listener, Serving
     from kubevip_dataplane.pool import WorkerPool
+    from kubevip_netfilter.sock_diag import End
     from kubevip_proxy_envoy._config import EnvoyOptions
     from kubevip_proxy_envoy._resources.names import Resource
-    from kubevip_proxy_envoy._sockets import End
 
 #: For backends without a `healthCheck`: one that accepts no connection is left out, as in `proxy: http`.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)

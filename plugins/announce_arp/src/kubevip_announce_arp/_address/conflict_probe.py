@@ -28,11 +28,11 @@ from anyio import CancelScope, CapacityLimiter, Event, Lock, create_task_group, 
 
 from kubevip import in_turns
 from kubevip_announce_arp._address.probes import Probe, ask
-from kubevip_announce_arp._arp.frames import probe
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._sizes import ASKED_AT_ONCE, BATCH, PER_TURN
 from kubevip_announce_arp._upkeep import records
+from kubevip_netfilter.frames import probe
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
@@ -41,9 +41,9 @@ if TYPE_CHECKING:
 
     from kubevip import Host, IPAddress, Tenure, VirtualIP
     from kubevip.errors import AnnounceError
-    from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._config import AddressConfig
     from kubevip_netfilter.devices import Device
+    from kubevip_netfilter.frames import Claim
 
 _logger = logging.getLogger("kubevip.address")
 

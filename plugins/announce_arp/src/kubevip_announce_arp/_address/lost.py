@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, CapacityLimiter, Event, current_time, move_on_at, to_thread
 
-from kubevip_announce_arp._netlink.local_sockets import end_connections
 from kubevip_netfilter.devices import AddressEvent
+from kubevip_netfilter.sock_diag import end_connections
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection

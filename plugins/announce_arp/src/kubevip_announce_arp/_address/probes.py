@@ -11,8 +11,8 @@ from attrs import define
 
 from kubevip import Latest
 from kubevip.errors import AddressInUse, AnnounceError
-from kubevip_announce_arp._arp.frames import show
 from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_netfilter.frames import show
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
     from anyio import Lock
 
     from kubevip import Tenure, VirtualIP
-    from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._arp.segment import Segment, Segments
     from kubevip_netfilter.devices import Device
+    from kubevip_netfilter.frames import Claim
 
 #: The pause after each turn of probes, in which other tasks get the processor.
 _PAUSE_SECONDS = 0.001

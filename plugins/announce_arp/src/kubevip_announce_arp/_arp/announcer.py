@@ -6,7 +6,6 @@ import logging
 import math
 from contextlib import asynccontextmanager, closing
 from functools import cache, lru_cache
-from pathlib import Path
 from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, current_time, move_on_at, sleep
@@ -15,7 +14,6 @@ from attrs import define
 from kubevip import Handover, Health, Level
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
-from kubevip_announce_arp._arp.frames import announcement, show
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
@@ -23,7 +21,8 @@ from kubevip_announce_arp._arp.segment import Segment, Segments
 from kubevip_announce_arp._config import OnConflict
 from kubevip_announce_arp._netlink.devices import Devices, placed
 from kubevip_announce_arp._sizes import FEW, PER_TURN
-from kubevip_netfilter.devices import AddressEvent, Device
+from kubevip_netfilter.devices import AddressEvent, Device, is_ipv6_router
+from kubevip_netfilter.frames import announcement, show
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Collection, Mapping, Sequence
@@ -31,9 +30,9 @@ if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
     from kubevip import Host, IPAddress, Tenure, VirtualIP
-    from kubevip_announce_arp._arp.frames import Claim
     from kubevip_announce_arp._config import ArpConfig
     from kubevip_netfilter.devices import Device
+    from kubevip_netfilter.frames import Claim
 
 _logger = logging.getLogger("kubevip.arp")
 
@@ -164,7 +163,7 @@ class ArpAnnouncer:
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Announce addresses, all in one burst; see `kubevip.abc.SupportsBatches`."""
         segment_at, marks_of = cache(self._working_segment), cache(self._marks.own)
-        is_forwarding = cache(_is_forwarding)
+        is_forwarding = cache(is_ipv6_router)
         burst: list[Announcement] = []
         for vip, tenure in led:
             if (segment := segment_at(self._prepared.get(vip.address, 0))) is not None:
@@ -289,7 +288,7 @@ class ArpAnnouncer:
         announced.schedule.sent(current_time())
 
     def _frames_of(self, vip: VirtualIP, segment: Segment) -> tuple[bytes, ...]:
-        return _frames(vip.address, segment.device, self._marks.own(vip.group), _is_forwarding)
+        return _frames(vip.address, segment.device, self._marks.own(vip.group), is_ipv6_router)
 
     def _segment(self, vip: VirtualIP, device: Device) -> Segment:
         """Return the segment that a device leads to, opened, with the address watched."""
@@ -413,11 +412,3 @@ def _frames(
 ) -> tuple[bytes, ...]:
     is_router = address.version == 6 and is_forwarding(device.name)
     return _announcement(address, device.hardware_address, is_router=is_router, marks=marks)
-
-
-def _is_forwarding(device: str) -> bool:
-    """Return whether the machine is an IPv6 router on that device: it decides an advertisement's Router flag."""
-    try:
-        return Path("/proc/sys/net/ipv6/conf", device, "forwarding").read_text(encoding="ascii").strip() != "0"
-    except OSError:
-        return False

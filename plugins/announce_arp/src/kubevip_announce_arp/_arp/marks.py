@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._arp.frames import mark_of
+from kubevip_netfilter.frames import mark_of
 
 if TYPE_CHECKING:
     from collections.abc import Collection

@@ -9,7 +9,7 @@ from contextlib import suppress
 from itertools import starmap
 from typing import TYPE_CHECKING
 
-from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, MARK_BEGIN, MARK_OFFSETS
+from kubevip_netfilter.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, MARK_BEGIN, MARK_OFFSETS
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterable

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep, to_thread, wait_readable
 
-from kubevip_announce_arp._arp.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, read_claim
 from kubevip_announce_arp._arp.packet_socket import (
     attach,
     claims_filter,
@@ -22,6 +21,7 @@ from kubevip_announce_arp._arp.packet_socket import (
 )
 from kubevip_announce_arp._arp.schedule import TokenBucket
 from kubevip_netfilter.devices import on_link
+from kubevip_netfilter.frames import ETHERTYPE_ARP, ETHERTYPE_IPV6, read_claim
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -29,8 +29,8 @@ if TYPE_CHECKING:
     from anyio.abc import TaskGroup
 
     from kubevip import IPAddress
-    from kubevip_announce_arp._arp.frames import Claim
     from kubevip_netfilter.devices import Device
+    from kubevip_netfilter.frames import Claim
 
 _logger = logging.getLogger("kubevip.arp")
 

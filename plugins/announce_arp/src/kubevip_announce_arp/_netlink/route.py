@@ -13,12 +13,11 @@ RFC 3549; numbers from include/uapi/linux/rtnetlink.h, if_addr.h and if_link.h.
 from __future__ import annotations
 
 import errno
-import socket
 import struct
 from functools import lru_cache
 from typing import TYPE_CHECKING
 
-from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE
+from kubevip_netfilter.devices import DELADDR, DELROUTE, NEWADDR, NEWROUTE, address_family
 from kubevip_netfilter.netlink import REQUEST, attribute, message
 
 if TYPE_CHECKING:
@@ -82,11 +81,6 @@ def delete_address(address: IPv4Address | IPv6Address, index: int) -> bytes:
     body = struct.pack("=BBBBi", address_family(address), address.max_prefixlen, 0, 0, index)
     body += attribute(_LOCAL, address.packed) + attribute(_ADDRESS, address.packed)
     return message(DELADDR, REQUEST, 0, body)
-
-
-def address_family(address: IPv4Address | IPv6Address) -> int:
-    """Return AF_INET or AF_INET6."""
-    return int(socket.AF_INET if address.version == 4 else socket.AF_INET6)
 
 
 def set_route(

@@ -17,7 +17,6 @@ from kubevip_election_etcd._client.credentials import Credentials
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Put
 from kubevip_election_etcd._config import EtcdConfig
-from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.follower import Follower
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.lease import LeaseKeeper
@@ -28,6 +27,7 @@ from kubevip_election_etcd._election.keys import lease_of
 from kubevip_election_etcd._election.participant import GO_BACK_SECONDS
 from kubevip_election_etcd._election.table import GroupTable
 from kubevip_election_etcd._will.last_will import LastWill
+from kubevip_netfilter import clock
 
 logger = logging.getLogger("kubevip.etcd")
 

@@ -8,10 +8,10 @@ from kubevip import Latest
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import CompactedError
 from kubevip_election_etcd._client.values import Change, KeyValue, Listing
-from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.groups import Groups
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.table import GroupTable
+from kubevip_netfilter import clock
 
 
 class Follower:

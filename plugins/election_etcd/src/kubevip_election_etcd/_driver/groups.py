@@ -9,13 +9,13 @@ from anyio import Event, move_on_after
 
 from kubevip import Latest
 from kubevip_election_etcd._client.values import Delete, Put
-from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._driver.lease import LeaseKeeper
 from kubevip_election_etcd._driver.reporter import Reporter
 from kubevip_election_etcd._driver.writer import Writer
 from kubevip_election_etcd._election.keys import write_value
 from kubevip_election_etcd._election.participant import HandOver, Join, Leave, Stay
 from kubevip_election_etcd._election.table import GroupTable
+from kubevip_netfilter import clock
 
 
 class Groups:

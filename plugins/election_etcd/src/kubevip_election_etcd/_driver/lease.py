@@ -11,8 +11,8 @@ from kubevip import Latencies, Lease
 from kubevip_election_etcd._client.connection import Connection
 from kubevip_election_etcd._client.errors import EtcdError, LeaseNotFoundError
 from kubevip_election_etcd._client.values import Grant
-from kubevip_election_etcd._driver import clock
 from kubevip_election_etcd._election.timing import Timing
+from kubevip_netfilter import clock
 
 
 class LeaseKeeper:

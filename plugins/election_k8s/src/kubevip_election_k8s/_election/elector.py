@@ -16,7 +16,7 @@ from attrs import evolve
 
 from kubevip import Candidacy, Cause, Latest
 from kubevip.errors import ElectionError
-from kubevip_election_k8s._election.groups import Candidacies, Clock, GroupReport, in_loop_time
+from kubevip_election_k8s._election.groups import Candidacies, Clock, GroupReport
 from kubevip_election_k8s._election.pace import Pace
 from kubevip_election_k8s._lease.candidate import Candidate, Decision, Read, Wait, Write
 from kubevip_election_k8s._lease.record import with_annotations, with_labels, write_record
@@ -35,6 +35,7 @@ from kubevip_k8s import (
     Unauthorized,
 )
 from kubevip_k8s.leases import LeaseName
+from kubevip_netfilter.clock import in_loop_time
 
 logger = logging.getLogger("kubevip.lease")
 
@@ -176,7 +177,7 @@ class Elector:
             if not (self.candidate.may_be_ours or self.candidate.holds(now)):
                 self._pace.dismiss(self.lease)
             if self.candidate.holds(now) and self._transfer.is_due(self.candidate.seen):
-                until = in_loop_time(self.candidate.valid_until, self._clock)
+                until = in_loop_time(self.candidate.valid_until, self._clock.now)
                 self.candidate.let_go()  # first: an event of the watch must not bring it back meanwhile
                 await self._candidacies.withdraw(until)
                 await self._release()
@@ -329,7 +330,7 @@ class Elector:
         return self._rng.uniform(0.5, 1.0)
 
     def _note_cause(self, now: float) -> None:
-        seen, before, stood_at = self.candidate.seen, self._before, in_loop_time(now, self._clock)
+        seen, before, stood_at = self.candidate.seen, self._before, in_loop_time(now, self._clock.now)
         if seen is None or seen.record is None or before is None:
             self._cause = Cause(why="first", kind="first", stood_at=stood_at)
             return
@@ -341,13 +342,15 @@ class Elector:
             kind, why = "unfit", f"{before} is unfit"
         else:
             kind, why = "stopped", f"{before} let go"
-        self._cause = Cause(why=why, kind=kind, silent_since=in_loop_time(seen.since, self._clock), stood_at=stood_at)
+        self._cause = Cause(
+            why=why, kind=kind, silent_since=in_loop_time(seen.since, self._clock.now), stood_at=stood_at
+        )
 
     def _note_return(self, now: float) -> None:
         """Note the cause when this node leads again by a Lease that it renewed too late, and that is still its own."""
         until = self.candidate.valid_until
         if math.isfinite(until):
-            silent_since, stood_at = in_loop_time(until, self._clock), in_loop_time(now, self._clock)
+            silent_since, stood_at = in_loop_time(until, self._clock.now), in_loop_time(now, self._clock.now)
             self._cause = Cause(
                 why="its lease had run out", kind="returned", silent_since=silent_since, stood_at=stood_at
             )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import time
 from collections.abc import Iterator, MutableMapping
 from datetime import UTC, datetime
 
@@ -13,28 +12,16 @@ from attrs import define
 from kubevip import Candidacy, Cause, Following, Leading, Placement
 from kubevip_election_k8s._lease.candidate import Candidate
 from kubevip_k8s.leases import micro_time
+from kubevip_netfilter.clock import SLEEP_SECONDS, in_loop_time
+from kubevip_netfilter.clock import Clock as BootClock
 
 
-class Clock:
-    """CLOCK_BOOTTIME, which counts time asleep and cannot be set; and the wall clock, for people."""
-
-    def now(self) -> float:
-        """Return seconds since boot."""
-        return time.clock_gettime(time.CLOCK_BOOTTIME)
+class Clock(BootClock):
+    """The clock of leases, and the wall clock for people."""
 
     def stamp(self) -> str:
         """Return the wall clock's time as a MicroTime."""
         return micro_time(datetime.now(UTC))
-
-
-def in_loop_time(moment: float, clock: Clock) -> float:
-    """Return a reading of `clock` as the same moment in `anyio.current_time()`."""
-    current = current_time()  # read first: a stall between the readings makes the result earlier, never later
-    return current + (moment - clock.now())
-
-
-#: The end of a tenure is reported again when the two clocks have drifted apart by more: the machine slept.
-SLEEP_SECONDS = 0.010
 
 
 @define(eq=False)
@@ -124,12 +111,12 @@ class Candidacies:
 
     def _report_one(self, report: GroupReport, now: float, cause: Cause | None) -> None:
         if self._candidate.holds(now):
-            until = in_loop_time(self._candidate.valid_until, self._clock)
+            until = in_loop_time(self._candidate.valid_until, self._clock.now)
             if report.term is None:
                 group = report.candidacy.group
                 report.term = max(self._last_terms.get(group, 0), self._candidate.transitions) + 1
                 self._last_terms[group] = report.term
-            elif abs(until - report.until) < SLEEP_SECONDS:
+            elif abs(until - report.until) < SLEEP_SECONDS:  # more: the machine slept, so report the end again
                 return
             report.until = until
             rank = self._candidate.transitions + 1

@@ -21,8 +21,8 @@ from kubevip_election_raft._consensus.values.messages import Message, Process
 from kubevip_election_raft._consensus.values.ready import Outgoing, Ready, SoftState
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._disk.storage import Storage
-from kubevip_election_raft._machine.clock import Clock
 from kubevip_election_raft._wire.tcp.callbacks import Alarm
+from kubevip_netfilter.clock import Clock
 
 logger = logging.getLogger("kubevip.raft")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 import struct
-from contextlib import closing, suppress
+from contextlib import suppress
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -12,17 +12,15 @@ from typing import TYPE_CHECKING
 from anyio import CancelScope, move_on_after, sleep, to_thread, wait_readable
 
 from kubevip import in_turns
-from kubevip_election_vrrp._network import raw
+from kubevip_netfilter import frames
+from kubevip_netfilter.devices import is_ipv6_router
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
     from kubevip import IPAddress, Machine
 
-_AF_PACKET, _ARP, _BROADCAST = 17, 0x0806, b"\xff" * 6
-_REQUEST = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1)  # RFC 826: Ethernet, IPv4
-_ADVERTISEMENT = struct.pack("!BBHI", 136, 0, 0, 1 << 29)  # RFC 4861 4.4, with the flag "override"
-_ALL_NODES = socket.inet_pton(socket.AF_INET6, "ff02::1")
+_AF_PACKET = 17  # the socket module names it on Linux only
 _ROUTES = Path("/proc/thread-self/net/route")
 
 ASK_EVERY_SECONDS, MISSES = 1.0, 3
@@ -57,16 +55,15 @@ async def watch_gateway(
 
     :raises OSError: when the device cannot ask.
     """
-    arp = socket.socket(_AF_PACKET, socket.SOCK_DGRAM)
+    arp = socket.socket(_AF_PACKET, socket.SOCK_RAW)
     let_go = keep_open(arp.fileno())
     try:
         arp.setblocking(False)
         misses = 0
         while misses < MISSES:
             misses += 1
-            arp.bind((device, _ARP))
-            probe = _REQUEST + arp.getsockname()[4] + source.packed + bytes(6) + gateway.packed
-            arp.sendto(probe, (device, _ARP, 0, 0, _BROADCAST))
+            arp.bind((device, frames.ETHERTYPE_ARP))
+            arp.send(frames.arp_request(gateway, arp.getsockname()[4], source))
             with move_on_after(ASK_EVERY_SECONDS):
                 await _hear_from(arp, gateway)
                 misses = 0
@@ -84,7 +81,8 @@ async def _hear_from(arp: socket.socket, neighbour: IPv4Address) -> None:
     while True:
         await wait_readable(arp)
         with suppress(BlockingIOError):
-            if arp.recv(64)[14:18] == neighbour.packed:
+            claim = frames.read_claim(arp.recv(128))
+            if claim is not None and claim.address == neighbour and not claim.is_probe:
                 return
 
 
@@ -93,28 +91,19 @@ async def announce(held: Iterable[tuple[str, IPAddress]], may_send: Callable[[],
 
     :raises OSError: when a device cannot send.
     """
-    arp = socket.socket(_AF_PACKET, socket.SOCK_DGRAM)
+    sender = socket.socket(_AF_PACKET, socket.SOCK_RAW)
     try:
-        arp.setblocking(False)
+        sender.setblocking(False)
         async for device, address in in_turns(held):
-            arp.bind((device, 0))
-            hardware_address: bytes = arp.getsockname()[4]
-            if not may_send():
-                return
-            if address.version == 4:
-                frame = _REQUEST + hardware_address + address.packed + bytes(6) + address.packed  # RFC 5227 2.3
-                arp.sendto(frame, (device, _ARP, 0, 0, _BROADCAST))
-                continue
-            with closing(socket.socket(socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6)) as icmp:
-                icmp.setblocking(False)
-                icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_HOPS, 255)
-                icmp.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_MULTICAST_LOOP, 0)
-                message = _ADVERTISEMENT + address.packed + b"\2\1" + hardware_address
-                raw.send(icmp, socket.if_nametoindex(device), address.packed, _ALL_NODES, message)
+            sender.bind((device, 0))
+            for frame in frames.announcement(address, sender.getsockname()[4], is_router=is_ipv6_router(device)):
+                if not may_send():
+                    return
+                sender.send(frame)
     finally:
-        await _close(arp)
+        await _close(sender)
 
 
-async def _close(arp: socket.socket) -> None:
+async def _close(opened: socket.socket) -> None:
     with CancelScope(shield=True):  # bounded: the kernel needs some 12 ms, for which no advert should wait
-        await to_thread.run_sync(arp.close)
+        await to_thread.run_sync(opened.close)

@@ -16,7 +16,7 @@ from scapy.layers.inet6 import (
 )
 from scapy.layers.l2 import ARP, Ether
 
-from kubevip_announce_arp._arp.frames import (
+from kubevip_netfilter.frames import (
     MARK_BYTES,
     MARK_OFFSETS,
     Claim,
@@ -47,7 +47,7 @@ def test_gratuitous_arp_has_both_forms(mac: bytes) -> None:
     text = mac.hex(":")
     common: dict[str, Any] = {"hwsrc": text, "psrc": str(A4), "pdst": str(A4)}
     ether = Ether(src=text, dst="ff:ff:ff:ff:ff:ff")
-    assert announcement(A4, mac) == (
+    assert announcement(A4, mac, is_router=False) == (
         bytes(ether / ARP(op=1, hwdst="00:00:00:00:00:00", **common)),
         bytes(ether / ARP(op=2, hwdst=text, **common)),
     )
@@ -140,8 +140,8 @@ def test_marks_of_groups_instances_and_members_differ() -> None:
 
 
 def test_arp_announcement_bears_all_marks_behind_the_packet() -> None:
-    plain = announcement(A4, MAC)
-    marked = announcement(A4, MAC, marks=(GROUP, MEMBER))
+    plain = announcement(A4, MAC, is_router=False)
+    marked = announcement(A4, MAC, is_router=False, marks=(GROUP, MEMBER))
     assert marked == tuple(frame + GROUP + MEMBER for frame in plain)
     assert {read_claim(frame) for frame in marked} == {Claim(A4, MAC, False, (GROUP, MEMBER))}
     assert [frame.index(GROUP) for frame in marked] == [*MARK_OFFSETS[0x0806]] * 2
@@ -149,8 +149,8 @@ def test_arp_announcement_bears_all_marks_behind_the_packet() -> None:
 
 
 def test_advertisement_bears_the_last_mark_inside_the_packet() -> None:
-    (plain,) = announcement(A6, MAC)
-    behind, inside = announcement(A6, MAC, marks=(GROUP, MEMBER))
+    (plain,) = announcement(A6, MAC, is_router=False)
+    behind, inside = announcement(A6, MAC, is_router=False, marks=(GROUP, MEMBER))
     assert behind == plain + GROUP + MEMBER
     assert (behind.index(GROUP), inside.index(MEMBER)) == MARK_OFFSETS[0x86DD]
     assert read_claim(inside) == Claim(A6, MAC, False, (MEMBER,))

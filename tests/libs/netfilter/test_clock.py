@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from kubevip_election_raft._machine.clock import SLEEP_SECONDS, Clock
+from kubevip_netfilter.clock import SLEEP_SECONDS, Clock
 
 
 class Times:

@@ -1,7 +1,6 @@
-"""Ends the TCP connections of addresses that have left this machine, through sock_diag(7).
+"""Ends TCP connections of other programs on this machine, through sock_diag(7), as `ss --kill` does.
 
-A program that spoke to the address on its own machine would otherwise wait: it gets no answer, and its packets cannot
-leave any more. The layouts are those of include/uapi/linux/inet_diag.h; ports and addresses are in network byte order.
+The layouts are those of include/uapi/linux/inet_diag.h; ports and addresses are in network byte order.
 """
 
 from __future__ import annotations
@@ -10,15 +9,18 @@ import errno
 import os
 import socket
 import struct
+from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING, NamedTuple
 
-from kubevip_announce_arp._netlink.route import address_family
+from kubevip_netfilter.devices import address_family
 from kubevip_netfilter.netlink import DUMP, REQUEST, attribute, message
 from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Iterator, Sequence
-    from ipaddress import IPv4Address, IPv6Address
+    from collections.abc import Collection, Iterable, Iterator, Sequence
+
+#: One end of a connection: an address and a port.
+End = tuple[IPv4Address | IPv6Address, int]
 
 NETLINK_SOCK_DIAG = 4
 _BY_FAMILY, _DESTROY, _BYTECODE = 20, 21, 1
@@ -28,6 +30,7 @@ _REQUEST = struct.Struct("=BBBBI48s")  # struct inet_diag_req_v2; the last is st
 _OPERATION, _HOST = struct.Struct("=BBH"), struct.Struct("=BBxxi")  # struct inet_diag_bc_op and inet_diag_hostcond
 _JUMP, _SOURCE, _DESTINATION = 1, 7, 8
 _MAPPED = bytes(10) + b"\xff\xff"  # how a socket for both families has IPv4 addresses
+_ANY_COOKIE = b"\xff" * 8  # INET_DIAG_NOCOOKIE
 _ADDRESSES_AT_ONCE = 32  # the kernel compares each connection with all of them
 
 
@@ -43,6 +46,7 @@ class _Socket(NamedTuple):
 def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
     """End all connections to and from `addresses` on this machine; return how many sockets that were.
 
+    It is for addresses that have left the machine: a local client of theirs would get no answer, and wait.
     Where both ends are here, the next call of each fails with ECONNABORTED. Listening sockets stay, and so do
     connections to the same address on another machine. Blocks while the kernel looks through its connections.
 
@@ -55,8 +59,22 @@ def end_connections(addresses: Collection[IPv4Address | IPv6Address]) -> int:
             found = [each for family in (socket.AF_INET, socket.AF_INET6) for each in _list(netlink, family, chunk)]
             lost = {address.packed for address in chunk}
             ends = {each.own for each in found if each.own[0] in lost}
-            ended += _end(netlink, [each for each in found if each.own in ends or each.other in ends])
+            doomed = [(each.family, each.identity) for each in found if each.own in ends or each.other in ends]
+            ended += _end(netlink, doomed)
     return ended
+
+
+def end_connections_between(pairs: Iterable[tuple[End, End]]) -> int:
+    """End the connections from the first end of each pair, on this machine, to the second; return how many there were.
+
+    :raises OSError: as `end_connections`.
+    """
+    doomed = [
+        (address_family(own), struct.pack("!HH16s16s4x", own_port, port, own.packed, other.packed) + _ANY_COOKIE)
+        for (own, own_port), (other, port) in pairs
+    ]
+    with NetlinkSocket(NETLINK_SOCK_DIAG) as netlink:
+        return _end(netlink, doomed)
 
 
 def _list(netlink: NetlinkSocket, family: int, addresses: Sequence[IPv4Address | IPv6Address]) -> Iterator[_Socket]:
@@ -91,9 +109,9 @@ def program_for(addresses: Sequence[IPv4Address | IPv6Address]) -> bytes:
     return program
 
 
-def _end(netlink: NetlinkSocket, found: Sequence[_Socket]) -> int:
-    """End connections; return how many sockets that were."""
-    requests = (_REQUEST.pack(each.family, socket.IPPROTO_TCP, 0, 0, 0, each.identity) for each in found)
+def _end(netlink: NetlinkSocket, doomed: Sequence[tuple[int, bytes]]) -> int:
+    """End the sockets with these families and identities; return how many sockets that were."""
+    requests = (_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, 0, identity) for family, identity in doomed)
     errors = netlink.apply([message(_DESTROY, REQUEST, 0, request) for request in requests])
     for error in errors:
         if error not in (0, errno.ENOENT):  # it has ended meanwhile

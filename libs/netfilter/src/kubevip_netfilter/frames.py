@@ -131,7 +131,7 @@ def announcement(
     address: IPv4Address | IPv6Address,
     hardware_address: bytes,
     *,
-    is_router: bool = False,
+    is_router: bool,
     marks: Sequence[bytes] = (),
 ) -> tuple[bytes, ...]:
     """Return the frames that announce an address.
@@ -139,6 +139,9 @@ def announcement(
     IPv4: the request form (RFC 5227 3) and the reply form, since some stacks learn from only one of them. IPv6: an
     unsolicited advertisement with Override (RFC 4861 7.2.6), Router as the node forwards; twice where there are marks,
     with all of them behind the packet and with the last one in it.
+
+    :param is_router: see `devices.is_ipv6_router`. It has no default: a host that sees an advertisement without the
+        flag deletes its default route through that address (RFC 4861 7.2.5).
     """
     trailer = b"".join(marks)
     packed = address.packed
@@ -168,6 +171,11 @@ def probe(address: IPv4Address | IPv6Address, hardware_address: bytes, *, mark: 
     if mark:
         message += _write_option(MARK_OPTION, mark)
     return _neighbour_message(hardware_address, _NOBODY6, _SOLICITED_NODE + packed[-3:], message)
+
+
+def arp_request(address: IPv4Address, hardware_address: bytes, sender: IPv4Address) -> bytes:
+    """Return the frame in which `sender` asks for the hardware address of a neighbour (RFC 826)."""
+    return _arp(_ARP_REQUEST, hardware_address, sender.packed, bytes(6), address.packed)
 
 
 def _arp(operation: int, hardware: bytes, sender: bytes, target_hardware: bytes, target: bytes) -> bytes:
