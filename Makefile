@@ -78,8 +78,9 @@ wheels:          ## Build the distributions into dist/
 image:           ## Build the container image, and write it to dist/kubevip-image.tar; IMAGE=... names it
 	@tools/image "$(IMAGE)" $(ARGS)
 
-reference: setup ## Write docs/metrics.md from the code
+reference: setup ## Write docs/metrics.md and docs/status-json.md from the code
 	$(BIN)/python tools/reference.py metrics >docs/metrics.md
+	$(BIN)/python tools/reference.py status >docs/status-json.md
 
 charts: setup    ## Draw the charts of docs/performance.md from the results of bench-failover, bench-tcp and bench-http
 	$(BIN)/python tools/charts.py build/bench docs/pictures

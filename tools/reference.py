@@ -1,12 +1,14 @@
 """Write the pages of the reference that are made from the code: `python tools/reference.py PAGE` prints one.
 
-`make site` adds "keys" and "options" to the site. `make reference` writes "metrics" to docs/metrics.md.
+`make site` adds "keys" and "options" to the site. `make reference` writes "metrics" and "status" into docs/.
 """
 
 from __future__ import annotations
 
 import argparse
+import inspect
 import json
+import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
 from types import NoneType, UnionType
@@ -18,6 +20,7 @@ from kubevip import BackendCheck, Duration, Kind
 from kubevip._config.structuring.conversion import key_of
 from kubevip._plugins.builtin import StaticConfig
 from kubevip._plugins.registry import PluginRegistry
+from kubevip.status import ProblemKind, ServiceDetail, Status
 from kubevip_commands._grammar import read_grammar
 from kubevip_metrics._observer import Metrics
 from kubevip_source_file._native.shape import KINDS, NativeFile, NativeGroup, NativeLoadBalancer, NativeVirtualIP
@@ -159,9 +162,55 @@ def metrics_page() -> Iterator[str]:
     yield table(head, sorted(row for row in rows if row[0].startswith("`kube_vip_")))
 
 
+def status_page() -> Iterator[str]:
+    """Yield the paragraphs of docs/status-json.md."""
+    yield "# The status as JSON"
+    yield (
+        "`kubevip status --json` prints one object, a [`Status`](#status). Later versions add keys, and remove none.\n"
+        "Times are seconds since 1970. Null means that the node does not know the value."
+    )
+    yield "In Python, `kubevip.status.read_status` turns the answer of any version into values of these types."
+    for row in dict.fromkeys((*row_types(Status), ServiceDetail)):
+        yield f"## {row.__name__}"
+        yield inspect.getdoc(row) or ""
+        said = remarks(row)
+        keys = [
+            (f"`{key.rstrip('_')}`", json_type(kind), said.get(key, "")) for key, kind in row.__annotations__.items()
+        ]
+        yield table(("key", "type", "meaning"), keys)
+    yield "## Kinds of problems"
+    yield "These are the core's values of `kind`. Plugins add their own."
+    yield table(("kind", "meaning"), ((f"`{it}`", remarks(ProblemKind)[it.name]) for it in ProblemKind))
+
+
+def row_types(kind: Any) -> Iterator[Any]:
+    """Yield the rows of the status that a type consists of, the outer ones first."""
+    if hasattr(kind, "_fields"):
+        yield kind
+    for inner in kind.__annotations__.values() if hasattr(kind, "_fields") else get_args(kind):
+        yield from row_types(inner)
+
+
+def remarks(cls: type) -> dict[str, str]:
+    """Return the comment behind each name of a class."""
+    return dict(re.findall(r"^    (\w+)\b.*  #: (.*)$", inspect.getsource(cls), re.MULTILINE))
+
+
+def json_type(kind: Any) -> str:
+    """Name a type of the status as JSON has it."""
+    origin, arguments = get_origin(kind), get_args(kind)
+    if origin is UnionType:
+        return " or ".join(map(json_type, arguments))
+    if origin is tuple:
+        return f"list of {json_type(arguments[0])}"
+    if hasattr(kind, "_fields"):
+        return f"[{kind.__name__}](#{kind.__name__.lower()})"
+    return "object" if origin is Mapping else "null" if kind is NoneType else TYPE_NAMES[kind.__name__]
+
+
 def main() -> None:
     """Print the page that the command line names."""
-    pages = {"keys": keys_page, "options": options_page, "metrics": metrics_page}
+    pages = {"keys": keys_page, "options": options_page, "metrics": metrics_page, "status": status_page}
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("page", choices=pages)
     print(*filter(None, pages[parser.parse_args().page]()), sep="\n\n")

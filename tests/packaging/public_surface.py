@@ -1,18 +1,22 @@
 """The public names of the core and the shared libraries, one line each: what others build on.
 
-`python -m tests.packaging.public_surface > tests/packaging/public_surface.txt` writes them down.
+`python -m tests.packaging.public_surface --write` adds the core's new names to `public_surface.txt`. A new name of a
+shared library is provisional: it may change until somebody adds it to that list by hand.
 """
 
 from __future__ import annotations
 
 import argparse
 import inspect
+import sys
 from collections.abc import Iterator
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
 import attrs
 
+LIST = Path(__file__).with_name("public_surface.txt")
 MODULES = (
     "kubevip",
     "kubevip.abc",
@@ -96,5 +100,13 @@ def surface() -> list[str]:
     return sorted({*(line for module in MODULES for line in of_module(module)), *of_command_line()})
 
 
+def is_of_the_core(line: str) -> bool:
+    """Return whether a name belongs to the core or the command line, and not to a shared library."""
+    return not line.startswith("kubevip_")
+
+
 if __name__ == "__main__":
-    print("\n".join(surface()))
+    if "--write" in sys.argv:
+        LIST.write_text("\n".join(sorted({*LIST.read_text().splitlines(), *filter(is_of_the_core, surface())})) + "\n")
+    else:
+        print("\n".join(surface()))

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-LIST = Path(__file__).with_name("public_surface.txt")
+from tests.packaging.public_surface import LIST, is_of_the_core
 
 
 def test_public_surface_is_as_written_down() -> None:
@@ -16,4 +16,5 @@ def test_public_surface_is_as_written_down() -> None:
     done = subprocess.run(command, capture_output=True, text=True, cwd=root, timeout=60, check=True)
     listed, found = set(LIST.read_text().splitlines()), set(done.stdout.splitlines())
     assert sorted(listed - found) == [], "these names are promised to others; keep them"
-    assert sorted(found - listed) == [], f"new names: write them down with {' '.join(command[1:])} > {LIST.name}"
+    new = sorted(filter(is_of_the_core, found - listed))
+    assert new == [], f"new names: write them down with python {' '.join(command[1:])} --write"

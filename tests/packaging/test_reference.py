@@ -164,3 +164,8 @@ def test_sections_have_the_options_of_their_commands() -> None:
 def test_every_metric_is_listed_as_it_explains_itself() -> None:
     page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["metrics_page"]
     assert (DOCS / "metrics.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
+
+
+def test_every_key_of_the_status_is_listed() -> None:
+    page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["status_page"]
+    assert (DOCS / "status-json.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"

@@ -205,10 +205,7 @@ class SupportsStandby(Protocol):
 class SupportsStatus(Protocol):
     """A service that has a status of its own for `kubevip status`.
 
-    The core reads some keys: `problem_details` (see `kubevip.status.ProblemDetail`) and `problems` (texts) of any
-    service, `unready` (a text) of a source, `fence` and `unfenced` (why there is none) and `peers` (as in the
-    JSON status) of an announcer, and `groups_without_spare` of an election: the names of the groups that no node but
-    the holder could hold.
+    kubevip reads the keys of `kubevip.status.ServiceDetail`, and from an election those of `ElectionRow`, too.
     """
 
     def status(self) -> Mapping[str, object]:

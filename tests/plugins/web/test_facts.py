@@ -10,6 +10,7 @@ from tests.plugins.web.states import DOWN, NOW, backend, election, listener, mem
 
 from kubevip import Event
 from kubevip._cli.status import degraded
+from kubevip.status import read_status
 from kubevip_web._facts.history import MOST_SAMPLES, MOST_TAKEOVERS, History, Led, Takeover, counted
 from kubevip_web._facts.overview import FEW_ROWS, Filter, Overview, overview
 from kubevip_web._facts.report import Report, packed, report_of, unpacked
@@ -22,6 +23,7 @@ def event(name: str, **fields: object) -> Event:
 
 def seen(said: Any, *others: Report, words: str = "", history: History | None = None) -> Overview:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
+    said = read_status(said)
     return overview(said, report_of(said, past), others, past.led, past.takeovers, Filter(words=words))
 
 
@@ -111,7 +113,7 @@ def test_filter_finds_rows_by_all_of_its_words() -> None:
     assert [it.name for it in found.addresses.rows] == ["vip2", "vip5", "vip8"]
     assert found.balancers.rows == ()
     found = seen(status(listeners=[listener(1, [backend("db:1"), backend("x:1")])]), words="db")
-    assert [it["name"] for it in found.balancers.rows[0].servers] == ["db:1"]
+    assert [it.name for it in found.balancers.rows[0].servers] == ["db:1"]
 
 
 def test_holder_of_another_node_is_known_since_it_was_seen() -> None:
@@ -131,13 +133,13 @@ def test_page_shows_what_other_nodes_say_of_themselves() -> None:
     )
     took = History(node="n2", began_at=NOW - 50)
     took.notify(event("leading", group="vip0", why="n1 stopped"), NOW - 40)
-    took.connections = took.connections.followed_by(there)
-    other = unpacked(packed(report_of(there, took.past())))
+    took.connections = took.connections.followed_by(read_status(there))
+    other = unpacked(packed(report_of(read_status(there), took.past())))
 
     here = History(node="n1", began_at=NOW - 100)
     here.notify(event("leading", group="vip0", why="first"), NOW - 90)
     here.notify(event("following", group="vip0", leader="n2"), NOW - 40)  # as n2 says itself, with the reason
-    here.connections = here.connections.followed_by(status())
+    here.connections = here.connections.followed_by(read_status(status()))
     found = seen(status(vips=[vip(holder="n2")]), other, history=here)
 
     (row,) = found.addresses.rows
@@ -190,12 +192,12 @@ def test_history_has_bounds() -> None:
     for number in range(2 * MOST_TAKEOVERS):
         history.notify(event("leading", group="g", why=str(number)), NOW + number)
         history.notify(event("following", group="g", leader="n2"), NOW + number)
-        history.connections = history.connections.followed_by(status())
+        history.connections = history.connections.followed_by(read_status(status()))
     past = history.past()
     assert len(past.takeovers) == MOST_TAKEOVERS
     assert past.led == {"g": Led(holder="n2", since=NOW + 2 * MOST_TAKEOVERS - 1)}
     assert len(past.connections.total) == len(past.connections.times) == MOST_SAMPLES
-    assert past.connections.followed_by(status(listeners=[])).by_listener == {}
+    assert past.connections.followed_by(read_status(status(listeners=[]))).by_listener == {}
 
 
 def test_takeovers_are_counted_by_periods() -> None:

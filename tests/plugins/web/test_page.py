@@ -9,6 +9,7 @@ import pytest
 from tests.plugins.web.states import DOWN, NOW, backend, election, listener, member, service, status, vip
 
 from kubevip import Event
+from kubevip.status import read_status
 from kubevip_web._facts.history import History
 from kubevip_web._facts.overview import MOST_ROWS, Filter, overview
 from kubevip_web._facts.report import report_of
@@ -44,6 +45,7 @@ class Text(HTMLParser):
 
 def shown(said: Any, row_filter: Filter | None = None, history: History | None = None) -> str:
     past = (history or History(node="n1", began_at=NOW - 100)).past()
+    said = read_status(said)
     seen = overview(said, report_of(said, past), (), past.led, past.takeovers, row_filter or Filter())
     return "".join(page(seen, {"n2": "http://192.0.2.72:2113/"}, ASSETS, can_leave=True))
 

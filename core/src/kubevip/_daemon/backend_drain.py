@@ -11,6 +11,7 @@ from anyio import CapacityLimiter, move_on_after, to_thread
 from kubevip._contract.drained import MOST_BACKENDS, DrainedBackends
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.errors import ControlError
+from kubevip.status import list_some
 from kubevip_keeper._state.files import save_file
 
 if TYPE_CHECKING:
@@ -78,5 +79,4 @@ class BackendDrain:
 
 
 def _list(names: Collection[str]) -> str:
-    more = len(names) - MOST_NAMED
-    return ", ".join(sorted(names)[:MOST_NAMED]) + (f" and {more} more" if more > 0 else "")
+    return list_some(sorted(names), MOST_NAMED)

@@ -1,11 +1,38 @@
-"""Reads the JSON status of a daemon: single values, and the problems that follow from it.
+"""The status of a daemon as typed rows, and the problems that follow from it.
 
-`kubevip status`, `doctor`, the status page and the probes all show `problems_of`; none of them decides by itself.
-Only the standard library is imported, so that a readiness probe starts quickly.
+`read_status` makes a `Status` of the JSON that `Host.status` or the control socket returns. `kubevip status`, `doctor`,
+the status page and the probes all show `problems_of`; none of them decides by itself. Only the standard library is
+imported, so that a readiness probe starts quickly.
 """
 
-from kubevip.status._problems import ProblemDetail, problems_of
+from kubevip.status._json import read_row, read_status, row_to_json
+from kubevip.status._problems import ProblemKind, problems_of
 from kubevip.status._reading import items, number, part, rows, text
-from kubevip.status._words import date, printable
+from kubevip.status._rows import (
+    BackendRow,
+    ConfigRow,
+    ElectionRow,
+    GroupRow,
+    HealthRow,
+    HistogramRow,
+    ListenerRow,
+    MemberRow,
+    MissingRow,
+    OutageRow,
+    PeerRow,
+    ProblemDetail,
+    RefusalRow,
+    RequestsRow,
+    ServiceDetail,
+    ServiceRow,
+    Status,
+    VipRow,
+)  # fmt: skip
+from kubevip.status._words import date, list_some, printable
 
-__all__ = ["ProblemDetail", "date", "items", "number", "part", "printable", "problems_of", "rows", "text"]
+__all__ = [
+    "BackendRow", "ConfigRow", "ElectionRow", "GroupRow", "HealthRow", "HistogramRow", "ListenerRow", "MemberRow",
+    "MissingRow", "OutageRow", "PeerRow", "ProblemDetail", "ProblemKind", "RefusalRow", "RequestsRow", "ServiceDetail",
+    "ServiceRow", "Status", "VipRow", "date", "items", "list_some", "number", "part", "printable", "problems_of",
+    "read_row", "read_status", "row_to_json", "rows", "text",
+]  # fmt: skip

@@ -3,215 +3,202 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING, NamedTuple
+from enum import StrEnum
+from typing import TYPE_CHECKING
 
-from kubevip.status._reading import items, number, part, rows, text
-from kubevip.status._words import clock, printable, span
+from kubevip.status._json import read_row, read_status
+from kubevip.status._rows import MissingRow, ProblemDetail, ServiceDetail, Status
+from kubevip.status._words import clock, list_some, printable, span
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterator, Mapping, Sequence
 
-    from kubevip.status._reading import Row
+    from kubevip.status._rows import ElectionRow, ListenerRow, MemberRow, ServiceRow
 
 MOST_NAMED = 3  # objects in one message; more are counted
 MOST_OF_A_SERVICE = 30  # problems that one service reports of its objects
 DIGEST_LENGTH = 8
 
 
-class ProblemDetail(NamedTuple):  # not of attrs: that import would double the time of `kubevip status`
-    """One problem of a node. Programs decide by `kind` and `objects`; the texts are for people, and may change.
+class ProblemKind(StrEnum):
+    """The kinds of problems that the core finds. Plugins report further kinds, in `ServiceDetail.problem_details`."""
 
-    A service reports problems of its own as `status()["problem_details"]`, a list of `ProblemDetail._asdict()`.
-    """
+    CONFIG_REFUSED = "config-refused"  #: The newest configuration was refused, and an older one is in force.
+    CONFIG_ITEM = "config-item"  #: An item of the configuration is left out, or has a warning.
+    UNFENCED = "unfenced"  #: The kernel does not silence an address whose lease is over.
+    NO_MAJORITY = "no-majority"  #: This node hears too few members.
+    ELECTION_WAITS = "election-waits"  #: An election waits for something else, such as its server.
+    ELECTION_WARNING = "election-warning"  #: An election works, but warns.
+    MEMBER_SILENT = "member-silent"  #: This node does not hear a member.
+    MEMBER_UNREACHABLE = "member-unreachable"  #: This node hears a member, but cannot send to it.
+    MEMBER_DIFFERS = "member-differs"  #: A member has another configuration.
+    SERVICE_CLOSED = "service-closed"  #: A service or an agent does not run.
+    SERVICE_PROBLEM = "service-problem"  #: A service reports a problem without a kind of its own.
+    SOURCE_UNREAD = "source-unread"  #: A source has published nothing yet.
+    VIP_FAILED = "vip-failed"  #: This node cannot hold an address.
+    VIP_DEGRADED = "vip-degraded"  #: This node can serve an address only in part.
+    VIP_WARNING = "vip-warning"  #: An address works, but an announcer warns.
+    VIP_UNHELD = "vip-unheld"  #: No member holds an address.
+    LISTENER_FAILED = "listener-failed"  #: A listener cannot serve its clients.
+    BACKEND_DOWN = "backend-down"  #: Backends of a listener are down.
+    GROUP_UNFIT = "group-unfit"  #: This node is less fit for a group than it could be.
+    NO_SPARE = "no-spare"  #: No other node can take over a group.
 
-    kind: str
-    """A stable word, such as "no-majority"; the manual lists them."""
-    objects: tuple[str, ...]
-    """The names of the elections, members, addresses or backends that have the problem."""
-    message: str
-    consequence: str = ""
-    remedy: str = ""
-    is_urgent: bool = False
-    """Whether clients notice the problem."""
-    is_unready: bool = False
-    """Whether the node takes no part, so that a roll-out waits. Never set for a problem that all nodes share."""
 
-
-def problems_of(status: Row) -> list[ProblemDetail]:
+def problems_of(status: Status | Mapping[str, object]) -> list[ProblemDetail]:
     """Return the problems for which `kubevip status --check` fails, and the reasons for being unready."""
-    found = [*_of_configuration(status), *_of_elections(status), *_of_services(status)]
-    found += [*_of_vips(status), *_of_listeners(status), *_of_groups(status)]
-    return [it._replace(message=printable(it.message)) for it in found]
+    status = read_status(status)
+    finders = (_of_configuration, _of_elections, _of_services, _of_vips, _of_listeners, _of_groups)
+    return [it._replace(kind=str(it.kind), message=printable(it.message)) for find in finders for it in find(status)]
 
 
-def _of_configuration(status: Row) -> Iterator[ProblemDetail]:
-    refused = part(part(status, "config"), "refused")
-    at = clock(number(refused, "at"), number(status, "time"))
-    for problem in items(refused, "problems"):
+def _of_configuration(status: Status) -> Iterator[ProblemDetail]:
+    if refused := status.config.refused:
         consequence = "the daemon goes on with the last good configuration, and no edit takes effect"
         remedy = "correct the file; `kubevip check FILE` says whether it is good"
-        yield ProblemDetail("config-refused", (), f"last configuration refused {at}: {problem}", consequence, remedy)
-    for problem in items(status, "problems"):
-        yield ProblemDetail("config-item", (), str(problem), remedy="correct the configuration at that place")
-    if reason := text(status, "unfenced"):
-        message = f"unfenced: {reason}; a frozen process may keep its addresses longer than its lease"
-        yield ProblemDetail("unfenced", (), message, remedy="let kubevip use nf_tables")
+        for problem in refused.problems:
+            message = f"last configuration refused {clock(refused.at, status.time)}: {problem}"
+            yield ProblemDetail(ProblemKind.CONFIG_REFUSED, (), message, consequence, remedy)
+    for problem in status.problems:
+        yield ProblemDetail(ProblemKind.CONFIG_ITEM, (), problem, remedy="correct the configuration at that place")
+    if status.unfenced:
+        message = f"unfenced: {status.unfenced}; a frozen process may keep its addresses longer than its lease"
+        yield ProblemDetail(ProblemKind.UNFENCED, (), message, remedy="let kubevip use nf_tables")
 
 
-def _of_elections(status: Row) -> Iterator[ProblemDetail]:
-    own_digest = text(part(status, "config"), "digest")[:DIGEST_LENGTH]
-    for election in rows(status, "elections"):
-        name = text(election, "name", "?")
-        if election.get("waiting"):
-            yield _waiting(election, name)
-        for member in rows(election, "members"):
-            yield from _of_member(member, election, own_digest)
-        for warning in items(election, "warnings"):
-            yield ProblemDetail("election-warning", (name,), f"election {name}: {warning}")
+def _of_elections(status: Status) -> Iterator[ProblemDetail]:
+    for election in status.elections:
+        if election.waiting:
+            yield _waiting(election)
+        for member in election.members:
+            yield from _of_member(member, election, status.config.digest[:DIGEST_LENGTH])
+        for warning in election.warnings:
+            yield ProblemDetail(ProblemKind.ELECTION_WARNING, (election.name,), f"election {election.name}: {warning}")
 
 
-def _waiting(election: Row, name: str) -> ProblemDetail:
-    missing = part(election, "missing") or part(election, "waiting")
-    members = ", ".join(
-        f"{text(it, 'name', '?')} at {text(it, 'address', '?')} ({text(it, 'why', 'no answer')})"
-        for it in rows(missing, "members")
-    )
-    kind, message = "election-waits", f"waiting for {text(election, 'waiting').removeprefix('waiting for ')}"
-    if members:
-        count = text(missing, "for", "1")
-        needed = "1 more member is" if count == "1" else f"{count} more members are"
-        kind, message = "no-majority", f"no majority, so this node holds no address: {needed} needed of {members}"
+def _waiting(election: ElectionRow) -> ProblemDetail:
+    kind, message = ProblemKind.ELECTION_WAITS, f"waiting for {str(election.waiting).removeprefix('waiting for ')}"
+    if isinstance(missing := election.missing or election.waiting, MissingRow) and missing.members:
+        members = ", ".join(f"{it.name} at {it.address} ({it.why or 'no answer'})" for it in missing.members)
+        needed = "1 more member is" if missing.for_ == 1 else f"{missing.for_} more members are"
+        kind = ProblemKind.NO_MAJORITY
+        message = f"no majority, so this node holds no address: {needed} needed of {members}"
     consequence = "clients depend on the other nodes, which may wait as well"
     remedy = "bring back what it waits for; `kubevip doctor` examines the connections"
-    return ProblemDetail(kind, (name,), message, consequence, remedy, is_urgent=True, is_unready=True)
+    return ProblemDetail(kind, (election.name,), message, consequence, remedy, is_urgent=True, is_unready=True)
 
 
-def _of_member(member: Row, election: Row, own_digest: str) -> Iterator[ProblemDetail]:
-    name, digest = text(member, "name", "?"), text(member, "config")[:DIGEST_LENGTH]
-    who, address = f"election {text(election, 'name', '?')}: member {name}", text(member, "address", "?")
-    why = f" ({text(member, 'problem')})" if text(member, "problem") else ""
+def _of_member(member: MemberRow, election: ElectionRow, own_digest: str) -> Iterator[ProblemDetail]:
+    name, digest = member.name or "?", member.config[:DIGEST_LENGTH]
+    who, why = f"election {election.name}: member {name}", f" ({member.problem})" if member.problem else ""
     consequence, remedy = "the group cannot count on this member", "run `kubevip doctor` there"
-    if text(member, "state") in ("", "unreachable", "unknown"):
-        heard, _, voters = text(election, "quorum").partition("/")
-        if heard.isdecimal() and voters.isdecimal() and int(heard) == int(voters) // 2 + 1:
+    if not member.is_heard:
+        if election.voters and election.voters_heard == election.voters // 2 + 1:
             consequence = "one more failure costs the majority, and with it every address"
-        remedy = f"see whether that machine runs, then {remedy}"
-        yield ProblemDetail("member-silent", (name,), f"{who} at {address} is not heard{why}", consequence, remedy)
+        message, remedy = (
+            f"{who} at {member.address} is not heard{why}",
+            f"see whether that machine runs, then {remedy}",
+        )
+        yield ProblemDetail(ProblemKind.MEMBER_SILENT, (name,), message, consequence, remedy)
     elif why:
-        message = f"{who} at {address} is heard and cannot be spoken to{why}"
-        yield ProblemDetail("member-unreachable", (name,), message, consequence, remedy)
+        message = f"{who} at {member.address} is heard and cannot be spoken to{why}"
+        yield ProblemDetail(ProblemKind.MEMBER_UNREACHABLE, (name,), message, consequence, remedy)
     elif digest and own_digest and digest != own_digest:
         message = f"{who} has other members, groups, virtual IPs or load balancers in its file ({digest})"
         remedy = "give all members the same file; kubevip reads it again by itself"
-        yield ProblemDetail("member-differs", (name,), message, consequence, remedy)
+        yield ProblemDetail(ProblemKind.MEMBER_DIFFERS, (name,), message, consequence, remedy)
 
 
-def _of_services(status: Row) -> Iterator[ProblemDetail]:
-    for table, good_state in (("services", "open"), ("agents", "running")):
-        for it in rows(status, table):
-            name, state, detail = text(it, "name"), text(it, "state", "open"), part(it, "detail")
-            what = f"{text(it, 'kind')} {name}"
-            if state not in ("open", good_state):
-                message = f"{what} is {state}" + (f": {text(it, 'problem')}" if text(it, "problem") else "")
-                remedy = "mend that cause; the log has more"
-                yield ProblemDetail("service-closed", (name,), message, remedy=remedy, is_unready=table == "services")
-            if why := text(detail, "unready"):
-                yield ProblemDetail("source-unread", (name,), f"{name}: {why}", is_unready=True)
-            for problem in items(detail, "problems")[:MOST_OF_A_SERVICE]:
-                yield ProblemDetail("service-problem", (name,), f"{what}: {problem}")
-            for row in rows(detail, "problem_details")[:MOST_OF_A_SERVICE]:
-                yield ProblemDetail(
-                    text(row, "kind", "service-problem"),
-                    tuple(map(str, items(row, "objects"))),
-                    f"{what}: {text(row, 'message')}",
-                    text(row, "consequence"),
-                    text(row, "remedy"),
-                    row.get("is_urgent") is True,
-                    row.get("is_unready") is True,
-                )
+def _of_services(status: Status) -> Iterator[ProblemDetail]:
+    for service in status.services:
+        yield from _of_service(service, is_needed=True)
+    for agent in status.agents:
+        yield from _of_service(agent, is_needed=False)
 
 
-def find_groups_with_many_holders(status: Row) -> set[str]:
-    """Return the names of the groups that every fit node holds; a node knows nothing of their other holders."""
-    return {text(it, "name") for it in rows(status, "groups") if it.get("has_many_holders") is True}
+def _of_service(service: ServiceRow, *, is_needed: bool) -> Iterator[ProblemDetail]:
+    names, what, detail = (service.name,), f"{service.kind} {service.name}", read_row(ServiceDetail, service.detail)
+    if service.state not in ("open", "running"):
+        message = f"{what} is {service.state}" + (f": {service.problem}" if service.problem else "")
+        remedy = "mend that cause; the log has more"
+        yield ProblemDetail(ProblemKind.SERVICE_CLOSED, names, message, remedy=remedy, is_unready=is_needed)
+    if detail.unready:
+        yield ProblemDetail(ProblemKind.SOURCE_UNREAD, names, f"{service.name}: {detail.unready}", is_unready=True)
+    for problem in detail.problems[:MOST_OF_A_SERVICE]:
+        yield ProblemDetail(ProblemKind.SERVICE_PROBLEM, names, f"{what}: {problem}")
+    for own in detail.problem_details[:MOST_OF_A_SERVICE]:
+        yield own._replace(kind=own.kind or ProblemKind.SERVICE_PROBLEM, message=f"{what}: {own.message}")
 
 
-def _of_vips(status: Row) -> Iterator[ProblemDetail]:
-    vips, shared = rows(status, "vips"), find_groups_with_many_holders(status)
+def _of_vips(status: Status) -> Iterator[ProblemDetail]:
+    shared = {it.name for it in status.groups if it.has_many_holders}  # a node knows nothing of their other holders
     by_health: defaultdict[tuple[str, str, bool], list[str]] = defaultdict(list)
-    for it in vips:
-        health = part(it, "health")
-        level, is_shared = text(health, "level", "good"), text(it, "group") in shared
-        by_health[level, text(health, "reason"), is_shared and level == "failed"].append(text(it, "name"))
+    for it in status.vips:
+        by_health[it.health.level, it.health.reason, it.group in shared and it.health.level == "failed"].append(it.name)
     for (level, reason, is_unserved), names in by_health.items():
         which = _name_some(names, "vip")
         if is_unserved:  # one of many holders may keep the address
             message = f"this node cannot serve {which}: {reason}"
-            yield ProblemDetail("vip-failed", tuple(names), message, "other nodes have to serve its clients")
+            yield ProblemDetail(ProblemKind.VIP_FAILED, tuple(names), message, "other nodes have to serve its clients")
         elif level == "failed":
             message = f"this node cannot hold {which}: {reason}"
-            yield ProblemDetail("vip-failed", tuple(names), message, "another member has to hold it")
+            yield ProblemDetail(ProblemKind.VIP_FAILED, tuple(names), message, "another member has to hold it")
         elif level != "good":
             verb = "is" if len(names) == 1 else "are"
-            yield ProblemDetail("vip-degraded", tuple(names), f"{which} {verb} {level}: {reason}")
+            yield ProblemDetail(ProblemKind.VIP_DEGRADED, tuple(names), f"{which} {verb} {level}: {reason}")
         elif reason:  # another node would do no better
-            yield ProblemDetail("vip-warning", tuple(names), f"{which}: {reason}")
-    unheld = [it for it in vips if not text(it, "holder") and text(it, "group") not in shared]
-    if in_use := tuple(text(it, "name") for it in unheld if part(it, "health").get("is_in_use") is True):
+            yield ProblemDetail(ProblemKind.VIP_WARNING, tuple(names), f"{which}: {reason}")
+    unheld = [it for it in status.vips if not it.holder and it.group not in shared]
+    if in_use := tuple(it.name for it in unheld if it.health.is_in_use):
         message = f"another machine or program has {_name_some(in_use, 'vip')}, and is not part of the election"
         consequence = "clients reach that machine or program"
         remedy = "if it should elect with this node, mend the election; else give it another address"
-        yield ProblemDetail("vip-unheld", in_use, message, consequence, remedy, is_urgent=True)
-    if vacant := tuple(text(it, "name") for it in unheld if part(it, "health").get("is_in_use") is not True):
+        yield ProblemDetail(ProblemKind.VIP_UNHELD, in_use, message, consequence, remedy, is_urgent=True)
+    if vacant := tuple(it.name for it in unheld if not it.health.is_in_use):
         message = f"nobody holds {_name_some(vacant, 'vip')}, as far as this node knows"
         consequence = "clients get no answer there, unless a machine outside the election has the address"
         remedy = "run `kubevip doctor` on the members to learn why"
-        yield ProblemDetail("vip-unheld", vacant, message, consequence, remedy, is_urgent=True)
+        yield ProblemDetail(ProblemKind.VIP_UNHELD, vacant, message, consequence, remedy, is_urgent=True)
 
 
-def _of_listeners(status: Row) -> Iterator[ProblemDetail]:
-    for listener in rows(status, "listeners"):
-        name = text(listener, "name", "?")
-        if problem := text(listener, "problem"):
-            message = f"listener {name} on {text(listener, 'on')}: {problem}"
-            yield ProblemDetail("listener-failed", (name,), message, is_urgent=True)
-        if down := describe_down_backends(listener, number(status, "time")):
-            used = sum(it.get("weight") != 0 for it in rows(listener, "backends"))
-            more = f"; and {len(down) - MOST_NAMED:,} more" if len(down) > MOST_NAMED else ""
-            message = f"listener {name}: {'; '.join([*down.values()][:MOST_NAMED])}{more}"
+def _of_listeners(status: Status) -> Iterator[ProblemDetail]:
+    for listener in status.listeners:
+        if listener.problem:
+            message = f"listener {listener.name} on {listener.on}: {listener.problem}"
+            yield ProblemDetail(ProblemKind.LISTENER_FAILED, (listener.name,), message, is_urgent=True)
+        if down := describe_down_backends(listener, status.time):
+            used = sum(it.weight != 0 for it in listener.backends)
+            message = f"listener {listener.name}: {list_some([*down.values()], separator='; ')}"
             is_dark = len(down) == used
             served = f"{used - len(down):,} of {used:,} backends serve the clients meanwhile"
             consequence = "clients get no answer until a backend is up" if is_dark else served
             remedy = "start the backend, or take it out of the load balancer"
-            yield ProblemDetail("backend-down", tuple(down), message, consequence, remedy, is_urgent=is_dark)
+            yield ProblemDetail(ProblemKind.BACKEND_DOWN, tuple(down), message, consequence, remedy, is_urgent=is_dark)
 
 
-def describe_down_backends(listener: Row, now: float | None) -> dict[str, str]:
+def describe_down_backends(listener: ListenerRow, now: float | None) -> dict[str, str]:
     """Return a few words for each backend that is down, by its name. A drained backend may be down."""
     described: dict[str, str] = {}
-    for it in rows(listener, "backends"):
-        if it.get("is_up") is not True and it.get("weight") != 0:
-            name, since, reason = text(it, "name", "?"), number(it, "since"), text(it, "reason")
-            how_long = f" {span(now - since, units=1)}" if since is not None and now is not None else ""
-            described[name] = f"{name} down{how_long}" + (f": {reason}" if reason else "")
+    for it in listener.backends:
+        if not it.is_up and it.weight != 0:
+            how_long = f" {span(now - it.since, units=1)}" if it.since is not None and now is not None else ""
+            described[it.name] = f"{it.name} down{how_long}" + (f": {it.reason}" if it.reason else "")
     return described
 
 
-def _of_groups(status: Row) -> Iterator[ProblemDetail]:
-    groups = rows(status, "groups")
+def _of_groups(status: Status) -> Iterator[ProblemDetail]:
     # A group's problem is often that of one of its addresses, which is listed already.
-    reasons = {text(it, "name"): text(part(it, "health"), "reason") for it in rows(status, "vips")}
-    listed = {*reasons.values(), *(f"vip {name}: {reason}" for name, reason in reasons.items())}
+    listed = {said for it in status.vips for said in (it.health.reason, f"vip {it.name}: {it.health.reason}")}
     by_problem: defaultdict[str, list[str]] = defaultdict(list)
-    for it in groups:
-        if (problem := text(it, "problem")) and problem not in listed:
-            by_problem[problem].append(text(it, "name"))
+    for it in status.groups:
+        if it.problem and it.problem not in listed:
+            by_problem[it.problem].append(it.name)
     for problem, names in by_problem.items():
         message = f"{_name_some(names, 'group')}: {problem}"
-        yield ProblemDetail("group-unfit", tuple(names), message, "a fitter node is preferred")
-    if alone := tuple(text(it, "name") for it in groups if it.get("has_spare") is False):
+        yield ProblemDetail(ProblemKind.GROUP_UNFIT, tuple(names), message, "a fitter node is preferred")
+    if alone := tuple(it.name for it in status.groups if it.has_spare is False):
         message = f"no other node can take over {_name_some(alone, 'group')}; `kubevip status` on the others says why"
-        yield ProblemDetail("no-spare", alone, message, "a failure of this node silences its addresses")
+        yield ProblemDetail(ProblemKind.NO_SPARE, alone, message, "a failure of this node silences its addresses")
 
 
 def _name_some(names: Sequence[str], noun: str) -> str:

@@ -1,4 +1,4 @@
-"""Reads single values of the status. Plugins and other versions fill it, so a wrong type counts as unknown."""
+"""Reads single values of JSON that has no row type, such as a plugin's own keys. A wrong type counts as unknown."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import cast
 
 Row = Mapping[str, object]
 
-_LARGEST = 2.0**64  # no counter is larger
+LARGEST = 2.0**64  # no counter is larger
 
 
 def items(table: Row, key: str) -> Sequence[object]:
@@ -36,4 +36,4 @@ def text(table: Row, key: str, unknown: str = "") -> str:
 def number(table: Row, key: str) -> float | None:
     """Return a finite number; None if the value is no such number."""
     found = table.get(key)
-    return float(found) if isinstance(found, int | float) and abs(found) < _LARGEST else None
+    return float(found) if isinstance(found, int | float) and abs(found) < LARGEST else None

@@ -17,6 +17,12 @@ def printable(value: object) -> str:
     return line if line.isprintable() else "".join(char if char.isprintable() else "?" for char in line)
 
 
+def list_some(items: Sequence[object], most: int = 3, *, separator: str = ", ") -> str:
+    """Write the first `most` items, and count the others: "a, b, c and 4 more"."""
+    named, more = separator.join(map(str, items[:most])), len(items) - most
+    return f"{named}{separator.removeprefix(',')}and {more:,} more" if more > 0 else named
+
+
 def aligned(table: Sequence[Sequence[str]]) -> list[str]:
     """Return the rows of a table as lines, with each column as wide as its widest cell."""
     widths = [max(map(len, column)) for column in zip(*table, strict=True)]

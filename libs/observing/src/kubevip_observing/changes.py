@@ -17,7 +17,7 @@ from attrs import asdict, evolve, frozen
 
 from kubevip import Handover, in_background
 from kubevip.errors import KubevipError
-from kubevip.status import items, number, part, rows, text
+from kubevip.status import GroupRow, VipRow, items, number, part, read_status
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterable, Iterator, Mapping
@@ -71,34 +71,30 @@ class DeliveryError(KubevipError):
     """A change was not delivered; the message says why."""
 
 
-def read_groups(status: Mapping[str, object]) -> dict[str, GroupState]:
-    """Return the state of each group that has addresses, and that this node may hold."""
-    vips: defaultdict[str, list[Mapping[str, object]]] = defaultdict(list)
-    for vip in rows(status, "vips"):
-        vips[text(vip, "group")].append(vip)
-    groups = {text(it, "name"): it for it in rows(status, "groups")}
+def read_groups(answer: Mapping[str, object]) -> dict[str, GroupState]:
+    """Return the state of each group that has addresses, and that this node may hold, from the JSON status."""
+    status = read_status(answer)
+    vips: defaultdict[str, list[VipRow]] = defaultdict(list)
+    for vip in status.vips:
+        vips[vip.group].append(vip)
+    groups = {it.name: it for it in status.groups}
     states: dict[str, GroupState] = {}
     for name, own in vips.items():
-        group = groups.get(name, {})
-        if group.get("is_witness"):
+        group = groups.get(name) or GroupRow()
+        if group.is_witness:
             continue
         # When the leadership has ended the addresses are silent, although thousands take seconds to leave the status.
-        held = next((vip for vip in own if vip.get("is_held") and group.get("is_leading")), None)
-        fitness = number(group, "fitness")
+        held = next((vip for vip in own if vip.is_held and group.is_leading), None)
+        other_holder = None if group.leader == status.node else group.leader
         states[name] = GroupState(
-            addresses=tuple(sorted(text(vip, "address") for vip in own)),
+            addresses=tuple(sorted(vip.address for vip in own)),
             is_held=held is not None,
-            fitness=100 if fitness is None else int(fitness),
-            holder=text(held, "holder") if held else _other_holder(status, group),
-            reason=text(group, "problem") or text(held or {}, "why"),
+            fitness=group.fitness,
+            holder=(held.holder if held else other_holder) or "",
+            reason=group.problem or (held.why if held else ""),
             is_standing=name in groups,
         )
     return states
-
-
-def _other_holder(status: Mapping[str, object], group: Mapping[str, object]) -> str:
-    leader = text(group, "leader")
-    return "" if leader == text(status, "node") else leader
 
 
 def compare(before: GroupState | None, now: GroupState) -> Iterator[tuple[EventName, GroupState]]:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from anyio import move_on_after, to_thread, wait_readable
 
 from kubevip import Finding
-from kubevip.status import rows, text
+from kubevip.status import read_status
 from kubevip_announce_arp._arp.packet_socket import ethertype_of, open_packet_socket
 from kubevip_announce_arp._capabilities import CAP_NET_ADMIN, CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import FencePolicy
@@ -143,7 +143,7 @@ async def _duplicates(vip: VirtualIP, device: str, hardware_address: bytes, outl
     except OSError as error:
         return [Finding(fact=f"{device} was not asked who has {vip.address}: {error.strerror}")]
     who = ", ".join(answers)
-    holder = next((text(it, "holder") for it in rows(outlook.status or {}, "vips") if it.get("name") == vip.name), "")
+    holder = next((it.holder for it in read_status(outlook.status).vips if it.name == vip.name), None)
     move = "give one of the machines another address"
     if len(answers) > 1:
         return [Finding(fact=f"{vip.address} is on several machines: {who}", consequence=_LOST, remedy=move)]

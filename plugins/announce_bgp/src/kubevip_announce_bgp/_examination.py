@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Finding
 from kubevip.errors import AnnounceError
-from kubevip.status import rows, text
+from kubevip.status import read_status
 from kubevip_announce_bgp._control.peers import make_session, try_to_listen
 
 if TYPE_CHECKING:
@@ -23,7 +23,7 @@ _CONSEQUENCE = "this router sends the node no clients"
 
 def examine_bgp(config: BgpConfig, outlook: Outlook) -> Iterator[Finding]:
     """Yield a finding for each peer: from the daemon if it runs, else from this machine's routes and files."""
-    running = {text(it, "name"): it for it in rows(outlook.status or {}, "peers")}
+    running = {it.name: it for it in read_status(outlook.status).peers}
     peers = config.peers_of(outlook.node_name)
     if not peers:
         fact = f"{outlook.node_name} has no BGP peer"
@@ -31,8 +31,8 @@ def examine_bgp(config: BgpConfig, outlook: Outlook) -> Iterator[Finding]:
     for name, peer in peers.items():
         if (row := running.get(name)) is None:
             yield _examine_peer(config, peer, outlook)
-        elif not text(row, "problem"):  # the daemon's problems are findings already
-            yield Finding(fact=f"BGP peer {name} is {text(row, 'state')}, routes sent: {text(row, 'routes_sent')}")
+        elif not row.problem:  # the daemon's problems are findings already
+            yield Finding(fact=f"BGP peer {name} is {row.state}, routes sent: {row.routes_sent}")
 
 
 def _examine_peer(config: BgpConfig, peer: PeerConfig, outlook: Outlook) -> Finding:

@@ -15,7 +15,7 @@ from attrs import evolve
 from kubevip import Finding
 from kubevip.control import Client
 from kubevip.errors import KubevipError, NoDaemonError
-from kubevip.status import date, part, printable, problems_of, text
+from kubevip.status import date, part, printable, problems_of, read_status
 from kubevip_commands._preview import WIDTH, render_problems
 
 if TYPE_CHECKING:
@@ -92,15 +92,16 @@ def _ask_daemon(options: Options) -> tuple[Mapping[str, object] | None, Sequence
         return None, [Finding(fact=str(error), consequence=consequence, remedy="systemctl start kubevip")]
     except KubevipError as error:
         return None, [Finding(fact=str(error), consequence="the daemon's state is unknown")]
+    read = read_status(status)
     found = [
         Finding(
             fact=it.message,
             consequence=it.consequence or "`kubevip status --check` fails",
             remedy=it.remedy or "mend the other findings first; then read: journalctl -u kubevip",
         )
-        for it in problems_of(status)
+        for it in problems_of(read)
     ]
-    return status, found or [Finding(fact=f"it runs as node {text(status, 'node', '?')}, and nothing is degraded")]
+    return status, found or [Finding(fact=f"it runs as node {read.node or '?'}, and nothing is degraded")]
 
 
 async def _examine_all(surveyed: Survey, status: Mapping[str, object] | None) -> dict[str, Sequence[Finding]]:

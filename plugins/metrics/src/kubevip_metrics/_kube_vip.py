@@ -7,14 +7,13 @@ from typing import TYPE_CHECKING
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily
 
-from kubevip.status import rows, text
-
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping
+    from collections.abc import Iterator
 
     from prometheus_client import Metric
 
     from kubevip import Event
+    from kubevip.status import Status
 
 
 class KubeVipNames:
@@ -28,12 +27,12 @@ class KubeVipNames:
         if event.name in ("leading", "following"):
             self._transitions[str(event.fields.get("group", ""))] += 1
 
-    def collect(self, status: Mapping[str, object]) -> Iterator[Metric]:
+    def collect(self, status: Status) -> Iterator[Metric]:
         """Yield the metrics of kube-vip that this node has values for."""
-        node = text(status, "node")
-        names = {text(it, "name"): bool(it.get("is_leading")) for it in rows(status, "groups")}
+        node = status.node
+        names = {it.name: it.is_leading for it in status.groups}
         build = GaugeMetricFamily("kube_vip_build_info", "Version of this node.", labels=("version", "build", "node"))
-        build.add_metric((text(status, "version"), "kubevip", node), 1)
+        build.add_metric((status.version, "kubevip", node), 1)
         yield build
         leader = GaugeMetricFamily("kube_vip_is_leader", "Whether this node leads.", labels=("node", "lease_name"))
         transitions = CounterMetricFamily(

@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry, Counter, Histogram, ProcessColl
 from prometheus_client.exposition import choose_encoder
 
 from kubevip import Cause
-from kubevip.status import problems_of
+from kubevip.status import problems_of, read_status
 from kubevip_metrics._kube_vip import KubeVipNames
 from kubevip_metrics._state import PHASES, state_metrics
 from kubevip_observing.server import Answer, Request
@@ -113,8 +113,9 @@ class Metrics:
         encode, content_type = choose_encoder(accept)
         return encode(_Scrape(self, status)), content_type
 
-    def collect(self, status: Mapping[str, object]) -> Iterator[Metric]:
-        """Yield all metrics: the state of `status`, and the counters."""
+    def collect(self, answer: Mapping[str, object]) -> Iterator[Metric]:
+        """Yield all metrics: the state in the JSON status, and the counters."""
+        status = read_status(answer)
         yield from state_metrics(status)
         yield from self._counted.collect()
         if self._kube_vip is not None:

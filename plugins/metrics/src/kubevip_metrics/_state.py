@@ -1,21 +1,33 @@
-"""Metrics of the current state, from the JSON status alone."""
+"""Metrics of the current state, from the status alone."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import frozen
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily
 
-from kubevip.status import items, number, part, rows, text
+from kubevip.status import RequestsRow, ServiceDetail, read_row
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
     from prometheus_client import Metric
 
-    Row = Mapping[str, object]
-    Value = str | Callable[[Row], float | None]  # the key of a number in a row, or a function that reads the value
+    from kubevip.status import (
+        BackendRow,
+        ElectionRow,
+        GroupRow,
+        HistogramRow,
+        ListenerRow,
+        MemberRow,
+        PeerRow,
+        Status,
+        VipRow,
+    )
+
+RowT = TypeVar("RowT")
+InnerT = TypeVar("InnerT")
 
 #: The phases of an outage, in the order of `last_outage.parts`.
 PHASES = ("detect", "elect", "add", "announce")
@@ -24,309 +36,326 @@ _HEALTH = {"good": 1.0, "degraded": 0.5, "failed": 0.0}
 
 
 @frozen
-class _Table:
+class _Table(Generic[RowT]):
     """Rows of the status, each with its values of `labels`. A metric has one sample for each row."""
 
     labels: tuple[str, ...]
-    labelled: Sequence[tuple[tuple[str, ...], Row]]
+    labelled: Sequence[tuple[tuple[str, ...], RowT]]
 
-    def expand(self, find: Callable[[Row], Iterable[Row]], **keys: str) -> _Table:
-        """Return the rows that `find` finds within each row; `keys` adds labels, each with the key of its text."""
-        found = [
-            ((*values, *[text(inner, key) for key in keys.values()]), inner)
-            for values, row in self.labelled
-            for inner in find(row)
-        ]
-        return _Table((*self.labels, *keys), found)
+    def expand(self, find: Callable[[RowT], Iterable[InnerT]]) -> _Table[InnerT]:
+        """Return the rows that `find` finds within each row."""
+        return _Table(self.labels, [(values, inner) for values, row in self.labelled for inner in find(row)])
 
-    def table(self, key: str, /, **keys: str) -> _Table:
-        """Return the rows of the list `key` within each row; `keys` as in `expand`."""
-        return self.expand(lambda row: rows(row, key), **keys)
+    def label(self, **texts: Callable[[RowT], str]) -> _Table[RowT]:
+        """Return the same rows with further labels, each with the function that reads its text."""
+        labelled = [((*values, *[read(row) for read in texts.values()]), row) for values, row in self.labelled]
+        return _Table((*self.labels, *texts), labelled)
 
-    def gauge(self, name: str, documentation: str, value: Value) -> Metric:
+    def gauge(self, name: str, documentation: str, value: Callable[[RowT], float | None]) -> Metric:
         """Return a gauge; a row without the value has no sample."""
         return self._fill(GaugeMetricFamily(name, documentation, labels=self.labels), value)
 
-    def counter(self, name: str, documentation: str, value: Value) -> Metric:
+    def counter(self, name: str, documentation: str, value: Callable[[RowT], float | None]) -> Metric:
         """Return a counter, whose samples are called `name` with "_total"."""
         return self._fill(CounterMetricFamily(name, documentation, labels=self.labels), value)
 
-    def info(self, name: str, documentation: str, key: str) -> Metric:
-        """Return a gauge of 1 with the further label `key`, for the rows that have this text."""
-        having = self.expand(lambda row: [row] if text(row, key) else [], **{key: key})
-        return having.gauge(name, documentation, lambda _: 1)
+    def info(self, name: str, documentation: str, label: str, read: Callable[[RowT], str | None]) -> Metric:
+        """Return a gauge of 1 with a further label, for the rows that have its text."""
+        texts = self.expand(lambda row: [text] if (text := read(row)) else [])
+        return texts.label(**{label: str}).gauge(name, documentation, lambda _: 1)
 
-    def counter_by_code(self, name: str, documentation: str, key: str) -> Metric:
-        """Return a counter with the further label "code", from each row's mapping `key` of codes to counts."""
-        codes = self.expand(lambda row: [{"code": it, "count": n} for it, n in part(row, key).items()], code="code")
-        return codes.counter(name, documentation, "count")
+    def counter_by_code(self, name: str, documentation: str, counts: Callable[[RowT], Mapping[str, int]]) -> Metric:
+        """Return a counter with the further label "code", from each row's mapping of codes to counts."""
+        codes = self.expand(lambda row: counts(row).items()).label(code=lambda it: it[0])
+        return codes.counter(name, documentation, lambda it: it[1])
 
-    def histogram(self, name: str, documentation: str, key: str) -> Metric:
-        """Return a histogram; each row's `key` is as `kubevip.Latencies.status` returns it, or missing."""
+    def histogram(self, name: str, documentation: str, read: Callable[[RowT], HistogramRow | None]) -> Metric:
+        """Return a histogram; a row without one has no samples."""
         family = HistogramMetricFamily(name, documentation, labels=self.labels)
         for values, row in self.labelled:
-            counted = part(row, key)
-            if (count := number(counted, "count")) is not None:
-                within = part(counted, "within_seconds")
-                buckets = [(it, number(within, it) or 0) for it in within if it.replace(".", "", 1).isdecimal()]
-                family.add_metric(values, [*buckets, ("+Inf", count)], number(counted, "sum_seconds"))
+            if (counted := read(row)) is not None:
+                buckets = [it for it in counted.within_seconds.items() if it[0].replace(".", "", 1).isdecimal()]
+                family.add_metric(values, [*buckets, ("+Inf", counted.count_)], counted.sum_seconds)
         return family
 
-    def _fill(self, family: GaugeMetricFamily | CounterMetricFamily, value: Value) -> Metric:
+    def _fill(self, family: GaugeMetricFamily | CounterMetricFamily, value: Callable[[RowT], float | None]) -> Metric:
         for values, row in self.labelled:
-            if (found := number(row, value) if isinstance(value, str) else value(row)) is not None:
+            if (found := value(row)) is not None:
                 family.add_metric(values, found)
         return family
 
 
-def state_metrics(status: Row) -> Iterator[Metric]:
+def state_metrics(status: Status) -> Iterator[Metric]:
     """Yield all metrics of the state; a value that the status leaves open has no sample."""
     node = _Table((), [((), status)])
-    elections = node.table("elections", election="name")
+    elections = node.expand(lambda it: it.elections).label(election=lambda it: it.name)
     yield from _node(node)
     yield from _elections(elections)
-    yield from _members(elections.table("members", member="name", address="address"))  # etcd's endpoints share a name
-    yield from _peers(node.table("peers", announcer="announcer", peer="name", address="address"))
-    yield from _groups(node.table("groups", election="election", group="name"))
-    yield from _vips(node.table("vips", vip="name", address="address", group="group"))
-    yield from _listeners(node.table("listeners", listener="name", socket="on"))
+    yield from _members(elections.expand(lambda it: it.members))
+    yield from _peers(node.expand(lambda it: it.peers))
+    yield from _groups(node.expand(lambda it: it.groups))
+    yield from _vips(node.expand(lambda it: it.vips))
+    yield from _listeners(node.expand(lambda it: it.listeners))
     yield from _services(node)
 
 
-def _node(node: _Table) -> Iterator[Metric]:
-    config = node.expand(lambda it: [part(it, "config")])
-    yield node.expand(lambda it: [it], version="version", node="node").gauge(
+def _node(node: _Table[Status]) -> Iterator[Metric]:
+    config = node.expand(lambda it: [it.config])
+    yield node.label(version=lambda it: it.version, node=lambda it: it.node).gauge(
         "kubevip_build_info", "Version and name of this node.", lambda _: 1
     )
-    yield node.gauge("kubevip_uptime_seconds", "How long the control process runs.", "up_seconds")
-    yield config.expand(lambda it: [it], digest="digest").gauge(
+    yield node.gauge("kubevip_uptime_seconds", "How long the control process runs.", lambda it: it.up_seconds)
+    yield config.label(digest=lambda it: it.digest).gauge(
         "kubevip_config_info", "The part of the configuration that all nodes share.", lambda _: 1
     )
-    yield config.gauge("kubevip_config_applied_timestamp_seconds", "Since when the configuration is in force.", "since")
+    yield config.gauge(
+        "kubevip_config_applied_timestamp_seconds", "Since when the configuration is in force.", lambda it: it.since
+    )
     yield config.gauge(
         "kubevip_config_refused",
         "Whether the newest configuration was refused, and an older one goes on.",
-        lambda it: it.get("refused") is not None,
+        lambda it: it.refused is not None,
     )
     yield node.gauge(
-        "kubevip_config_problems", "Problems of the configuration that `kubevip status` lists.", _length("problems")
+        "kubevip_config_problems",
+        "Problems of the configuration that `kubevip status` lists.",
+        lambda it: len(it.problems),
     )
     yield node.gauge(
         "kubevip_fence_up",
         "Whether the kernel silences addresses whose lease is over.",
-        lambda it: not it.get("unfenced") if text(it, "fence") else None,
+        lambda it: not it.unfenced if it.fence else None,
     )
 
 
-def _elections(table: _Table) -> Iterator[Metric]:
-    yield table.info("kubevip_election_leader_info", "The leader of an election.", "leader")
-    yield table.gauge("kubevip_election_term", "The term of an election; it grows with each round.", "term")
+def _elections(table: _Table[ElectionRow]) -> Iterator[Metric]:
+    yield table.info("kubevip_election_leader_info", "The leader of an election.", "leader", lambda it: it.leader)
+    yield table.gauge("kubevip_election_term", "The term of an election; it grows with each round.", lambda it: it.term)
     yield table.gauge(
         "kubevip_election_lease_remaining_seconds",
         "Time left of this node's lease in an election.",
-        "lease_seconds_left",
+        lambda it: it.lease_seconds_left,
     )
     yield table.gauge(
         "kubevip_election_renewal_seconds",
         "How long the API of Kubernetes takes to renew a Lease, as a moving average.",
-        _seconds("renewal_ms"),
+        lambda it: _seconds(it.renewal_ms),
     )
     yield table.gauge(
-        "kubevip_election_waiting", "Whether this node waits for others, and holds nothing.", _flag("waiting")
+        "kubevip_election_waiting",
+        "Whether this node waits for others, and holds nothing.",
+        lambda it: bool(it.waiting),
     )
-    yield table.gauge("kubevip_election_voters", "How many members vote.", lambda it: _quorum(it)[1])
+    yield table.gauge("kubevip_election_voters", "How many members vote.", lambda it: it.voters)
     yield table.gauge(
-        "kubevip_election_voters_heard", "How many voting members this node hears.", lambda it: _quorum(it)[0]
+        "kubevip_election_voters_heard", "How many voting members this node hears.", lambda it: it.voters_heard
     )
-    yield table.gauge("kubevip_election_warnings", "Warnings that `kubevip status` shows.", _length("warnings"))
+    yield table.gauge("kubevip_election_warnings", "Warnings that `kubevip status` shows.", lambda it: len(it.warnings))
     yield table.counter(
-        "kubevip_election_refused_connections", "Connections of others that were turned away.", "refused"
+        "kubevip_election_refused_connections", "Connections of others that were turned away.", lambda it: it.refused
     )
     yield table.histogram(
         "kubevip_election_renewal_duration_seconds",
         "How long this node waited for each renewal of its lease.",
-        "renewals",
+        lambda it: it.renewals,
     )
 
 
-def _members(table: _Table) -> Iterator[Metric]:
+def _members(table: _Table[MemberRow]) -> Iterator[Metric]:
+    table = table.label(member=lambda it: it.name, address=lambda it: it.address)  # etcd's endpoints share a name
+    yield table.gauge("kubevip_member_up", "Whether this node hears a member.", lambda it: it.state != "unreachable")
     yield table.gauge(
-        "kubevip_member_up", "Whether this node hears a member.", lambda it: text(it, "state") != "unreachable"
+        "kubevip_member_silence_seconds", "How long ago a member was last heard.", lambda it: _seconds(it.heard_ms)
     )
-    yield table.gauge("kubevip_member_silence_seconds", "How long ago a member was last heard.", _seconds("heard_ms"))
     yield table.gauge(
         "kubevip_member_round_trip_seconds",
         "How long a message to a member and its answer take; a renewal of leases takes as long.",
-        _seconds("rtt_ms"),
+        lambda it: _seconds(it.rtt_ms),
     )
-    yield table.info("kubevip_member_version_info", "The version that a member runs.", "version")
+    yield table.info("kubevip_member_version_info", "The version that a member runs.", "version", lambda it: it.version)
 
 
-def _peers(table: _Table) -> Iterator[Metric]:
+def _peers(table: _Table[PeerRow]) -> Iterator[Metric]:
+    table = table.label(announcer=lambda it: it.announcer, peer=lambda it: it.name, address=lambda it: it.address)
     yield table.gauge(
         "kubevip_peer_up",
         "Whether the BGP peering with a router is established.",
-        lambda it: text(it, "state") == "established",
+        lambda it: it.state == "established",
     )
-    yield table.gauge("kubevip_peer_since_timestamp_seconds", "Since when a peering is established, or down.", "since")
-    yield table.gauge("kubevip_peer_routes_sent", "How many routes a router has of this node.", "routes_sent")
+    yield table.gauge(
+        "kubevip_peer_since_timestamp_seconds", "Since when a peering is established, or down.", lambda it: it.since
+    )
+    yield table.gauge(
+        "kubevip_peer_routes_sent", "How many routes a router has of this node.", lambda it: it.routes_sent
+    )
     yield table.gauge(
         "kubevip_peer_bfd_up",
         "Whether BFD with a router is up, where it is configured.",
-        lambda it: text(it, "bfd") == "up" if text(it, "bfd") else None,
+        lambda it: it.bfd == "up" if it.bfd else None,
     )
 
 
-def _groups(table: _Table) -> Iterator[Metric]:
-    yield table.gauge("kubevip_group_leading", "Whether this node leads.", _flag("is_leading"))
-    yield table.gauge("kubevip_group_term", "The term of this node's leadership.", "term")
+def _groups(table: _Table[GroupRow]) -> Iterator[Metric]:
+    table = table.label(election=lambda it: it.election, group=lambda it: it.name)
+    yield table.gauge("kubevip_group_leading", "Whether this node leads.", lambda it: it.is_leading)
+    yield table.gauge("kubevip_group_term", "The term of this node's leadership.", lambda it: it.term)
     yield table.gauge(
-        "kubevip_group_lease_remaining_seconds", "How long this node leads if nothing is renewed.", "lease_seconds_left"
+        "kubevip_group_lease_remaining_seconds",
+        "How long this node leads if nothing is renewed.",
+        lambda it: it.lease_seconds_left,
     )
     yield table.gauge(
         "kubevip_group_fitness_ratio",
         "How fit this node is to hold the group: 1 is fit, 0 unfit.",
-        lambda it: (number(it, "fitness") or 0) / 100,
+        lambda it: it.fitness / 100,
     )
     yield table.gauge(
-        "kubevip_group_has_spare", "Whether another node could take over a group that this node holds.", "has_spare"
+        "kubevip_group_has_spare",
+        "Whether another node could take over a group that this node holds.",
+        lambda it: it.has_spare,
     )
 
 
-def _vips(table: _Table) -> Iterator[Metric]:
-    yield table.gauge("kubevip_vip_held", "Whether this node holds a virtual IP.", _flag("is_held"))
-    yield table.info("kubevip_vip_holder_info", "The holder of a virtual IP, as far as this node knows.", "holder")
+def _vips(table: _Table[VipRow]) -> Iterator[Metric]:
+    table = table.label(vip=lambda it: it.name, address=lambda it: it.address, group=lambda it: it.group)
+    yield table.gauge("kubevip_vip_held", "Whether this node holds a virtual IP.", lambda it: it.is_held)
+    yield table.info(
+        "kubevip_vip_holder_info",
+        "The holder of a virtual IP, as far as this node knows.",
+        "holder",
+        lambda it: it.holder,
+    )
     yield table.gauge(
-        "kubevip_vip_held_since_timestamp_seconds", "Since when this node holds a virtual IP.", "held_since"
+        "kubevip_vip_held_since_timestamp_seconds", "Since when this node holds a virtual IP.", lambda it: it.held_since
     )
     yield table.gauge(
         "kubevip_vip_health_ratio",
         "How a virtual IP does here: 1 is well, 0.5 degraded, 0 failed.",
-        lambda it: _HEALTH.get(text(part(it, "health"), "level")),
+        lambda it: _HEALTH.get(it.health.level),
     )
-    yield table.expand(_outage_phases, phase="phase").gauge(
-        "kubevip_vip_last_outage_seconds",
-        "How long nobody held a virtual IP before this node last took it over, by phase; the sum is all of it.",
-        _seconds("ms"),
+    yield (
+        table.expand(_outage_phases)
+        .label(phase=lambda it: it[0])
+        .gauge(
+            "kubevip_vip_last_outage_seconds",
+            "How long nobody held a virtual IP before this node last took it over, by phase; the sum is all of it.",
+            lambda it: _seconds(it[1]),
+        )
     )
 
 
-def _listeners(table: _Table) -> Iterator[Metric]:
-    yield table.gauge("kubevip_listener_up", "Whether a listener listens.", _flag("is_listening"))
+def _listeners(table: _Table[ListenerRow]) -> Iterator[Metric]:
+    table = table.label(listener=lambda it: it.name, socket=lambda it: it.on)
+    yield table.gauge("kubevip_listener_up", "Whether a listener listens.", lambda it: it.is_listening)
     yield table.gauge(
-        "kubevip_listener_troubled", "Whether something keeps a listener from serving clients.", _flag("problem")
+        "kubevip_listener_troubled",
+        "Whether something keeps a listener from serving clients.",
+        lambda it: bool(it.problem),
     )
-    yield table.gauge("kubevip_listener_connections", "Open connections of a listener.", "connections")
+    yield table.gauge("kubevip_listener_connections", "Open connections of a listener.", lambda it: it.connections)
     yield table.gauge(
-        "kubevip_listener_waiting_connections", "Open connections that wait for a backend with room.", "waiting"
+        "kubevip_listener_waiting_connections",
+        "Open connections that wait for a backend with room.",
+        lambda it: it.waiting,
     )
     yield table.counter(
         "kubevip_listener_accepted_connections",
         "Connections that a listener has accepted since it listens.",
-        "accepted",
+        lambda it: it.accepted,
     )
     yield table.counter(
-        "kubevip_listener_connect_errors", "Attempts to connect to a backend that failed.", "connect_errors"
+        "kubevip_listener_connect_errors", "Attempts to connect to a backend that failed.", lambda it: it.connect_errors
     )
-    backends = table.table("backends", backend="name")
+    backends = table.expand(lambda it: it.backends).label(backend=lambda it: it.name)
     yield from _backends(backends)
-    yield from _requests("listener", table)
-    yield from _requests("backend", backends)
+    yield from _requests("listener", table.expand(lambda it: [it.requests or RequestsRow()]))
+    yield from _requests("backend", backends.expand(lambda it: [it.requests or RequestsRow()]))
 
 
-def _backends(table: _Table) -> Iterator[Metric]:
+def _backends(table: _Table[BackendRow]) -> Iterator[Metric]:
     yield table.gauge(
         "kubevip_backend_up",
         "Whether a backend is up; without traffic or a health check that means that it was never tried.",
-        _flag("is_up"),
+        lambda it: it.is_up,
     )
-    yield table.gauge("kubevip_backend_down_since_timestamp_seconds", "Since when a backend is down.", "since")
-    yield table.gauge("kubevip_backend_connections", "Open connections to a backend; Envoy counts none.", "connections")
+    yield table.gauge(
+        "kubevip_backend_down_since_timestamp_seconds", "Since when a backend is down.", lambda it: it.since
+    )
+    yield table.gauge(
+        "kubevip_backend_connections", "Open connections to a backend; Envoy counts none.", lambda it: it.connections
+    )
     yield table.counter(
         "kubevip_backend_accepted_connections",
         "Connections that a backend got since its listener listens; Envoy counts none.",
-        "accepted",
+        lambda it: it.accepted,
     )
     yield table.counter(
         "kubevip_backend_transferred_bytes",
         "Bytes to and from a backend since its listener listens; Envoy counts none.",
-        "transferred_bytes",
+        lambda it: it.transferred_bytes,
     )
     yield table.gauge(
-        "kubevip_backend_weight", "The weight of a backend; 0: it is drained, and gets no new connections.", "weight"
+        "kubevip_backend_weight",
+        "The weight of a backend; 0: it is drained, and gets no new connections.",
+        lambda it: it.weight,
     )
 
 
-def _requests(kind: str, table: _Table) -> Iterator[Metric]:
+def _requests(kind: str, requests: _Table[RequestsRow]) -> Iterator[Metric]:
     """Yield the HTTP requests of listeners or of backends."""
-    requests = table.expand(lambda it: [part(it, "requests")])
     yield requests.counter_by_code(
         f"kubevip_{kind}_http_requests",
         f"HTTP requests that a {kind} has answered, by the class of the status: 1xx to 5xx.",
-        "by_class",
+        lambda it: it.by_class,
     )
     yield requests.histogram(
         f"kubevip_{kind}_http_request_duration_seconds",
         f"The time from the head of a request to the head of the {kind}'s response.",
-        "latency",
+        lambda it: it.latency,
     )
 
 
-def _services(node: _Table) -> Iterator[Metric]:
-    def details(kind: str) -> _Table:
+def _services(node: _Table[Status]) -> Iterator[Metric]:
+    def details(kind: str) -> _Table[ServiceDetail]:
         """Return the own status of each service of a kind, labelled with the service's name."""
-        services = node.expand(
-            lambda it: [row for row in rows(it, "services") if row.get("kind") == kind], **{kind: "name"}
-        )
-        return services.expand(lambda it: [part(it, "detail")])
+        services = node.expand(lambda it: [row for row in it.services if row.kind == kind])
+        return services.label(**{kind: lambda it: it.name}).expand(lambda it: [read_row(ServiceDetail, it.detail)])
 
     yield details("announcer").counter(
-        "kubevip_vip_conflicts", "How often another machine claimed an address that is held here.", "conflicts"
+        "kubevip_vip_conflicts",
+        "How often another machine claimed an address that is held here.",
+        lambda it: it.conflicts,
     )
     yield details("source").counter(
-        "kubevip_api_requests", "Requests to the API of Kubernetes that a source of Services sent.", "requests"
+        "kubevip_api_requests",
+        "Requests to the API of Kubernetes that a source of Services sent.",
+        lambda it: it.requests,
     )
     yield details("source").counter_by_code(
         "kubevip_api_answers",
         'Answers of the API of Kubernetes to a source, by HTTP status; "none" counts requests without one.',
-        "answers",
+        lambda it: it.answers,
     )
     yield details("election").counter_by_code(
         "kubevip_election_api_answers",
         'Answers of the API of Kubernetes to an election, by HTTP status; "none" counts requests without one.',
-        "answers",
+        lambda it: it.answers,
     )
-    parts = node.expand(
-        lambda it: (*rows(it, "services"), *rows(it, "agents")), kind="kind", name="name", provider="provider"
-    )
+    parts = node.expand(lambda it: (*it.services, *it.agents))
+    parts = parts.label(kind=lambda it: it.kind, name=lambda it: it.name, provider=lambda it: it.provider)
     yield parts.gauge(
         "kubevip_service_up",
         "Whether an election, announcer, proxy, source or observer is open, or an agent runs well.",
-        lambda it: text(it, "state") in ("open", "running"),
+        lambda it: it.state in ("open", "running"),
     )
 
 
-def _flag(key: str) -> Value:
-    return lambda row: bool(row.get(key))
+def _seconds(milliseconds: float | None) -> float | None:
+    return None if milliseconds is None else milliseconds / 1000
 
 
-def _length(key: str) -> Value:
-    return lambda row: len(items(row, key))
-
-
-def _seconds(key: str) -> Value:
-    return lambda row: None if (milliseconds := number(row, key)) is None else milliseconds / 1000
-
-
-def _quorum(election: Row) -> tuple[float | None, float | None]:
-    """Return how many members are heard, and how many vote, of "2/3"."""
-    heard, _, voters = text(election, "quorum").partition("/")
-    return (float(heard), float(voters)) if heard.isdigit() and voters.isdigit() else (None, None)
-
-
-def _outage_phases(vip: Row) -> Sequence[Row]:
-    """Return a row for each phase of the last outage; one for the whole outage if its phases are not known."""
-    outage = part(vip, "last_outage")
-    parts = [it for it in items(outage, "parts") if isinstance(it, int | float)]
-    phases = zip(PHASES, parts, strict=False) if parts else [("unknown", outage.get("milliseconds"))]
-    return [{"phase": phase, "ms": milliseconds} for phase, milliseconds in phases]
+def _outage_phases(vip: VipRow) -> Iterable[tuple[str, float | None]]:
+    """Return each phase of the last outage with its milliseconds; the whole outage if its phases are not known."""
+    if (outage := vip.last_outage) is None:
+        return ()
+    return zip(PHASES, outage.parts, strict=False) if outage.parts else [("unknown", outage.milliseconds)]

@@ -17,11 +17,12 @@ from anyio import (
     to_thread,
 )
 
-from kubevip.status import rows, text
 from kubevip_web._facts.report import MOST_BYTES, Report, unpacked
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping, Sequence
+    from collections.abc import Sequence
+
+    from kubevip.status import Status
 
 TIMEOUT_SECONDS = 1.0  # a page waits so long for the others
 REST_SECONDS = 10.0  # before a peer that did not answer is asked again
@@ -39,11 +40,11 @@ class Peers:
         self._silent_until: dict[str, float] = {}
         self._thread = CapacityLimiter(1)
 
-    def pages(self, status: Mapping[str, object]) -> dict[str, str]:
+    def pages(self, status: Status) -> dict[str, str]:
         """Return the addresses of the peers' pages, by the names of the nodes."""
         return {name: f"http://{host}:{self._port}/" for name, host in self._hosts(status).items()}
 
-    async def ask(self, status: Mapping[str, object], cookie: str) -> Sequence[Report]:
+    async def ask(self, status: Status, cookie: str) -> Sequence[Report]:
         """Return the reports of the members that answer in time."""
         found: dict[str, Report] = {}
 
@@ -64,13 +65,13 @@ class Peers:
                     tasks.start_soon(ask_one, name, host)
         return [found[name] for name in sorted(found)]
 
-    def _hosts(self, status: Mapping[str, object]) -> dict[str, str]:
+    def _hosts(self, status: Status) -> dict[str, str]:
         """Return the peers' IP addresses by name. An endpoint of etcd is no node, and has none."""
         found: dict[str, str] = {}
-        for election in rows(status, "elections") if self._port else ():
-            for member in rows(election, "members"):
-                name, host = text(member, "name"), text(member, "address").rpartition(":")[0].strip("[]")
-                if name and name != text(status, "node") and len(found) < MOST_PEERS:
+        for election in status.elections if self._port else ():
+            for member in election.members:
+                name, host = member.name, member.address.rpartition(":")[0].strip("[]")
+                if name and name != status.node and len(found) < MOST_PEERS:
                     try:
                         found[name] = f"[{host}]" if ip_address(host).version == 6 else host
                     except ValueError:

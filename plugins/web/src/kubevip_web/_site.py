@@ -16,6 +16,7 @@ from anyio import sleep as anyio_sleep
 from attrs import frozen
 
 from kubevip.errors import KubevipError
+from kubevip.status import Status, read_status
 from kubevip_observing.server import OK, Answer, Request
 from kubevip_web import _access as access
 from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS, Filter, overview
@@ -56,7 +57,7 @@ class Look:
     """One look at the node: its status and its history at that moment. It is fresh `until` that time."""
 
     until: float
-    status: Mapping[str, object]
+    status: Status
     past: Past
     own: Report
 
@@ -127,7 +128,8 @@ class Site:
         async with self._looking:
             if self._look is None or current_time() > self._look.until:
                 began = current_time()
-                status, past = await self._status(), self._history.past()
+                answer, past = await self._status(), self._history.past()
+                status = await to_thread.run_sync(read_status, answer, limiter=self._thread)
                 own = await to_thread.run_sync(report_of, status, past, limiter=self._thread)
                 until = began + max(FRESH_SECONDS, (current_time() - began) / SHARE)
                 self._look = Look(until=until, status=status, past=past, own=own)

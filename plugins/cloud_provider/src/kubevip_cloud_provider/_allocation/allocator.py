@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip import why_unusable
+from kubevip.status import list_some
 from kubevip_cloud_provider._allocation.holdings import Holdings
 from kubevip_cloud_provider._allocation.waiting import Waiting
 from kubevip_k8s.pools import Pools
@@ -380,5 +381,4 @@ def _why_none(pool: Pool, version: int) -> str:
 
 def _ranges(pool: Pool) -> str:
     """Name the usable ranges of a pool; of many ranges the first."""
-    shown = ", ".join(map(str, pool.usable[:3])) or "nothing that could be read"
-    return f"{shown} and {len(pool.usable) - 3} more" if len(pool.usable) > 3 else shown
+    return list_some(pool.usable) or "nothing that could be read"

@@ -307,14 +307,14 @@ class Raft:
         log, granted, quorum = self.log, self._ballot.granted, self._roster.quorum
         due = self._ballot.due(now, self.timing.ask_seconds, self.timing.heartbeat_seconds)
         if self.role is Role.PRE_CANDIDATE:
-            request = PreVoteRequest(
+            pre_vote = PreVoteRequest(
                 term=self.term + 1,
                 last_index=log.last_index,
                 last_term=log.last_term,
                 fitness=self.timer.fitness,
                 rank=self.timer.rank,
             )
-            self._outbox.send(due, request)
+            self._outbox.send(due, pre_vote)
             if len(granted) + 1 >= quorum and self._free_at <= now:
                 self._start_election(now)
             return

@@ -13,7 +13,7 @@ from anyio import current_time, fail_after, to_thread
 
 from kubevip import Finding, Outlook
 from kubevip.errors import ElectionError
-from kubevip.status import rows
+from kubevip.status import read_status
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._consensus.values.timing import Timing
 from kubevip_election_raft._machine.pace import (
@@ -50,8 +50,8 @@ async def examine(config: RaftConfig, outlook: Outlook) -> Sequence[Finding]:
 
 def _has_real_time(priority: int, outlook: Outlook) -> bool:
     """Return whether the running daemon has real-time scheduling; without one, whether this process can get it."""
-    elections = rows(outlook.status or {}, "elections")
-    if said := [row["is_real_time"] for row in elections if row.get("is_real_time") is not None]:
+    elections = read_status(outlook.status).elections
+    if said := [it.is_real_time for it in elections if it.is_real_time is not None]:
         return all(said)
     if sys.platform == "linux":
         policy, parameters = os.sched_getscheduler(0), os.sched_getparam(0)

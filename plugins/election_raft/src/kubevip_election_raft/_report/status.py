@@ -79,6 +79,8 @@ def describe_members(
         "term": state.term,
         "epoch": count_of(node.epoch),
         "quorum": f"{len(node.members) - len(silent)}/{len(node.members)}",
+        "voters": len(node.members),
+        "voters_heard": len(node.members) - len(silent),
         "members": rows,
         "is_real_time": pace and pace.is_real_time,
         "refused": transport.refused_count,

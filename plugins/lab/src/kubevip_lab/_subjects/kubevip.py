@@ -5,12 +5,13 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from typing import TYPE_CHECKING, Any, Literal
+from typing import TYPE_CHECKING, Literal
 
 from attrs import define, field, frozen
 
 from kubevip.control import Client
 from kubevip.errors import ControlError, KubevipError, NoDaemonError
+from kubevip.status import ServiceDetail, read_row, read_status
 from kubevip_lab._network.daemon import Daemon, command_line
 from kubevip_lab._network.host import DEVICE
 from kubevip_lab._network.lab import BACKEND_PORT, VIP_PORT
@@ -78,9 +79,8 @@ class Kubevip(Subject):
         :raises KubevipError: the daemon does not answer, or refuses.
         """
         client = Client(self.state[node])
-        answer: Any = client.request("status")  # JSON
-        for group in answer["groups"][:1]:
-            client.request("move", {"group": group["name"], "to": to})
+        for group in read_status(client.request("status")).groups[:1]:
+            client.request("move", {"group": group.name, "to": to})
 
     def move_command(self, node: str, to: str, number: int) -> tuple[str, ...]:
         """Return the command `kubevip move` for a group."""
@@ -92,20 +92,20 @@ class Kubevip(Subject):
 
         :raises KubevipError: a daemon does not answer.
         """
-        answers: dict[str, Any] = {node: Client(place).request("status") for node, place in self.state.items()}  # JSON
+        answers = {node: read_status(Client(place).request("status")) for node, place in self.state.items()}
         return Counters(
-            term=max(election["term"] or 0 for it in answers.values() for election in it["elections"]),
+            term=max(election.term or 0 for it in answers.values() for election in it.elections),
             tenures={
-                (node, group["name"]): group["term"]
+                (node, group.name): group.term
                 for node, it in answers.items()
-                for group in it["groups"]
-                if group["is_leading"]
+                for group in it.groups
+                if group.is_leading
             },
             late_renewals={
-                node: sum(service["detail"].get("late_renewals", 0) for service in it["services"])
+                node: sum(read_row(ServiceDetail, service.detail).late_renewals for service in it.services)
                 for node, it in answers.items()
             },
-            configured_at={node: it["config"]["since"] for node, it in answers.items()},
+            configured_at={node: it.config.since or 0.0 for node, it in answers.items()},
         )
 
     def trouble(self) -> str:
@@ -113,28 +113,27 @@ class Kubevip(Subject):
         leaders: dict[str, set[str]] = {}
         for node, place in self.state.items():
             try:
-                answer: Any = Client(place, timeout_seconds=_STATUS_SECONDS).request("status")  # JSON
+                status = read_status(Client(place, timeout_seconds=_STATUS_SECONDS).request("status"))
             except (NoDaemonError, ControlError) as error:
                 return f"{node}: {error}"
-            for election in answer["elections"]:
-                heard, _, members = str(election["quorum"] or "").partition("/")
-                if heard != members and members:
-                    return f"{node} hears {heard} of {members} members of {election['name']}"
-            if down := [it for it in answer.get("peers", ()) if it["state"] != "established"]:
-                return f"{node} does not peer with the router: {down[0]['problem'] or 'connecting'}"
-            if len(answer["vips"]) < self.services:
-                return f"{node} knows {len(answer['vips'])} virtual IPs, and there are {self.services} Services"
-            if not answer["groups"]:
+            for election in status.elections:
+                if election.voters_heard != election.voters:
+                    return f"{node} hears {election.voters_heard} of {election.voters} members of {election.name}"
+            if down := [it for it in status.peers if it.state != "established"]:
+                return f"{node} does not peer with the router: {down[0].problem or 'connecting'}"
+            if len(status.vips) < self.services:
+                return f"{node} knows {len(status.vips)} virtual IPs, and there are {self.services} Services"
+            if not status.groups:
                 return f"{node} has no group yet"
-            for group in answer["groups"]:
-                if not group["leader"]:
-                    return f"{node} knows no leader of {group['name']}: {group['problem'] or 'waiting'}"
-                leaders.setdefault(group["name"], set()).add(group["leader"])
-            led = {group["name"] for group in answer["groups"] if group["is_leading"]}
-            for vip in answer["vips"]:
-                if vip["group"] in led and not vip["is_held"]:
-                    return f"{node} leads {vip['group']} and does not hold {vip['name']}: {vip['health']['reason']}"
-            if led and (listening := sum(it["is_listening"] for it in answer["listeners"])) < self.listeners:
+            for group in status.groups:
+                if not group.leader:
+                    return f"{node} knows no leader of {group.name}: {group.problem or 'waiting'}"
+                leaders.setdefault(group.name, set()).add(group.leader)
+            led = {group.name for group in status.groups if group.is_leading}
+            for vip in status.vips:
+                if vip.group in led and not vip.is_held:
+                    return f"{node} leads {vip.group} and does not hold {vip.name}: {vip.health.reason}"
+            if led and (listening := sum(it.is_listening for it in status.listeners)) < self.listeners:
                 return f"{node} listens for {listening} of {self.listeners} Services"
         split = [f"{', '.join(sorted(names))} in {group}" for group, names in leaders.items() if len(names) > 1]
         return f"the nodes follow different leaders: {split[0]}" if split else ""

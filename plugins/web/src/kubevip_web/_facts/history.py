@@ -8,12 +8,11 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import define, evolve, field, frozen
 
-from kubevip.status import number, rows, text
-
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
     from kubevip import Event
+    from kubevip.status import Status
 
 MOST_TAKEOVERS = 200
 MOST_SAMPLES = 120
@@ -64,13 +63,11 @@ class Samples:
     total: tuple[int, ...] = ()
     by_listener: Mapping[tuple[str, str], tuple[int, ...]] = field(factory=dict[tuple[str, str], tuple[int, ...]])
 
-    def followed_by(self, status: Mapping[str, object]) -> Samples:
+    def followed_by(self, status: Status) -> Samples:
         """Return these samples with one more from `status`; listeners that are gone are forgotten."""
-        now = {
-            (text(it, "name"), text(it, "on")): int(number(it, "connections") or 0) for it in rows(status, "listeners")
-        }
+        now = {(it.name, it.on): it.connections for it in status.listeners}
         return Samples(
-            times=(*self.times[1 - MOST_SAMPLES :], number(status, "time") or 0.0),
+            times=(*self.times[1 - MOST_SAMPLES :], status.time or 0.0),
             total=(*self.total[1 - MOST_SAMPLES :], sum(now.values())),
             by_listener={
                 key: (*self.by_listener.get(key, ())[1 - MOST_SAMPLES :], count)

@@ -6,18 +6,18 @@ from typing import TYPE_CHECKING, Generic, TypeVar
 
 from attrs import evolve, frozen
 
-from kubevip.status import number, part, problems_of, rows, text
+from kubevip.status import ProblemKind, Status, problems_of
 from kubevip_web._facts.report import Problem
-from kubevip_web._facts.rows import Address, Balancer, address, balancer, integer, is_up
+from kubevip_web._facts.rows import Address, Balancer, address, balancer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
+    from kubevip.status import ListenerRow, MemberRow, PeerRow, ServiceRow
     from kubevip_web._facts.history import Led, Takeover
     from kubevip_web._facts.report import Report
-    from kubevip_web._facts.rows import Row
 
-    Listening = tuple[str, Row, Sequence[int]]  # a node, a listener there, and its connections from time to time
+    Listening = tuple[str, ListenerRow, Sequence[int]]  # a node, a listener there, and its connections over time
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -67,8 +67,8 @@ class Overview:
     problems: tuple[Problem, ...]
     addresses: Table[Address]
     held: int
-    members: Sequence[Row]
-    routers: Sequence[Row]
+    members: Sequence[MemberRow]
+    routers: Sequence[PeerRow]
     balancers: Table[Balancer]
     backends: int
     backends_up: int
@@ -76,12 +76,12 @@ class Overview:
     connections_since: float
     takeovers: tuple[Takeover, ...]
     watched_since: float
-    parts: Sequence[Row]
+    parts: Sequence[ServiceRow]
     silent: tuple[str, ...]
 
 
 def overview(
-    status: Row,
+    status: Status,
     own: Report,
     others: Sequence[Report],
     led: Mapping[str, Led],
@@ -92,11 +92,10 @@ def overview(
 
     :param led: each group's leader as this node saw it; `takeovers` are those that it saw, also of silent nodes.
     """
-    reports, node = (own, *others), text(status, "node")
-    config, now = part(status, "config"), number(status, "time") or 0.0
-    reported = {(report.node, text(it, "name")): it for report in reports for it in report.vips}
-    vips = [reported.get((text(it, "holder"), text(it, "name")), it) for it in rows(status, "vips")]  # by its holder
-    members = [it for election in rows(status, "elections") for it in rows(election, "members")]
+    reports, node = (own, *others), status.node
+    reported = {(report.node, it.name): it for report in reports for it in report.vips}
+    vips = tuple(reported.get((it.holder or "", it.name), it) for it in status.vips)  # as its holder reports it
+    members = [it for election in status.elections for it in election.members]
     listening = [
         (report.node, it, report.samples[place] if place < len(report.samples) else ())
         for report in reports
@@ -104,32 +103,32 @@ def overview(
     ]
     backends: dict[tuple[str, str], bool] = {}
     for _, listener, _ in listening:
-        for it in rows(listener, "backends"):
-            key = text(listener, "name"), text(it, "name")
-            backends[key] = backends.get(key, True) and is_up(it)
-    unheld = problems_of({"vips": vips, "groups": rows(status, "groups")})
-    shared = {text(it, "name") for it in rows(status, "groups") if it.get("has_many_holders") is True}
+        for it in listener.backends:
+            key = listener.name, it.name
+            backends[key] = backends.get(key, True) and it.is_up
+    unheld = problems_of(Status(vips=vips, groups=status.groups))
+    shared = {it.name for it in status.groups if it.has_many_holders}
     heard = {it.node for it in reports}
     return Overview(
         node=node,
-        version=text(status, "version"),
-        now=now,
-        up_seconds=number(status, "up_seconds"),
-        config=text(config, "digest")[:8],
-        config_since=number(config, "since"),
-        fence=text(status, "fence"),
+        version=status.version,
+        now=status.time or 0.0,
+        up_seconds=status.up_seconds,
+        config=status.config.digest[:8],
+        config_since=status.config.since,
+        fence=status.fence or "",
         row_filter=row_filter,
-        problems=_together(reports, [Problem.of(it) for it in unheld if it.kind == "vip-unheld"]),
+        problems=_together(reports, [Problem.of(it) for it in unheld if it.kind == ProblemKind.VIP_UNHELD]),
         addresses=_table(
             vips,
             row_filter,
-            lambda it: [text(it, key) for key in ("name", "address", "group", "holder")],
-            lambda it: not text(it, "holder") or bool(text(part(it, "health"), "reason")),
-            lambda it, _: evolve(address(it, led.get(text(it, "group")), node), is_shared=text(it, "group") in shared),
+            lambda it: [it.name, it.address, it.group, it.holder or ""],
+            lambda it: not it.holder or bool(it.health.reason),
+            lambda it, _: evolve(address(it, led.get(it.group), node), is_shared=it.group in shared),
         ),
-        held=sum(bool(text(it, "holder")) for it in vips),
+        held=sum(bool(it.holder) for it in vips),
         members=members,
-        routers=rows(status, "peers"),
+        routers=status.peers,
         balancers=_table(
             listening,
             row_filter,
@@ -141,13 +140,13 @@ def overview(
         backends_up=sum(backends.values()),
         connections=(
             *_sum([it.connections for it in reports]),
-            sum(integer(it, "connections") for _, it, _ in listening),
+            sum(it.connections for _, it, _ in listening),
         ),
         connections_since=max(reports, key=lambda it: len(it.connections)).sampled_since,
         takeovers=_merged(reports, takeovers),
         watched_since=own.began_at,
-        parts=(*rows(status, "services"), *rows(status, "agents")),
-        silent=tuple(dict.fromkeys(name for it in members if (name := text(it, "name")) and name not in heard)),
+        parts=(*status.services, *status.agents),
+        silent=tuple(dict.fromkeys(it.name for it in members if it.name and it.name not in heard)),
     )
 
 
@@ -194,13 +193,12 @@ def _table(
 
 def _listener_texts(listening: Listening) -> Sequence[str]:
     node, listener, _ = listening
-    backends = (text(it, "name") for it in rows(listener, "backends"))
-    return [node, text(listener, "name"), text(listener, "on"), text(listener, "proxy"), *backends]
+    return [node, listener.name, listener.on, listener.proxy, *(it.name for it in listener.backends)]
 
 
 def _is_listener_troubled(listening: Listening) -> bool:
     _, listener, _ = listening
-    return bool(text(listener, "problem")) or not all(map(is_up, rows(listener, "backends")))
+    return bool(listener.problem) or not all(it.is_up for it in listener.backends)
 
 
 def _balancer(listening: Listening, row_filter: Filter, count: int) -> Balancer:

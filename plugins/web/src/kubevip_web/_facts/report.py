@@ -11,19 +11,33 @@ from typing import TYPE_CHECKING, cast
 
 from attrs import asdict, frozen
 
-from kubevip.status import items, number, part, problems_of, rows, text
+from kubevip.status import (
+    ListenerRow,
+    ProblemKind,
+    VipRow,
+    items,
+    number,
+    part,
+    problems_of,
+    read_row,
+    row_to_json,
+    text,
+)
 from kubevip_web._facts.history import Takeover
-from kubevip_web._facts.rows import numbers
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
 
-    from kubevip.status import ProblemDetail
+    from kubevip.status import ProblemDetail, Status
     from kubevip_web._facts.history import Past
-    from kubevip_web._facts.rows import Row
+
+    Row = Mapping[str, object]
 
 SPARKS = 50  # listeners whose samples are in a report
 MOST_BYTES = 1 << 24
+
+#: Each page finds the addresses without a holder itself, from the reports of all nodes.
+_NOT_REPORTED = (ProblemKind.VIP_UNHELD, ProblemKind.SOURCE_UNREAD)
 
 
 @frozen(kw_only=True)
@@ -51,8 +65,8 @@ class Report:
     """
 
     node: str
-    vips: Sequence[Row] = ()
-    listeners: Sequence[Row] = ()
+    vips: Sequence[VipRow] = ()
+    listeners: Sequence[ListenerRow] = ()
     problems: tuple[Problem, ...] = ()
     takeovers: tuple[Takeover, ...] = ()
     connections: tuple[int, ...] = ()
@@ -61,19 +75,18 @@ class Report:
     sampled_since: float = 0.0
 
 
-def report_of(status: Row, past: Past) -> Report:
-    """Return this node's report, from its JSON status and its history."""
-    node, listeners = text(status, "node"), rows(status, "listeners")
+def report_of(status: Status, past: Past) -> Report:
+    """Return this node's report, from its status and its history."""
+    node, listeners = status.node, status.listeners
     series = past.connections.by_listener
     return Report(
         node=node,
-        vips=[it for it in rows(status, "vips") if it.get("is_held")],
+        vips=[it for it in status.vips if it.is_held],
         listeners=listeners,
-        # Each page finds the addresses without a holder itself, from the reports of all nodes.
-        problems=tuple(Problem.of(it) for it in problems_of(status) if it.kind not in ("vip-unheld", "source-unread")),
+        problems=tuple(Problem.of(it) for it in problems_of(status) if it.kind not in _NOT_REPORTED),
         takeovers=tuple(it for it in past.takeovers if it.holder == node),
         connections=past.connections.total,
-        samples=[series.get((text(it, "name"), text(it, "on")), ()) for it in listeners[:SPARKS]],
+        samples=[series.get((it.name, it.on), ()) for it in listeners[:SPARKS]],
         began_at=past.began_at,
         sampled_since=past.connections.times[0] if past.connections.times else 0.0,
     )
@@ -83,8 +96,8 @@ def packed(report: Report) -> bytes:
     """Return a report as lines of JSON, each a small object: one large one would keep all threads waiting."""
     lines = (
         {key: getattr(report, key) for key in ("node", "connections", "samples", "began_at", "sampled_since")},
-        *({"vip": it} for it in report.vips),
-        *({"listener": it} for it in report.listeners),
+        *({"vip": row_to_json(it)} for it in report.vips),
+        *({"listener": row_to_json(it)} for it in report.listeners),
         *({"problem": asdict(it)} for it in report.problems),
         *({"takeover": asdict(it)} for it in report.takeovers),
     )
@@ -101,8 +114,8 @@ def unpacked(data: bytes) -> Report:
         raise ValueError("no report: it names no node")
     return Report(
         node=text(first, "node"),
-        vips=_each(others, "vip"),
-        listeners=_each(others, "listener"),
+        vips=[read_row(VipRow, it) for it in _each(others, "vip")],
+        listeners=[read_row(ListenerRow, it) for it in _each(others, "listener")],
         problems=tuple(
             Problem(what=text(it, "what"), remedy=text(it, "remedy"), is_urgent=it.get("is_urgent") is True)
             for it in _each(others, "problem")
@@ -114,7 +127,7 @@ def unpacked(data: bytes) -> Report:
                 why=text(it, "why"),
                 groups=tuple(map(str, items(it, "groups"))),
                 count=int(number(it, "count") or 1),
-                outage_ms=numbers(it, "outage_ms"),
+                outage_ms=_numbers(it, "outage_ms"),
             )
             for it in _each(others, "takeover")
         ),
@@ -139,5 +152,9 @@ def _each(lines: Sequence[Row], kind: str) -> list[Row]:
     return [part(it, kind) for it in lines if kind in it]
 
 
+def _numbers(table: Row, key: str) -> tuple[float, ...]:
+    return tuple(float(it) for it in items(table, key) if isinstance(it, int | float))
+
+
 def _counts(table: Row, key: str) -> tuple[int, ...]:
-    return tuple(map(int, numbers(table, key)))
+    return tuple(map(int, _numbers(table, key)))

@@ -1,4 +1,4 @@
-"""Reads rows of the status, and completes addresses and load balancers with the history and the visitor's filter."""
+"""Completes the addresses and load balancers of the status with the history and the visitor's filter."""
 
 from __future__ import annotations
 
@@ -6,14 +6,13 @@ from typing import TYPE_CHECKING
 
 from attrs import frozen
 
-from kubevip.status import items, number, part, rows, text
+from kubevip.status import OutageRow
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Sequence
 
+    from kubevip.status import BackendRow, ListenerRow, VipRow
     from kubevip_web._facts.history import Led
-
-    Row = Mapping[str, object]
 
 
 @frozen(kw_only=True)
@@ -40,63 +39,43 @@ class Balancer:
     """A load balancer as it listens on a node; `servers` are the shown backends, the down ones first."""
 
     node: str
-    listener: Row
+    listener: ListenerRow
     samples: Sequence[int]
-    servers: Sequence[Row]
+    servers: Sequence[BackendRow]
     up: int
     count: int
 
 
-def address(vip: Row, led: Led | None, node: str) -> Address:
+def address(vip: VipRow, led: Led | None, node: str) -> Address:
     """Read a virtual IP: from the row of its holder, or from that of another node, which knows less.
 
     :param led: this node's record of its group's leader.
     """
-    holder, is_from_holder = text(vip, "holder"), bool(vip.get("is_held"))
-    since, is_older = number(vip, "held_since") if is_from_holder else None, False
+    holder = vip.holder or ""
+    since, is_older = vip.held_since if vip.is_held else None, False
     if since is None and led is not None and led.holder == holder:
         since, is_older = led.since, led.is_older
-    outage = part(vip if is_from_holder else {}, "last_outage")
+    outage = vip.last_outage if vip.is_held and vip.last_outage else OutageRow()
     return Address(
-        name=text(vip, "name"),
-        address=text(vip, "address"),
-        group=text(vip, "group"),
+        name=vip.name,
+        address=vip.address,
+        group=vip.group,
         holder=holder,
         is_here=bool(holder) and holder == node,
         since=since,
         is_older=is_older,
-        why=text(vip, "why") if is_from_holder else "",
-        outage_ms=numbers(outage, "parts"),
-        outage_total_ms=number(outage, "milliseconds"),
-        trouble=text(part(vip, "health"), "reason"),
+        why=vip.why if vip.is_held else "",
+        outage_ms=outage.parts,
+        outage_total_ms=outage.milliseconds,
+        trouble=vip.health.reason,
     )
 
 
-def balancer(node: str, listener: Row, samples: Sequence[int], fits: Callable[..., bool], most: int) -> Balancer:
+def balancer(
+    node: str, listener: ListenerRow, samples: Sequence[int], fits: Callable[..., bool], most: int
+) -> Balancer:
     """Read a listener of `node`, with at most so many of its backends, the down ones first."""
-    name, on, servers = text(listener, "name"), text(listener, "on"), rows(listener, "backends")
-    wanted = [it for it in servers if fits(name, on, text(it, "name"))] or servers
-    shown = sorted(wanted, key=is_up)[:most]
-    return Balancer(
-        node=node, listener=listener, samples=samples, servers=shown, up=sum(map(is_up, servers)), count=len(servers)
-    )
-
-
-def is_up(backend: Row) -> bool:
-    """Return whether a backend is up."""
-    return backend.get("is_up") is True
-
-
-def is_heard(member: Row) -> bool:
-    """Return whether this node hears a member of an election."""
-    return text(member, "state") not in ("", "unreachable", "unknown")
-
-
-def numbers(table: Row, key: str) -> tuple[float, ...]:
-    """Return the numbers of a list."""
-    return tuple(float(it) for it in items(table, key) if isinstance(it, int | float))
-
-
-def integer(table: Row, key: str) -> int:
-    """Return a count; 0 if it is unknown."""
-    return int(number(table, key) or 0)
+    servers = listener.backends
+    wanted = [it for it in servers if fits(listener.name, listener.on, it.name)] or servers
+    shown, up = sorted(wanted, key=lambda it: it.is_up)[:most], sum(it.is_up for it in servers)
+    return Balancer(node=node, listener=listener, samples=samples, servers=shown, up=up, count=len(servers))

@@ -7,7 +7,6 @@ from urllib.parse import urlencode
 
 from kubevip_web._facts.history import counted
 from kubevip_web._facts.overview import FEW_ROWS, MOST_ROWS
-from kubevip_web._facts.rows import is_heard
 from kubevip_web._facts.words import moment, span
 from kubevip_web._page import tables
 from kubevip_web._page.graphs import bars, legend, line
@@ -116,7 +115,7 @@ def _header(seen: Overview) -> Markup:
 
 
 def _verdict(seen: Overview, verdict: str, state: str) -> Markup:
-    heard = sum(map(is_heard, seen.members))
+    heard = sum(it.is_heard for it in seen.members)
     facts = [
         ("addresses held", "#addresses", f"{seen.held:,} of {seen.addresses.all:,}"),
         ("members heard", "#members", f"{heard} of {len(seen.members)}") if seen.members else None,

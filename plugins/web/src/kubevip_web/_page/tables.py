@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip.status import number, part, text
-from kubevip_web._facts.rows import integer, is_heard, is_up
 from kubevip_web._facts.words import millis, moment, span
 from kubevip_web._page.graphs import line, phases
 from kubevip_web._page.markup import Content, Markup, element, join
@@ -13,8 +11,9 @@ from kubevip_web._page.markup import Content, Markup, element, join
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping, Sequence
 
+    from kubevip.status import BackendRow, ListenerRow, MemberRow, PeerRow, RequestsRow, ServiceRow
     from kubevip_web._facts.history import Takeover
-    from kubevip_web._facts.rows import Address, Balancer, Row
+    from kubevip_web._facts.rows import Address, Balancer
 
     Line = tuple[Sequence[Content], bool]  # the cells of one row of a table, and whether it is marked as bad
 
@@ -55,34 +54,34 @@ def takeovers(found: Sequence[Takeover], now: float, pages: Mapping[str, str]) -
     return table(("When", "What", "To", "Why", "Outage"), map(line_of, reversed(found)))
 
 
-def members(rows: Iterable[Row], own: str, pages: Mapping[str, str]) -> Markup:
+def members(rows: Iterable[MemberRow], own: str, pages: Mapping[str, str]) -> Markup:
     """Return the table of the machines that elect a holder, and how the node `own` hears them."""
 
-    def line_of(it: Row) -> Line:
-        name, address, heard_ms = text(it, "name"), text(it, "address"), number(it, "heard_ms")
-        state = text(it, "state") + (", witness" if it.get("is_witness") is True else "")
+    def line_of(it: MemberRow) -> Line:
+        name, address, heard_ms = it.name, it.address, it.heard_ms
+        state = it.state + (", witness" if it.is_witness else "")
         return [
             join(node(name or address, pages), _aside(address if name else "")),
-            join(_state(state, is_well=is_heard(it)), _trouble(text(it, "problem"))),
+            join(_state(state, is_well=it.is_heard), _trouble(it.problem)),
             "this node" if name == own else (f"{millis(heard_ms)} ago" if heard_ms is not None else None),
-            millis(number(it, "rtt_ms")) or None,
-            text(it, "version") or None,
-        ], not is_heard(it)
+            millis(it.rtt_ms) or None,
+            it.version or None,
+        ], not it.is_heard
 
     return table(("Member", "State", "Last heard", "Round trip", "Version"), map(line_of, rows))
 
 
-def routers(rows: Iterable[Row], now: float) -> Markup:
+def routers(rows: Iterable[PeerRow], now: float) -> Markup:
     """Return the table of this node's BGP peers."""
 
-    def line_of(it: Row) -> Line:
-        is_well = text(it, "state") == "established"
+    def line_of(it: PeerRow) -> Line:
+        is_well = it.state == "established"
         return [
-            join(element("b", text(it, "name")), _aside(f"{text(it, 'address')}, AS {text(it, 'asn')}")),
-            join(_state(text(it, "state"), is_well=is_well), _trouble(text(it, "problem"))),
-            ago(number(it, "since"), now),
-            text(it, "bfd") or None,
-            f"{integer(it, 'routes_sent'):,}",
+            join(element("b", it.name), _aside(f"{it.address}, AS {it.asn}")),
+            join(_state(it.state, is_well=is_well), _trouble(it.problem)),
+            ago(it.since, now),
+            it.bfd,
+            f"{it.routes_sent or 0:,}",
         ], not is_well
 
     return table(("Router", "State", "Since", "BFD", "Routes sent"), map(line_of, rows))
@@ -92,40 +91,39 @@ def balancers(rows: Iterable[Balancer], now: float, pages: Mapping[str, str]) ->
     """Return the table of load balancers, with their connections and backends."""
 
     def line_of(it: Balancer) -> Line:
-        name, on, proxy, problem = (text(it.listener, key) for key in ("name", "on", "proxy", "problem"))
         cells = [
-            join(element("b", name), _aside(f"{on} {proxy}")),
+            join(element("b", it.listener.name), _aside(f"{it.listener.on} {it.listener.proxy}")),
             node(it.node, pages),
             _connections(it.listener, it.samples),
             _servers(it, now),
         ]
-        return cells, bool(problem) or (it.count > 0 and not it.up)
+        return cells, bool(it.listener.problem) or (it.count > 0 and not it.up)
 
     return table(("Load balancer", "On", "Connections", "Backends"), map(line_of, rows))
 
 
-def _connections(listener: Row, samples: Sequence[int]) -> Markup:
-    if not listener.get("is_listening"):
-        return join(badge("stands by", "quiet"), element("span", text(listener, "problem"), class_="trouble"))
+def _connections(listener: ListenerRow, samples: Sequence[int]) -> Markup:
+    if not listener.is_listening:
+        return join(badge("stands by", "quiet"), element("span", listener.problem, class_="trouble"))
     is_used = len(samples) > 1 and any(samples)
-    waiting, errors = integer(listener, "waiting"), integer(listener, "connect_errors")
+    waiting, errors = listener.waiting, listener.connect_errors
     return join(
-        element("b", f"{integer(listener, 'connections'):,}"),
+        element("b", f"{listener.connections:,}"),
         element("span", line(samples, "open connections over time"), class_="spark") if is_used else None,
-        _aside(f"{integer(listener, 'accepted'):,} since it listens"),
+        _aside(f"{listener.accepted:,} since it listens"),
         _aside(waiting and f"{waiting:,} wait for a backend"),
         _aside(errors and f"connect errors: {errors:,}"),
-        _requests(part(listener, "requests")),
-        _trouble(text(listener, "problem")),
+        _requests(listener.requests),
+        _trouble(listener.problem),
     )
 
 
-def _requests(requests: Row) -> Markup | None:
+def _requests(requests: RequestsRow | None) -> Markup | None:
     """Return the HTTP requests of a listener or a backend: counts by class of status, and the mean latency."""
-    if not (count := integer(requests, "count")):
+    if requests is None or not (count := requests.count_):
         return None
-    by_class, seconds = part(requests, "by_class"), number(part(requests, "latency"), "sum_seconds") or 0.0
-    classes = ", ".join(f"{code}: {integer(by_class, code):,}" for code in by_class if integer(by_class, code))
+    classes = ", ".join(f"{code}: {answered:,}" for code, answered in requests.by_class.items() if answered)
+    seconds = requests.latency.sum_seconds if requests.latency else 0.0
     return _aside(f"{count:,} requests ({classes}), {millis(1000 * seconds / count)} on average")
 
 
@@ -145,23 +143,22 @@ def _servers(balancer: Balancer, now: float) -> Markup | None:
     )
 
 
-def _server(backend: Row, now: float) -> Markup:
-    name = text(backend, "name") + (" (drained)" if number(backend, "weight") == 0 else "")
-    requests, since, reason = _requests(part(backend, "requests")), number(backend, "since"), text(backend, "reason")
-    if is_up(backend):
+def _server(backend: BackendRow, now: float) -> Markup:
+    name = backend.name + (" (drained)" if backend.weight == 0 else "")
+    requests, since, reason = _requests(backend.requests), backend.since, backend.reason
+    if backend.is_up:
         return element("li", element("span", "up: ", class_="hidden"), name, requests, class_="good")
     how_long = f" {span(now - since)}" if since is not None else ""
     why = f": {reason}" if reason else ""
     return element("li", element("b", name), f" down{how_long}{why}", requests, class_="bad")
 
 
-def parts(rows: Iterable[Row]) -> Markup:
+def parts(rows: Iterable[ServiceRow]) -> Markup:
     """Return the table of the services and agents that this node consists of."""
 
-    def line_of(it: Row) -> Line:
-        kind, name, provider, state = (text(it, key) for key in ("kind", "name", "provider", "state"))
-        is_well = state in ("open", "running")
-        return [f"{kind} {name}", provider, _state(state, is_well=is_well)], not is_well
+    def line_of(it: ServiceRow) -> Line:
+        is_well = it.state in ("open", "running")
+        return [f"{it.kind} {it.name}", it.provider, _state(it.state, is_well=is_well)], not is_well
 
     return table(("Service", "Plugin", "State"), map(line_of, rows))
 
