@@ -9,6 +9,8 @@ from pathlib import Path
 from random import Random
 
 from anyio import create_task_group, to_thread
+from anyio.abc import TaskGroup
+from attrs import frozen
 
 from kubevip import Host, Latest
 from kubevip_election_raft._config import RaftConfig, is_live_change
@@ -21,16 +23,16 @@ from kubevip_election_raft._election import RaftElection
 from kubevip_election_raft._handover import PreviousMember
 from kubevip_election_raft._machine.driver import Driver
 from kubevip_election_raft._machine.last_will import LastWill
-from kubevip_election_raft._machine.pace import keep_pace
-from kubevip_election_raft._membership.discovery import await_discovery
+from kubevip_election_raft._machine.pace import Pace, keep_pace
+from kubevip_election_raft._membership.discovery import Discovery, await_discovery
 from kubevip_election_raft._membership.gossip import Gossip
-from kubevip_election_raft._membership.key_rotation import find_rotation
+from kubevip_election_raft._membership.key_rotation import KeyRotation, find_rotation
 from kubevip_election_raft._membership.locator import Locator
-from kubevip_election_raft._membership.own_keys import find_keys
+from kubevip_election_raft._membership.own_keys import OwnKeys, find_keys
 from kubevip_election_raft._membership.rejoin import Rejoin, is_founded_anew, is_needless, is_obsolete
 from kubevip_election_raft._membership.removals import follow_deleted, remove_lost
 from kubevip_election_raft._membership.search import watch_for_others
-from kubevip_election_raft._membership.start_state import begin, endpoint_of, own_member
+from kubevip_election_raft._membership.start_state import StartState, begin, endpoint_of, own_member
 from kubevip_election_raft._report.missing_members import MissingMembers
 from kubevip_election_raft._report.notices import Notices
 from kubevip_election_raft._report.status import describe_members, silent_members, why_nobody_leads
@@ -66,183 +68,243 @@ async def open_instance(config: RaftConfig, host: Host) -> AsyncGenerator[RaftEl
         stack.enter_context(storage.locked())
         as_before = None if before is None else before.member.process
         start_state = await begin(config, host, discovery, keys, storage, rng=rng, clock=clock.now, before=as_before)
-        identity, listed = start_state.identity, start_state.listed
-        process, finds_itself = identity.process, discovery is not None
         pace = await stack.enter_async_context(keep_pace(config, host, storage))
-        members = tuple(record.name for record in listed)
-        node = Node(
-            process=process,
-            members=members,
-            timing=pace.timing,
-            saved=start_state.saved,
-            rng=rng,
-            now=clock.now(),
-            stands_first=config.stand_first,
-            seeds=listed,
-            asks=True,
-            own=start_state.own,
-            most_voters=config.most_voters if finds_itself else 0,
-        )
-        if before is not None:
-            node.resume(before.member, clock.now())
-        here = {process.name: identity.own}  # the group hears it from this member, if it has moved
-        endpoints = endpoints_of(listed) | endpoints_of((*node.records, *node.guests.values())) | here
-        gossip = Gossip(node, host.drained_backends)
-        known, agreed = (node.records, node.guests), node.state.agreed.members
-        notices = Notices(finds_itself=finds_itself)
-
-        def is_known() -> bool:
-            return node.records is known[0] and node.guests is known[1]
-
-        def follow_members() -> None:
-            """Connect to the members that the log names last.
-
-            A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
-            """
-            nonlocal known
-            if not is_known():  # others are members now
-                (voters, guests), known = known, (node.records, node.guests)
-                endpoints.update(endpoints_of((*node.records, *node.guests.values())) | here)
-                will.address_to({name: endpoints[name] for name in node.roster.other_voters})
-                if node.records is not voters:
-                    logger.info("members=%s", ",".join(node.members))
-                for name in sorted(node.guests.keys() ^ guests.keys()):
-                    logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
-            leaving = [it.name for it in agreed if it.name not in node.members and it.name != process.name]
-            transport.set_peers({name: endpoints[name] for name in (*node.roster.peers, *leaving)})
-
-        def send(messages: Sequence[Outgoing]) -> None:
-            if not is_known():
-                follow_members()
-            transport.send_all(messages)
-
-        def changed(state: SoftState) -> None:
-            nonlocal agreed
-            if not is_known() or state.agreed.members is not agreed:
-                agreed = state.agreed.members
-                follow_members()
-            notices.log_new_notices(node, identity.own, clock.now())
-            election.changed(state)
-
-        driver: Driver = Driver(node, clock=clock, disk=storage, send=send, changed=changed)
-        election: RaftElection = RaftElection(
-            driver,
-            clock=clock,
-            rng=rng,
-            is_witness=any(record.is_witness for record in listed if record.name == process.name),
-            last_terms=_last_terms.setdefault(storage.path.parent, {}),
-            describe=lambda: describe_members(
-                node,
-                transport,
-                endpoints,
-                clock.now(),
-                pace=pace,
-                gossip=gossip,
-                warnings=rotation.warnings if rotation is not None else (),
-                digest=host.config_digest(),
-                finds_itself=finds_itself,
-                is_unfenced=lambda: election.unfenced_seconds > node.leases.holding_timing.promise_seconds,
-            ),
-            explain=lambda: why_nobody_leads(node, silent_members(node, transport, clock.now())),
-            secret=lambda: will.secret,
-            silent=lambda: silent_members(node, transport, clock.now()),
-            locate=(lambda address: locator.locate(address)) if finds_itself else None,
+        start = _Start(
+            config=config,
+            host=host,
+            discovery=discovery,
+            keys=keys,
+            rotation=rotation,
+            state=start_state,
             before=before,
         )
-        rejoin = Rejoin()
-        peers = {name: endpoints[name] for name in node.roster.peers}
-        other_voters = {name: endpoints[name] for name in node.roster.other_voters}
-        will = LastWill(host.will, identity.own, None if before is None else before.secret)
-
-        def meet(sender: Process, introduction: Introduction, source: str) -> None:
-            if finds_itself and not source and introduction.has_state:
-                locator.note_records(it for it in introduction.records if it.name == sender.name)
-                if is_founded_anew(node.records, sender, introduction):
-                    rejoin.note_founder(sender.name)
-                elif is_needless(node, introduction.members):
-                    rejoin.note_group(sender.name)
-                elif is_obsolete(process, introduction):
-                    return  # its sender will hear of the group that there is
-            election.met(sender, introduction, source)
-
-        transport = Transport(
-            identity,
-            peers,
-            keys.keyring,
-            receive=election.receive,
-            lost=election.lost,
-            clock=clock.now,
-            rng=rng,
-            digest=host.config_digest,
-            superseded=rejoin.note_epoch,
-            introduce=node.roster.introduce_to,
-            object_to=node.roster.object_to,
-            met=meet,
-            secret_hash=will.secret_hash,
-            listed=endpoints_of(listed),
-            admits_members=finds_itself,
-            complete_ping=lambda ping: gossip.complete(ping, clock.now()),
-            hear_ping=gossip.hear,
+        member = _Member(start, storage, pace, clock, rng)
+        stack.callback(host.drained_backends.text.follow(lambda _: member.transport.ping_all()))
+        host.on_reconfigure(member.reconfigure)
+        stack.push_async_callback(
+            member.rejoin.begin_anew, storage, start_state.identity.process.name, start_state.listed
         )
-        locator = Locator(node, transport, identity, keys.keyring, config.join)
-        stack.callback(host.drained_backends.text.follow(lambda _: transport.ping_all()))
-        wanted, is_listening = Latest(config), False
-
-        def listen() -> None:
-            """Open the port once there is a peer to hear: removed members must learn of it, added ones may come."""
-            nonlocal is_listening
-            if is_listening or not (finds_itself or len(wanted.value.members) > 1 or peers):
-                return
-            listeners = [stack.enter_context(listening(identity.own, LISTEN_BACKLOG))]
-            if config.join is not None:
-                join_endpoint = Endpoint(address=config.join, port=config.port)
-                listeners.append(stack.enter_context(listening(join_endpoint, LISTEN_BACKLOG, is_virtual=True)))
-            stack.enter_context(will.left(other_voters))
-            tg.start_soon(transport.run, *listeners)
-            tg.start_soon(MissingMembers(clock.now()).run, lambda: _heard_at(node, transport), clock.now)
-            is_listening = True
-
-        def reconfigure(new: RaftConfig) -> bool:
-            if is_possible := bool(node.state.agreed.members) and is_live_change(config, new, process.name):
-                wanted.set(new)
-            return is_possible
-
-        async def follow_configuration() -> None:
-            nonlocal pace
-            applied = config
-            async with AsyncExitStack() as scheduling:
-                while True:
-                    before, applied = applied, await wanted.wait_for_change(applied)
-                    if applied.members != before.members:
-                        node.roster.introductions.listed = applied.records
-                        transport.set_listed(endpoints_of(applied.records))
-                        listen()
-                    if applied.timing != before.timing:
-                        await scheduling.aclose()
-                        pace = await scheduling.enter_async_context(keep_pace(applied, host, storage))
-                        await driver.change_timing(pace.timing)
-
-        host.on_reconfigure(reconfigure)
-        stack.push_async_callback(rejoin.begin_anew, storage, process.name, listed)
         async with create_task_group() as tg:
-            tg.start_soon(rejoin.leave)
-            if keys.shared is not None:
-                tg.start_soon(keys.shared.watch)
-            if rotation is not None:
-                tg.start_soon(rotation.watch, identity.own, lambda: (*node.records, *node.guests.values()))
-            listen()
-            tg.start_soon(follow_configuration)
-            tg.start_soon(election.run)
-            if config.group_file is not None:
-                tg.start_soon(follow_deleted, node, config.group_file)
-            if discovery is not None:
-                tg.start_soon(remove_lost, node, election, clock.now)
-                places = discovery.endpoints(config.port)
-                tg.start_soon(watch_for_others, places, identity, keys.keyring, node, rejoin)
-                tg.start_soon(locator.run, places)
-            logger.info("member=%s of=%s term=%d", process.name, ",".join(members), node.raft.term)
-            yield election
+            member.start(tg, stack)
+            yield member.election
             tg.cancel_scope.cancel()
+
+
+@frozen(kw_only=True)
+class _Start:
+    """The facts that a member starts from.
+
+    `discovery` is None where the configuration lists the members; `before` is the member of the version that upgrades.
+    """
+
+    config: RaftConfig
+    host: Host
+    discovery: Discovery | None
+    keys: OwnKeys
+    rotation: KeyRotation | None
+    state: StartState
+    before: PreviousMember | None
+
+
+class _Member:
+    """Connects the protocol (`Node`) with the disk, the network and the core. The parts call back into this object."""
+
+    def __init__(self, start: _Start, storage: Storage, pace: Pace, clock: Clock, rng: Random) -> None:
+        self._start, self._storage, self._pace, self._clock = start, storage, pace, clock
+        self._identity, self._listed = start.state.identity, start.state.listed
+        self._name, self._finds_itself = self._identity.process.name, start.discovery is not None
+        self._node = node = self._make_node(rng)
+        self._known, self._agreed = (node.records, node.guests), node.state.agreed.members
+        self._endpoints = endpoints_of(self._listed)
+        self._update_endpoints()
+        self._gossip = Gossip(node, start.host.drained_backends)
+        self._notices = Notices(finds_itself=self._finds_itself)
+        self._driver = Driver(node, clock=clock, disk=storage, send=self._send, changed=self._note_state)
+        self.election: RaftElection = self._make_election(rng)
+        self.rejoin = Rejoin()
+        self._will: LastWill = LastWill(
+            start.host.will, self._identity.own, None if start.before is None else start.before.secret
+        )
+        self.transport: Transport = self._make_transport(rng)
+        self._locator: Locator = Locator(node, self.transport, self._identity, start.keys.keyring, start.config.join)
+        self._wanted, self._is_listening = Latest(start.config), False
+
+    def start(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
+        """Start the member's tasks in `tg`. Its sockets and its last will end with `stack`."""
+        start, node, identity = self._start, self._node, self._identity
+        tg.start_soon(self.rejoin.leave)
+        if start.keys.shared is not None:
+            tg.start_soon(start.keys.shared.watch)
+        if start.rotation is not None:
+            tg.start_soon(start.rotation.watch, identity.own, lambda: (*node.records, *node.guests.values()))
+        self._listen(tg, stack)
+        tg.start_soon(self._follow_configuration, tg, stack)
+        tg.start_soon(self.election.run)
+        if start.config.group_file is not None:
+            tg.start_soon(follow_deleted, node, start.config.group_file)
+        if start.discovery is not None:
+            tg.start_soon(remove_lost, node, self.election, self._clock.now)
+            places = start.discovery.endpoints(start.config.port)
+            tg.start_soon(watch_for_others, places, identity, start.keys.keyring, node, self.rejoin)
+            tg.start_soon(self._locator.run, places)
+        logger.info("member=%s of=%s term=%d", self._name, ",".join(it.name for it in self._listed), node.raft.term)
+
+    def reconfigure(self, new: RaftConfig) -> bool:
+        """Take a changed section without a restart, if that is possible; return whether it is."""
+        if is_possible := bool(self._node.state.agreed.members) and is_live_change(self._start.config, new, self._name):
+            self._wanted.set(new)
+        return is_possible
+
+    def _make_node(self, rng: Random) -> Node:
+        start = self._start
+        node = Node(
+            process=self._identity.process,
+            members=tuple(record.name for record in self._listed),
+            timing=self._pace.timing,
+            saved=start.state.saved,
+            rng=rng,
+            now=self._clock.now(),
+            stands_first=start.config.stand_first,
+            seeds=self._listed,
+            asks=True,
+            own=start.state.own,
+            most_voters=start.config.most_voters if self._finds_itself else 0,
+        )
+        if start.before is not None:
+            node.resume(start.before.member, self._clock.now())
+        return node
+
+    def _make_election(self, rng: Random) -> RaftElection:
+        return RaftElection(
+            self._driver,
+            clock=self._clock,
+            rng=rng,
+            is_witness=any(record.is_witness for record in self._listed if record.name == self._name),
+            last_terms=_last_terms.setdefault(self._storage.path.parent, {}),
+            describe=self._describe,
+            explain=lambda: why_nobody_leads(self._node, silent_members(self._node, self.transport, self._clock.now())),
+            secret=lambda: self._will.secret,
+            silent=lambda: silent_members(self._node, self.transport, self._clock.now()),
+            locate=(lambda address: self._locator.locate(address)) if self._finds_itself else None,
+            before=self._start.before,
+        )
+
+    def _make_transport(self, rng: Random) -> Transport:
+        roster = self._node.roster
+        return Transport(
+            self._identity,
+            self._endpoints_of(roster.peers),
+            self._start.keys.keyring,
+            receive=self.election.receive,
+            lost=self.election.lost,
+            clock=self._clock.now,
+            rng=rng,
+            digest=self._start.host.config_digest,
+            superseded=self.rejoin.note_epoch,
+            introduce=roster.introduce_to,
+            object_to=roster.object_to,
+            met=self._meet,
+            secret_hash=self._will.secret_hash,
+            listed=endpoints_of(self._listed),
+            admits_members=self._finds_itself,
+            complete_ping=lambda ping: self._gossip.complete(ping, self._clock.now()),
+            hear_ping=self._gossip.hear,
+        )
+
+    def _describe(self) -> dict[str, object]:
+        node, rotation = self._node, self._start.rotation
+        return describe_members(
+            node,
+            self.transport,
+            self._endpoints,
+            self._clock.now(),
+            pace=self._pace,
+            gossip=self._gossip,
+            warnings=rotation.warnings if rotation is not None else (),
+            digest=self._start.host.config_digest(),
+            finds_itself=self._finds_itself,
+            is_unfenced=lambda: self.election.unfenced_seconds > node.leases.holding_timing.promise_seconds,
+        )
+
+    def _send(self, messages: Sequence[Outgoing]) -> None:
+        if self._have_members_changed():
+            self._follow_members()
+        self.transport.send_all(messages)
+
+    def _note_state(self, state: SoftState) -> None:
+        if self._have_members_changed() or state.agreed.members is not self._agreed:
+            self._agreed = state.agreed.members
+            self._follow_members()
+        self._notices.log_new_notices(self._node, self._identity.own, self._clock.now())
+        self.election.changed(state)
+
+    def _meet(self, sender: Process, introduction: Introduction, source: str) -> None:
+        if self._finds_itself and not source and introduction.has_state:
+            self._locator.note_records(it for it in introduction.records if it.name == sender.name)
+            if is_founded_anew(self._node.records, sender, introduction):
+                self.rejoin.note_founder(sender.name)
+            elif is_needless(self._node, introduction.members):
+                self.rejoin.note_group(sender.name)
+            elif is_obsolete(self._identity.process, introduction):
+                return  # its sender will hear of the group that there is
+        self.election.met(sender, introduction, source)
+
+    def _have_members_changed(self) -> bool:
+        return self._node.records is not self._known[0] or self._node.guests is not self._known[1]
+
+    def _follow_members(self) -> None:
+        """Connect to the members that the log names last.
+
+        A removed member stays connected until all agree that it is removed: it may have asked for that, and waits.
+        """
+        node = self._node
+        if self._have_members_changed():
+            (voters, guests), self._known = self._known, (node.records, node.guests)
+            self._update_endpoints()
+            self._will.address_to(self._endpoints_of(node.roster.other_voters))
+            if node.records is not voters:
+                logger.info("members=%s", ",".join(node.members))
+            for name in sorted(node.guests.keys() ^ guests.keys()):
+                logger.info("guest=%s %s", name, "is here" if name in node.guests else "left")
+        leaving = [it.name for it in self._agreed if it.name not in node.members and it.name != self._name]
+        self.transport.set_peers(self._endpoints_of((*node.roster.peers, *leaving)))
+
+    def _update_endpoints(self) -> None:
+        self._endpoints.update(endpoints_of((*self._node.records, *self._node.guests.values())))
+        self._endpoints[self._name] = self._identity.own  # the group hears it from this member, if it has moved
+
+    def _endpoints_of(self, names: Iterable[str]) -> dict[str, Endpoint]:
+        return {name: self._endpoints[name] for name in names}
+
+    def _listen(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
+        """Open the port once there is a peer to hear: removed members must learn of it, added ones may come."""
+        config, node, now = self._start.config, self._node, self._clock.now
+        if self._is_listening or not (self._finds_itself or len(self._wanted.value.members) > 1 or node.roster.peers):
+            return
+        listeners = [stack.enter_context(listening(self._identity.own, LISTEN_BACKLOG))]
+        if config.join is not None:
+            join_endpoint = Endpoint(address=config.join, port=config.port)
+            listeners.append(stack.enter_context(listening(join_endpoint, LISTEN_BACKLOG, is_virtual=True)))
+        stack.enter_context(self._will.left(self._endpoints_of(node.roster.other_voters)))
+        tg.start_soon(self.transport.run, *listeners)
+        tg.start_soon(MissingMembers(now()).run, lambda: _heard_at(node, self.transport), now)
+        self._is_listening = True
+
+    async def _follow_configuration(self, tg: TaskGroup, stack: AsyncExitStack) -> None:
+        applied = self._start.config
+        async with AsyncExitStack() as scheduling:
+            while True:
+                before, applied = applied, await self._wanted.wait_for_change(applied)
+                if applied.members != before.members:
+                    self._node.roster.introductions.listed = applied.records
+                    self.transport.set_listed(endpoints_of(applied.records))
+                    self._listen(tg, stack)
+                if applied.timing != before.timing:
+                    await scheduling.aclose()
+                    self._pace = await scheduling.enter_async_context(
+                        keep_pace(applied, self._start.host, self._storage)
+                    )
+                    await self._driver.change_timing(self._pace.timing)
 
 
 def _heard_at(node: Node, transport: Transport) -> dict[str, float]:
