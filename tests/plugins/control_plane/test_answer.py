@@ -34,7 +34,7 @@ def ask(server: Server) -> str:
 def test_check_sends_one_request_that_ends_the_connection() -> None:
     ask(server := Server(WELL))
     assert server.asked == (
-        b"GET /readyz HTTP/1.1\r\nHost: kubernetes\r\nUser-Agent: kubevip\r\nAccept: */*\r\nConnection: close\r\n\r\n"
+        b"GET /readyz HTTP/1.1\r\nHost: kubernetes\r\nAccept: */*\r\nUser-Agent: kubevip\r\nConnection: close\r\n\r\n"
     )
 
 

@@ -6,12 +6,12 @@ import os
 import ssl
 from typing import TYPE_CHECKING
 
-import h11
 from anyio import BrokenResourceError, EndOfStream, connect_tcp, to_thread
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult
 from kubevip_checks._config import show_server
+from kubevip_observing.client import Reply, get
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 #: A probe reads so many bytes at most, and nothing of the body.
 HEAD_LIMIT = 65536
+_NO_ANSWER = "the connection ended without an answer"
 
 
 class TcpCheck:
@@ -48,17 +49,20 @@ class HttpCheck:
     async def probe(self, target: Target) -> CheckResult:
         """Send a request, and judge the status of the answer."""
         try:
-            status = await self._fetch_status()
-        except (OSError, BrokenResourceError, EndOfStream, h11.RemoteProtocolError) as error:
+            reply = await self._fetch()
+        except (OSError, BrokenResourceError, EndOfStream) as error:
             self._context = None  # the next probe reads `caFile` again: it may have been renewed
             problem = _explain(error)
         else:
-            if status == self._config.status or (self._config.status is None and 200 <= status <= 399):
+            if (status := reply.status) is None:
+                problem = _NO_ANSWER if reply.is_cut else "the answer is not HTTP"
+            elif status == self._config.status or (self._config.status is None and 200 <= status <= 399):
                 return CheckResult(is_good=True)
-            problem = f"status {status}"
+            else:
+                problem = f"status {status}"
         return CheckResult(is_good=False, reason=f"{show_server(self._server)}{self._config.path}: {problem}")
 
-    async def _fetch_status(self) -> int:
+    async def _fetch(self) -> Reply:
         if self._config.tls and self._context is None:
             self._context = await to_thread.run_sync(self._make_context, abandon_on_cancel=True)
         async with await connect_tcp(self._server.address, self._server.port) as plain:
@@ -68,20 +72,9 @@ class HttpCheck:
             secure = await TLSStream.wrap(plain, hostname=name, ssl_context=self._context, standard_compatible=False)
             return await self._exchange(secure)
 
-    async def _exchange(self, stream: ByteStream) -> int:
-        connection = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_LIMIT)
-        host = self._config.host or show_server(self._server)
-        headers = [("Host", host), ("User-Agent", "kubevip"), ("Connection", "close")]
-        await stream.send(connection.send(h11.Request(method="GET", target=self._config.path, headers=headers)))
-        received = 0
-        while not isinstance(event := connection.next_event(), h11.Response):
-            if received >= HEAD_LIMIT:
-                raise h11.RemoteProtocolError("the head is too long")
-            if event is h11.NEED_DATA:
-                data = await stream.receive(HEAD_LIMIT)
-                received += len(data)
-                connection.receive_data(data)
-        return event.status_code
+    async def _exchange(self, stream: ByteStream) -> Reply:
+        headers = [("Host", self._config.host or show_server(self._server))]
+        return await get(stream, self._config.path, headers, most_bytes=HEAD_LIMIT, wants_body=lambda _: False)
 
     def _make_context(self) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
@@ -105,7 +98,5 @@ def _explain(error: BaseException) -> str:
             return os.strerror(number).lower()
         case OSError():  # anyio wraps the reason why it cannot connect
             return str(error) if error.__cause__ is None else _explain(error.__cause__)
-        case h11.RemoteProtocolError():
-            return "the answer is not HTTP"
         case _:
-            return "the connection ended without an answer"
+            return _NO_ANSWER

@@ -5,7 +5,6 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-import h11
 from anyio import (
     BrokenResourceError,
     CapacityLimiter,
@@ -17,6 +16,7 @@ from anyio import (
     to_thread,
 )
 
+from kubevip_observing.client import get
 from kubevip_web._facts.report import MOST_BYTES, Report, unpacked
 
 if TYPE_CHECKING:
@@ -53,7 +53,7 @@ class Peers:
                 with fail_after(TIMEOUT_SECONDS):
                     answer = await _get(host, self._port, "/report", cookie)
                 report = await to_thread.run_sync(unpacked, answer, limiter=self._thread)
-            except (OSError, TimeoutError, EndOfStream, BrokenResourceError, h11.RemoteProtocolError, ValueError):
+            except (OSError, TimeoutError, EndOfStream, BrokenResourceError, ValueError):
                 self._silent_until[name] = current_time() + REST_SECONDS
             else:
                 if report.node == name:
@@ -82,24 +82,11 @@ class Peers:
 async def _get(host: str, port: int, path: str, cookie: str) -> bytes:
     """Return the body of a page's answer with status 200; at most `MOST_BYTES`.
 
-    :raises ValueError: when the status is another, or the body is longer.
+    :raises ValueError: when the status is another, or the body is longer or cut.
     """
-    connection = h11.Connection(h11.CLIENT)
-    headers = [("Host", f"{host}:{port}"), ("Cookie", cookie), ("Connection", "close")]
-    request = connection.send(h11.Request(method="GET", target=path, headers=headers)) or b""
+    headers = [("Host", f"{host}:{port}"), ("Cookie", cookie)]
     async with await connect_tcp(host.strip("[]"), port) as stream:
-        await stream.send(request + (connection.send(h11.EndOfMessage()) or b""))
-        pieces, size = list[bytes](), 0
-        while True:
-            event = connection.next_event()
-            if isinstance(event, h11.Response) and event.status_code != 200:
-                raise ValueError(f"status {event.status_code}")
-            if isinstance(event, h11.Data):
-                pieces.append(event.data)
-                size += len(event.data)
-                if size > MOST_BYTES:
-                    raise ValueError("too long")
-            elif isinstance(event, h11.EndOfMessage):
-                return b"".join(pieces)
-            elif event is h11.NEED_DATA:
-                connection.receive_data(await stream.receive())
+        reply = await get(stream, path, headers, most_bytes=MOST_BYTES, wants_body=lambda status: status == 200)
+    if not reply.is_whole:
+        raise ValueError(f"no whole page: status {reply.status}")
+    return reply.body

@@ -5,15 +5,15 @@ from __future__ import annotations
 import os
 import re
 import ssl
-from contextlib import suppress
 from typing import TYPE_CHECKING
 
-import h11
 from anyio import BrokenResourceError, CapacityLimiter, EndOfStream, connect_tcp, to_thread
 from anyio.streams.tls import TLSStream
 
 from kubevip import CheckResult
+from kubevip.status import list_some
 from kubevip_control_plane._check.credentials import Credentials, CredentialsError, candidates
+from kubevip_observing.client import get
 
 if TYPE_CHECKING:
     from anyio.abc import ByteStream
@@ -69,35 +69,19 @@ def url_of(config: ApiServerConfig) -> str:
 
 async def ask_server(stream: ByteStream, path: str, server_name: str, token: str = "") -> str:
     """Send one request; return "" for status 200, else the problem for people. At most `LIMIT_BYTES` are read."""
-    http = h11.Connection(h11.CLIENT)
-    # The connection ends with the answer, so that none stays open to a server that dies.
-    headers = [("Host", server_name), ("User-Agent", "kubevip"), ("Accept", "*/*"), ("Connection", "close")]
-    headers += [("Authorization", f"Bearer {token}")] if token else []
+    headers = [("Host", server_name), ("Accept", "*/*"), *([("Authorization", f"Bearer {token}")] if token else [])]
     try:
-        await stream.send(http.send(h11.Request(method="GET", target=path, headers=headers)))
-    except h11.LocalProtocolError:
+        reply = await get(stream, path, headers, most_bytes=LIMIT_BYTES, wants_body=lambda status: status != 200)
+    except ValueError:
         return "path or serverName has characters that HTTP does not allow"
-    received, status, body = b"", 0, b""
-    with suppress(h11.RemoteProtocolError, EndOfStream):  # a cut answer may still name the failed checks
-        while status != 200 and not isinstance(event := http.next_event(), h11.EndOfMessage):
-            if isinstance(event, h11.Response):
-                status = event.status_code
-            elif isinstance(event, h11.Data):
-                body += event.data
-            elif event is h11.NEED_DATA:
-                if len(received) >= LIMIT_BYTES or not b"HTTP/1.".startswith(received[:7]):
-                    break
-                received += (part := await stream.receive(LIMIT_BYTES - len(received)))
-                http.receive_data(part)
-    if not status:
-        return f"{received[:32]!r} is no answer of an API server" if received else "it closed the connection"
-    return "" if status == 200 else _describe(status, body)
+    if reply.status is None:
+        return f"{reply.beginning!r} is no answer of an API server" if reply.beginning else "it closed the connection"
+    return "" if reply.status == 200 else _describe(reply.status, reply.body)  # a cut body may still name the checks
 
 
 def _describe(status: int, body: bytes) -> str:
     if failed := _FAILED.findall(body.decode("utf-8", "replace")):
-        more = f" and {len(failed) - _NAMED} more" if len(failed) > _NAMED else ""
-        return f"{status}: {', '.join(failed[:_NAMED])}{more} failed"
+        return f"{status}: {list_some(failed, _NAMED)} failed"
     return f"{status}: it refuses anonymous requests: set certFile and keyFile" if status in (401, 403) else str(status)
 
 
