@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from tests.integration.pair import ADDRESSES, KUBEVIP, find_program, open_pair
 
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 from kubevip_import._command import convert
 from kubevip_import._files import File
 from kubevip_import._writing import write_draft

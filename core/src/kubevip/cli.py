@@ -1,10 +1,11 @@
-"""Tools for a plugin's command that reads a configuration as the daemon would, or describes the command line."""
+"""Tools for commands that read a configuration as the daemon would, describe the command line, or print YAML."""
 
 from kubevip._cli.main import add_configuration_arguments, whole_parser
+from kubevip._cli.quoting import needs_quotes
 from kubevip._config.options import Options, options_from
 from kubevip._config.resolved import ResolvedInstance
 from kubevip._config.survey import Answer, Survey, survey
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 
 __all__ = [
     "Answer",
@@ -12,6 +13,7 @@ __all__ = [
     "ResolvedInstance",
     "Survey",
     "add_configuration_arguments",
+    "needs_quotes",
     "options_from",
     "read_machine",
     "survey",

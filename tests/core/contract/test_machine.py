@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Interface, IPv6Address, IPv6Interface
 import pytest
 
 from kubevip import Interface, Machine
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 
 MACHINE = Machine(
     host_name="n1",

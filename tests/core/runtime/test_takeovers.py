@@ -124,9 +124,9 @@ async def test_takeover_in_parts_has_two_lines_in_the_log(caplog: pytest.LogCapt
             rig.election.follow(group)
         await sleep(1)
         assert caplog.messages == [
-            "leading 50 groups (g0, g1, g10 ...)",
+            "leading groups g0, g1, g10 and 47 more",
             "raised 50 addresses in 50 ms",
-            "no longer leading 50 groups (g0, g1, g10 ...)",
+            "no longer leading groups g0, g1, g10 and 47 more",
             "silenced 50 addresses in 0 ms",
         ]
 

@@ -110,9 +110,9 @@ async def test_thousand_groups_share_one_line(caplog: pytest.LogCaptureFixture) 
             log.follow(group, "n3", well)
         await sleep(1)
         assert told(caplog) == [
-            "WARNING 1000 groups (g000, g001, g002 ...): gave up 1000 addresses (10.0.0.0, 10.0.0.1, 10.0.0.10 ...): "
+            "WARNING groups g000, g001, g002 and 997 more: gave up 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more: "
             "only 1 of 3 members is heard, 2 are needed",
-            "INFO 1000 groups (g000, g001, g002 ...): n3 holds 1000 addresses (10.0.0.0, 10.0.0.1, 10.0.0.10 ...) "
+            "INFO groups g000, g001, g002 and 997 more: n3 holds 10.0.0.0, 10.0.0.1, 10.0.0.2 and 997 more "
             "now, after 10 s",
         ]
         tg.cancel_scope.cancel()

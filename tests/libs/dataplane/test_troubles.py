@@ -37,7 +37,7 @@ def test_thousand_listeners_share_one_line() -> None:
         troubles.follow(f"l{number}", "too many open files: new clients wait", 0.0)
     troubles.forget("l999")
     assert list(troubles.due(1.0)) == [
-        (logging.WARNING, "999 listeners (l0, l1, l2 ...): too many open files: new clients wait")
+        (logging.WARNING, "listeners l0, l1, l2 and 996 more: too many open files: new clients wait")
     ]
 
 

@@ -10,7 +10,7 @@ import pytest
 from pyroute2 import IPRoute
 
 from kubevip import VirtualIP
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 from kubevip_announce_arp._netlink.devices import Devices
 from kubevip_netfilter.devices import read_default_devices, read_devices
 

@@ -17,7 +17,7 @@ from attrs import evolve, field, frozen
 from tests.ipv6 import wait_for_local_routes
 
 from kubevip import Backend, Listener, ListenerHealth
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 from kubevip.abc import Proxy
 from kubevip.testing import make_host, make_tenure
 from kubevip_lab._network import sandbox

@@ -16,7 +16,7 @@ import pytest
 from attrs import evolve
 
 from kubevip import Health, Interface, Level, Machine
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 from kubevip.testing import make_host
 from kubevip_k8s import CONFIG_MAPS, PoolMaps
 from kubevip_k8s.testing import FakeCluster

@@ -17,7 +17,7 @@ from attrs import evolve
 from kubevip._config.judgement import errors_of, judge
 from kubevip._config.loading import base_of, load, node_name
 from kubevip._config.survey import ChangeJudge
-from kubevip._contract.machine import read_machine
+from kubevip._plugins.machine import read_machine
 from kubevip.errors import ConfigError
 from kubevip_keeper._state.files import save_file
 

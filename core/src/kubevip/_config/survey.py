@@ -16,8 +16,8 @@ from kubevip._config.resolve import resolve
 from kubevip._config.structuring.structure import in_file_order
 from kubevip._contract.calls import Description, Outlook
 from kubevip._contract.desired import Desired, Kind
-from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Severity
+from kubevip._plugins.machine import read_machine
 from kubevip.errors import ConfigError
 from kubevip.status._words import NOT_EXCLUSIVE
 

@@ -2,23 +2,16 @@
 
 from __future__ import annotations
 
-import socket
-from functools import cache, cached_property
+from functools import cached_property
 from ipaddress import IPv4Interface, IPv6Interface
 from typing import TYPE_CHECKING
 
-import pluggy
 from attrs import evolve, frozen
-
-from kubevip import hookspecs
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Mapping
 
     from kubevip._contract.scalars import IPAddress
-
-#: A group of its own: a node needs its addresses to know its name, whichever plugins it loads.
-ENTRY_POINT_GROUP = "kubevip.machine"
 
 
 @frozen(kw_only=True)
@@ -104,20 +97,3 @@ class Machine:
     def broadcast_on(self, address: IPAddress) -> str:
         """Return the device whose subnet has `address` as its broadcast address; else "". IPv6 has none."""
         return self._broadcasts.get(address, "")
-
-
-def read_machine() -> Machine:
-    """Return the machine as it is now; only the names of its devices where no plugin can read more."""
-    machine: Machine | None = _manager().hook.kubevip_machine()
-    if machine is not None:
-        return machine
-    names = (name for _, name in socket.if_nameindex())
-    return Machine(host_name=socket.gethostname(), interfaces=tuple(Interface(name=name) for name in names))
-
-
-@cache
-def _manager() -> pluggy.PluginManager:
-    manager = pluggy.PluginManager("kubevip")
-    manager.add_hookspecs(hookspecs)
-    manager.load_setuptools_entrypoints(ENTRY_POINT_GROUP)
-    return manager

@@ -14,11 +14,11 @@ from anyio import Event, move_on_after
 
 from kubevip._config.judgement import judge
 from kubevip._config.loading import load, node_name
-from kubevip._contract.machine import read_machine
 from kubevip._contract.snapshot import ServiceStatus, Snapshot
 from kubevip._daemon import control_socket as control
 from kubevip._daemon.keeper import Command
 from kubevip._daemon.status import status_of
+from kubevip._plugins.machine import read_machine
 from kubevip.errors import ConfigError, ControlError, UnknownNodeError
 
 if TYPE_CHECKING:

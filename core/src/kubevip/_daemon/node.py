@@ -25,7 +25,6 @@ from kubevip._config.sources import Sources
 from kubevip._config.survey import ChangeJudge
 from kubevip._contract.calls import Host
 from kubevip._contract.desired import Kind
-from kubevip._contract.machine import read_machine
 from kubevip._contract.places import Place, Problem
 from kubevip._contract.toolbox.background import in_background
 from kubevip._contract.toolbox.sizes import MANY
@@ -41,6 +40,7 @@ from kubevip._daemon.scheduling.realtime import RealTime
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
 from kubevip._daemon.upgrades import Upgrades
+from kubevip._plugins.machine import read_machine
 from kubevip._runtime.context import Context, Observers
 from kubevip._runtime.reconciler import Reconciler
 from kubevip._runtime.status_store import StatusStore

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING
 from anyio import Event, current_time, move_on_at, sleep
 from attrs import define, frozen
 
+from kubevip.status import list_some
+
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 
@@ -132,10 +134,9 @@ class UnheldGroupsLog:
 
 def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Collection[str]], node: str = "") -> str:
     """Return the line that `node` logs for groups with the same outcome; `addresses` has each group's addresses."""
-    what = (
-        _listed([address for group in groups for address in addresses.get(group, ())], "addresses") or "its leadership"
-    )
-    whose = f"group {groups[0]}" if len(groups) == 1 else _listed(groups, "groups")
+    held = [address for group in groups for address in addresses.get(group, ())]
+    what = list_some(held, MOST_LISTED) or "its leadership"
+    whose = f"group{'s' if len(groups) > 1 else ''} {list_some(sorted(groups), MOST_LISTED)}"
     reason = f": {outcome.reason}" if outcome.reason else ""
     if outcome.seconds is not None:
         return f"{whose}: {outcome.holder} holds {what} now, after {outcome.seconds} s"
@@ -144,10 +145,3 @@ def describe(outcome: Outcome, groups: Sequence[str], addresses: Mapping[str, Co
     if outcome.holder == node:
         return f"{whose}: lost {what} for a moment{reason}"
     return f"{whose}: gave up {what}{f', {outcome.holder} has it now' if outcome.holder else ''}{reason}"
-
-
-def _listed(names: Sequence[str], noun: str) -> str:
-    """List a few names, or count more: "12 groups (a, b, c ...)"."""
-    if len(names) <= MOST_LISTED:
-        return ", ".join(names)
-    return f"{len(names)} {noun} ({', '.join(sorted(names)[:MOST_LISTED])} ...)"

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from anyio import to_thread
 
 from kubevip import Finding
+from kubevip.status import list_some
 from kubevip_dataplane._control.port_owner import find_holder
 
 if TYPE_CHECKING:
@@ -37,8 +38,7 @@ def _ports(outlook: Outlook) -> Iterator[Finding]:
         else:
             free.append(str(balancer.port))
     if free:
-        more = f" and {len(free) - MOST_LISTED} more" if len(free) > MOST_LISTED else ""
-        yield Finding(fact=f"nobody else has port {', '.join(free[:MOST_LISTED])}{more}")
+        yield Finding(fact=f"nobody else has port {list_some(free, MOST_LISTED)}")
 
 
 def _holder(balancer: LoadBalancer, outlook: Outlook) -> str:

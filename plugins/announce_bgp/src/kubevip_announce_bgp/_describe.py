@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from kubevip import Description, Places, Severity
 from kubevip.errors import AnnounceError
+from kubevip.status import list_some
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import WhenUnfit
 from kubevip_announce_bgp._protocol.session import family_of
@@ -100,6 +101,4 @@ def _find_firewall_rules(peer: PeerConfig) -> Iterator[str]:
 
 
 def _list(prefixes: Sequence[str]) -> str:
-    unique = list(dict.fromkeys(prefixes))
-    more = len(unique) - _NAMED_PREFIXES
-    return " ".join(unique[:_NAMED_PREFIXES]) + (f" and {more} more" if more > 0 else "")
+    return list_some([*dict.fromkeys(prefixes)], _NAMED_PREFIXES)

@@ -9,6 +9,7 @@ import yaml
 
 from kubevip.status import printable
 from kubevip_import._files import file_error
+from kubevip_import._writing import Dumper
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -47,7 +48,7 @@ def convert_metallb(file: File) -> tuple[str, list[str]]:
     remarks = [f"lost: {it}: MetalLB has no such key" for it in unknown]
     remarks = [printable(it) for it in (*remarks, *map(str, read_pools(metallb=objects).problems))]
     comments = "".join(f"# {printable(it)}\n" for it in (f"Converted from {file.name}.", *remarks))
-    return comments + yaml.safe_dump_all(objects, sort_keys=False, default_flow_style=None), remarks
+    return comments + yaml.dump_all(objects, Dumper=Dumper, sort_keys=False, default_flow_style=None), remarks
 
 
 def _find(document: object) -> Iterator[tuple[object, str]]:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import re
 import textwrap
 from collections import defaultdict
 from typing import TYPE_CHECKING
 
 import yaml
 
+from kubevip.cli import needs_quotes
 from kubevip.status import printable
 from kubevip_import._draft import Fate
 
@@ -24,18 +24,17 @@ _EXTRAS = {"exec": "exec", "process": "checks", "vrrp": "vrrp"}  # by the type o
 _MOST_SUMMED = 10  # reasons for lost lines
 
 
-class _Dumper(yaml.SafeDumper):
-    """Writes YAML 1.1 that YAML 1.2 reads alike, without anchors."""
+class Dumper(yaml.SafeDumper):
+    """Writes YAML 1.1 that YAML 1.2 and Kubernetes read alike, without anchors."""
 
     def ignore_aliases(self, data: object) -> bool:
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        is_number = re.fullmatch(r"[-+.]?[0-9.]+([eE][-+]?[0-9]+)?|0o[0-7]+", text) and text.count(".") < 2
-        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style='"' if is_number else None)
+        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style='"' if needs_quotes(text) else None)
 
 
-_Dumper.add_representer(str, _Dumper.represent_text)
+Dumper.add_representer(str, Dumper.represent_text)
 
 
 def write_draft(draft: Draft) -> str:
@@ -44,7 +43,7 @@ def write_draft(draft: Draft) -> str:
     for key in _KEYS:
         if named := draft.sections[key]:
             document[key] = [{"name": name, **it} for name, it in named.items()] if key in _LISTS else named
-    body = yaml.dump(document, Dumper=_Dumper, sort_keys=False, default_flow_style=None, width=_WIDTH)
+    body = yaml.dump(document, Dumper=Dumper, sort_keys=False, default_flow_style=None, width=_WIDTH)
     top = [f"Converted from {', '.join(draft.files)}.", *_list_extras(draft), *draft.advice]
     above = [line for sentence in top for line in textwrap.wrap(sentence, _WIDTH - 2)]
     above += _list_remarks(draft, Fate.LOST)

@@ -14,7 +14,7 @@ from typing import NoReturn
 import yaml
 
 from kubevip import Machine, __version__, save_file
-from kubevip.cli import options_from, read_machine
+from kubevip.cli import needs_quotes, options_from, read_machine
 from kubevip.errors import NotPermittedError
 from kubevip_manager._translation import manifests
 from kubevip_manager._translation.configuration import ADMIN_CONF, Pod, configuration, instance_of
@@ -128,10 +128,10 @@ def _hide_password(section: dict[str, object]) -> dict[str, object]:
 
 
 class _Dumper(yaml.SafeDumper):
-    """Quotes every text that does not begin like a word: Kubernetes' parser takes y, 1e5 and 08 for no texts."""
+    """Writes texts so that Kubernetes reads them as texts."""
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style=None if re.match(r"[A-Za-z/].", text) else "'")
+        return yaml.ScalarNode("tag:yaml.org,2002:str", text, style="'" if needs_quotes(text) else None)
 
 
 _Dumper.add_representer(str, _Dumper.represent_text)

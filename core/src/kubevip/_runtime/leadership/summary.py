@@ -8,6 +8,7 @@ import math
 from anyio import Event, current_time, sleep
 
 from kubevip._contract.toolbox.sizes import FEW
+from kubevip.status import list_some
 
 logger = logging.getLogger("kubevip.takeover")
 
@@ -54,7 +55,7 @@ class Summary:
         if len(self._groups) == 1:
             logger.info("%s group=%s", leading, self._groups[0])
         elif self._groups:
-            logger.info("%s %d groups (%s ...)", leading, len(self._groups), ", ".join(sorted(self._groups)[:3]))
+            logger.info("%s groups %s", leading, list_some(sorted(self._groups)))
         if self._addresses > FEW:
             logger.info("%s %d addresses in %.0f ms", raised, self._addresses, 1000 * (self._ended - self._began))
         self._groups, self._addresses, self._began = [], 0, math.inf

@@ -13,6 +13,8 @@ from typing import TYPE_CHECKING
 from anyio import Event, current_time, move_on_after, sleep
 from attrs import define, field
 
+from kubevip.status import list_some
+
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
@@ -89,9 +91,7 @@ class Troubles:
 
 
 def _named(listeners: Sequence[str]) -> str:
-    if len(listeners) > MOST_NAMED:
-        return f"{len(listeners)} listeners ({', '.join(listeners[:MOST_NAMED])} ...)"
-    return f"listener{'s' if len(listeners) > 1 else ''} {', '.join(listeners)}"
+    return f"listener{'s' if len(listeners) > 1 else ''} {list_some(listeners, MOST_NAMED)}"
 
 
 @define(eq=False)

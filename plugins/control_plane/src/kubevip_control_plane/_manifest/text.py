@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import re
-
 import yaml
 
-#: Kubernetes' parser reads these as booleans or numbers, though PyYAML sees no need to quote them: n, 1e234567, 08.
-_NO_TEXT_TO_GO = re.compile(r"[yYnN]|[-+.]?[0-9][0-9_]*\.?[0-9]*([eE][-+]?[0-9]+)?|0[oO][0-7]+")
+from kubevip.cli import needs_quotes
 
 
 class _Dumper(yaml.SafeDumper):
@@ -19,7 +16,7 @@ class _Dumper(yaml.SafeDumper):
 
 
 def _represent(dumper: yaml.SafeDumper, text: str) -> yaml.ScalarNode:
-    style = "|" if "\n" in text else "'" if _NO_TEXT_TO_GO.fullmatch(text) else None
+    style = "|" if "\n" in text else "'" if needs_quotes(text) else None
     return yaml.ScalarNode("tag:yaml.org,2002:str", text, style=style)
 
 

@@ -1,0 +1,13 @@
+"""The one rule for quotes in the YAML that commands print."""
+
+import re
+
+_NO_TEXT = re.compile(r"[yYnN]|[-+]?((\.[0-9]+|[0-9]+(\.[0-9]*)?)([eE][-+]?[0-9]+)?|0[bBoOxX][0-9a-fA-F]+)")
+
+
+def needs_quotes(text: str) -> bool:
+    """Return whether Kubernetes or YAML 1.2 reads a text as a boolean or a number, such as y, 1e5, 08 or 0o17.
+
+    PyYAML quotes only the texts that it would misread itself.
+    """
+    return _NO_TEXT.fullmatch(text.replace("_", "")) is not None

@@ -1,0 +1,31 @@
+"""Asks a plugin for this machine's devices and addresses."""
+
+from __future__ import annotations
+
+import socket
+from functools import cache
+
+import pluggy
+
+from kubevip import hookspecs
+from kubevip._contract.machine import Interface, Machine
+
+#: A group of its own: a node needs its addresses to know its name, whichever plugins it loads.
+ENTRY_POINT_GROUP = "kubevip.machine"
+
+
+def read_machine() -> Machine:
+    """Return the machine as it is now; only the names of its devices where no plugin can read more."""
+    machine: Machine | None = _manager().hook.kubevip_machine()
+    if machine is not None:
+        return machine
+    names = (name for _, name in socket.if_nameindex())
+    return Machine(host_name=socket.gethostname(), interfaces=tuple(Interface(name=name) for name in names))
+
+
+@cache
+def _manager() -> pluggy.PluginManager:
+    manager = pluggy.PluginManager("kubevip")
+    manager.add_hookspecs(hookspecs)
+    manager.load_setuptools_entrypoints(ENTRY_POINT_GROUP)
+    return manager
