@@ -1,11 +1,34 @@
 """The task of one virtual IP: it prepares the address, and holds it in each tenure of its group.
 
-As a rule a batch has raised the address before this task has its turn, and has silenced it before this task lets go
-(`takeovers.py`). For an address that its batch left out, entering and leaving `announce` does that.
+The task is the slow part of a takeover. As a rule a batch has raised the address before this task has its turn, and has
+silenced it before this task lets go (`takeovers.py`). The task's state is the place in the code where it waits:
 
-Order in: the listeners listen, then the announcers are entered, so that no client finds a closed port. Order out, also
-under hard cancellation: the listeners reset their connections and close while the address is still on its device; then
-the announcers are left, last first.
+    state      waits in           meaning
+    ---------  -----------------  ------------------------------------------------------------------------------
+    PREPARING  `_with_announcers` an announcer is not open yet, or prepares the address: fence, frames
+    STANDBY    `ready.tenure`     batches may raise the address, so it may answer already; the status says "not held"
+    ENTERING   `_hold`            the listeners listen, then `announce` is entered; it raises what the batch left out
+    HOLDING    `_hold`            the status says "held"; the announcers report the address's health
+    LEAVING    `_hold`, unwinding the listeners reset their connections, then `announce` is left, last first
+    FAILED     `supervise`        the address counts as down on this node, so that a fitter node takes its group
+
+    from               to         who            when
+    -----------------  ---------  -------------  ---------------------------------------------------------------
+    PREPARING          STANDBY    this task      all announcers have prepared the address
+    STANDBY            ENTERING   `Takeovers`    its batch is through, and the tenure is still valid
+    ENTERING           HOLDING    this task      all announcers are entered
+    ENTERING, HOLDING  LEAVING    `Takeovers`    the tenure has ended, and the announcers were told to silence it
+    ENTERING           LEAVING    an announcer   it refuses the address because the tenure is over: no failure
+    LEAVING            STANDBY    this task      the address is withdrawn
+    any                PREPARING  an announcer   it closes, for a changed section or after a crash; through LEAVING
+    any                FAILED     an announcer   it raises any other error; through LEAVING
+    FAILED             PREPARING  `supervise`    after a pause of 1 s to 60 s
+    any                the end    the reconciler the address has left the configuration; through LEAVING
+
+A lease that ends between the batch and this task's turn leaves the task in STANDBY. The announcers then withdraw the
+address by themselves, and `Takeovers` closes its listeners.
+
+The order of LEAVING also holds under hard cancellation, so the resets leave while the address is on its device.
 """
 
 from __future__ import annotations
