@@ -16,6 +16,7 @@ from anyio.to_thread import run_sync
 from attrs import evolve
 
 from kubevip import Handover, Health, Lease, Tenure, VirtualIP
+from kubevip.errors import AnnounceError
 from kubevip.testing import ManualTenure, make_host, make_tenure
 from kubevip_announce_arp._config import AddressConfig, ArpConfig
 from kubevip_announce_arp._fence.fence import Fence
@@ -212,7 +213,7 @@ async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any,
         table = shell("nft list tables arp").split()[-1]
         assert shell(f"nft list set arp {table} led0").count("0x") == 3
         led["g0"].lease._valid_until = 0.0  # time has passed, and no follower is called
-        await address._reconciler.flush()
+        await address._reconciler._turns.flush()
         assert await address.silence_all(led.values())
         assert "0x" not in shell(f"nft list set arp {table} led0")
 
@@ -244,3 +245,16 @@ async def test_next_version_keeps_addresses_only_with_a_fence(wire, shell, tmp_p
     state["fence"]["layout"] = layout
     async with ADDRESS.open(AddressConfig(probes=0), evolve(host, handed_over=Handover(state=state))):
         assert await on_device(shell) == staying
+
+
+async def test_announcer_raises_nothing_in_a_silenced_tenure(wire: Any, shell: Any, tmp_path: Any) -> None:
+    """Neither a batch nor `announce` does, although the lease goes on."""
+    vip, tenure = VIPS[0], make_tenure(group="g0", seconds=60)
+    async with ADDRESS.open(AddressConfig(probes=0), make_host(tmp_path)) as address, address.prepare(vip):
+        assert await address.raise_all([(vip, tenure)]) == {vip.name}
+        assert await address.silence_all([tenure])
+        assert not await address.raise_all([(vip, tenure)])
+        with pytest.raises(AnnounceError, match="the leadership ended meanwhile"):
+            async with address.announce(vip, tenure, lambda health: None):
+                pass
+        assert f" {vip.address}/" not in shell("ip address show dev e0")

@@ -19,7 +19,7 @@ def anyio_backend(virtual_time):
 
 
 class Address:
-    is_leaving = False
+    is_entered = True
 
 
 async def told_at(addresses, *may_pass):
@@ -48,5 +48,5 @@ async def test_all_are_reported_and_never_many_at_once(count, may_pass, first):
 
 async def test_address_that_left_meanwhile_is_not_reported():
     addresses = [Address() for _ in range(100)]
-    addresses[0].is_leaving = True
+    addresses[0].is_entered = False
     assert [*await told_at(addresses, False)] == addresses[1:]

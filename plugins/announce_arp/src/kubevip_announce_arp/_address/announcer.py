@@ -1,13 +1,16 @@
-"""The announcer "address": virtual IPs on devices, behind a fence, for as long as their tenure lasts."""
+"""The announcer "address": virtual IPs on devices, behind a fence, for as long as their tenure lasts.
+
+This module decides *whether* an address may be raised: no other owner has it, on this machine or on the network. The
+reconciler raises it, keeps it and takes it off, and its states are explained there (`_upkeep/reconciler.py`).
+"""
 
 from __future__ import annotations
 
 import logging
 from contextlib import asynccontextmanager, nullcontext
 from typing import TYPE_CHECKING
-from weakref import WeakSet
 
-from anyio import CancelScope, Event, Lock, create_task_group, current_time, sleep
+from anyio import CancelScope, Lock, create_task_group, current_time, sleep
 from attrs import define
 
 from kubevip import Backoff, Handover, Health, Level
@@ -19,8 +22,8 @@ from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
 from kubevip_announce_arp._netlink.devices import placed
 from kubevip_announce_arp._sizes import BATCH, FEW
 from kubevip_announce_arp._upkeep.addresses import Place
-from kubevip_announce_arp._upkeep.held import Held
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, SHUT
+from kubevip_announce_arp._upkeep.held import Held, State
+from kubevip_announce_arp._upkeep.kernel import OVER, SHUT
 from kubevip_announce_arp._upkeep.owned import OwnedAddresses
 from kubevip_announce_arp._upkeep.reconciler import AddressReconciler
 
@@ -51,17 +54,16 @@ _Raising = tuple["VirtualIP", "Tenure", "Device", _Prepared]
 
 _logger = logging.getLogger("kubevip.address")
 
-_LOWER_SECONDS, _FIRST_PAUSE_SECONDS = 1.0, 0.01  # how long to try to take an address off; pauses double
+_FIRST_PAUSE_SECONDS = 0.01
 _RAISE_SECONDS = 1.0  # how long to try to put an address up that came too late each time
 _ASK_AGAIN_SECONDS = 0.5  # the longest pause between probes for an address that another machine still answers for
 _ADOPTION_SECONDS = 30.0  # an adopted address that is not held here goes after this time
-_EXPIRY_SECONDS = 2.0  # by how much the kernel may be late to remove an address: it looks about once a second
 
 
 class AddressAnnouncer:
-    """Puts virtual IPs on devices. One thread does everything in the kernel; `announce` and `run` queue its work.
+    """Puts virtual IPs on devices, once it has found them free.
 
-    :param kernel: makes the changes, in that thread.
+    :param kernel: makes the changes, in a thread of its own.
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
     :param renew_seconds: how often to renew the lifetime of addresses.
@@ -98,7 +100,6 @@ class AddressAnnouncer:
         self._standby = StandbyWatch(devices)
         self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
-        self._silenced: WeakSet[Tenure] = WeakSet()  # tenures in which no address is raised any more
 
     def status(self) -> Mapping[str, object]:
         """Return the state of the fence, and the addresses for which this node hears no holder."""
@@ -176,9 +177,7 @@ class AddressAnnouncer:
             )
             guarding = self._reconciler.guards.guarding(place.guarded)
             with following, self._parked.watching(vip.address), guarding as fenced:
-                if (
-                    self._local_conflicts.has_other_instances
-                ):  # one of which may have begun to fence it at the same time
+                if self._local_conflicts.has_other_instances:  # one may have begun to fence it at the same time
                     await fenced.wait()
                     await self._local_conflicts.refuse_of_instances(vip)
                 self._kernel.prepare(vip.address, device)
@@ -188,9 +187,7 @@ class AddressAnnouncer:
                         yield standby_health
                 finally:
                     self._prepared.pop(vip.address, None)
-                    held = self._reconciler.held.get(vip.address)
-                    if held is not None and held in self._reconciler.unclaimed:
-                        self._reconciler.lower_unclaimed(held)
+                    self._reconciler.abandon(vip)
 
     @asynccontextmanager
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
@@ -200,40 +197,29 @@ class AddressAnnouncer:
 
         :raises AnnounceError: when the address has no device, is there already, or has another owner.
         """
-        held = self._reconciler.held.get(vip.address)
-        if held is not None and held in self._reconciler.unclaimed and held.tenure is tenure:
-            del self._reconciler.unclaimed[held]
-        else:
+        held = self._reconciler.find_raising(vip.address)
+        if held is None or held.tenure is not tenure:
             device = await self._devices.find(vip)
             vip = placed(vip, device)
             self._local_conflicts.refuse_on_devices(vip)
             await self._ask_network(vip, tenure, device, report)
-            if tenure in self._silenced:
-                raise AnnounceError(f"virtual IP {vip.name}: {OVER}")
-            held = self._reconciler.hold(vip, tenure, device)
-        held.report = report
+            held = self._wanted(vip, tenure, device)
+        was_entered = False
         try:
             if held.problem:
-                await self._raise(held)
-                if held.problem and self._reconciler.carriers[held.place.index].reported != held.problem:
-                    raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
-                _logger.log(
-                    self._log_level,
-                    "raised vip=%s address=%s device=%s group=%s",
-                    vip.name,
-                    vip.address,
-                    held.place.device,
-                    tenure.group,
-                )
-            held.is_entered = True
-            if held.problem:
-                self._reconciler.missing.add(held)
+                await self._raise_alone(held)
             if self._conflict_probe is not None:
                 self._conflict_probe.record_announcement(vip.address)
-            self._reconciler.report(held)
+            self._reconciler.enter(held, report)
+            was_entered = True
             yield
         finally:
-            await self._withdraw(held)
+            with CancelScope(shield=True):  # bounded: by a second, without a fence by the address's lifetime
+                await self._reconciler.withdraw(held)
+            if held.problem:  # it is fenced, and its lifetime runs out
+                _logger.error("not withdrawn vip=%s address=%s: %s", vip.name, vip.address, held.problem)
+            elif was_entered:
+                self._log("withdrawn vip=%s address=%s device=%s", vip.name, vip.address, held.place.device)
 
     async def raise_all(self, led: Sequence[tuple[VirtualIP, Tenure]]) -> Collection[str]:
         """Put up all addresses that are free; see `kubevip.abc.SupportsBatches`.
@@ -270,17 +256,48 @@ class AddressAnnouncer:
 
     async def _raise_free(self, free: Sequence[_Raising]) -> Collection[str]:
         """Put up the addresses that are still wanted, and that no other program on this machine has."""
-        raising = [
-            self._reconciler.hold(vip, tenure, device, prepared.place)
+        batch = [
+            self._wanted(vip, tenure, device, prepared.place)
             for vip, tenure, device, prepared in free
-            if tenure not in self._silenced and self._prepared.get(vip.address) is prepared and self._is_free(vip)
+            if self._prepared.get(vip.address) is prepared and self._is_free(vip)
         ]
-        self._reconciler.unclaimed.update(dict.fromkeys(raising))
-        await self._reconciler.put_up(raising)
-        for held in raising:
+        await self._reconciler.raise_batch(batch)
+        for held in batch:
             if held.problem:
-                self._reconciler.lower_unclaimed(held)
-        return [held.vip.name for held in raising if not held.problem]
+                self._reconciler.abandon(held.vip)
+        return [held.vip.name for held in batch if not held.problem]
+
+    async def _raise_alone(self, held: Held) -> None:
+        """Raise a batch of one address; again, for a while, when it came too late and this node leads on.
+
+        Being late does not make this node unfit: a busy machine is late once, and in time at the next renewal.
+
+        :raises AnnounceError: when it is not up, unless its link is down: then it is held, and put up later.
+        """
+        vip, tenure, give_up_at = held.vip, held.tenure, current_time() + _RAISE_SECONDS
+        while True:
+            await self._reconciler.raise_batch([held])
+            is_late = held.problem in (OVER, SHUT) and held.state is State.RAISING
+            if not is_late or current_time() >= give_up_at or tenure.remaining_seconds <= 0:
+                break
+            await sleep(_FIRST_PAUSE_SECONDS)
+        if held.problem and not self._reconciler.is_link_down(held):
+            raise AnnounceError(f"virtual IP {vip.name}: {vip.address}: {held.problem}")
+        self._log("raised vip=%s address=%s device=%s group=%s", vip.name, vip.address, held.place.device, tenure.group)
+
+    def _wanted(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Place | None = None) -> Held:
+        """Return an address as the reconciler takes it.
+
+        :param place: made ahead of the takeover; used if it is still right.
+        """
+        subnet = vip.subnet  # it needs a route, unless the device is in that subnet by itself
+        if subnet is not None and self._devices.machine().has_subnet_for(vip.address, device.name):
+            subnet = None
+        if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
+            place = Place(
+                address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
+            )
+        return Held(vip, tenure, place)
 
     async def silence_all(self, tenures: Collection[Tenure]) -> bool:
         """Close the fence for all these tenures; see `kubevip.abc.SupportsBatches`.
@@ -288,23 +305,7 @@ class AddressAnnouncer:
         The addresses stay until `announce` is left for each, so that connections to them can still be reset. Without a
         fence they are taken off now.
         """
-        tenures = set(tenures)
-        self._silenced.update(tenures)
-        leaving, lowered = [held for held in self._reconciler.held.values() if held.tenure in tenures], Event()
-        for held in leaving:
-            self._reconciler.let_go(held)
-            if held in self._reconciler.unclaimed:
-                self._reconciler.lower_unclaimed(held)
-        for tenure in tenures:
-            self._reconciler.held_groups.lower(tenure)
-        await self._reconciler.flush()
-        if not self._reconciler.fence.problem:
-            return True
-        for held in leaving:
-            held.is_lowering, held.lowered = True, lowered
-        self._reconciler.lowering.update(dict.fromkeys(leaving))
-        await self._reconciler.flush()
-        return not any(held.problem for held in leaving)
+        return await self._reconciler.silence(tenures)
 
     async def _ask_network(
         self, vip: VirtualIP, tenure: Tenure, device: Device, report: Callable[[Health], None]
@@ -338,71 +339,15 @@ class AddressAnnouncer:
             return None
         return (await self._conflict_probe.ask([(vip, tenure, device)])).get(vip.address)
 
-    @property
-    def _log_level(self) -> int:
-        return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
+    def _log(self, message: str, *arguments: object) -> None:
+        _logger.log(logging.DEBUG if len(self._prepared) > FEW else logging.INFO, message, *arguments)
 
     def _is_free(self, vip: VirtualIP) -> bool:
         """Return whether an address is neither held nor on a device of this machine."""
-        if vip.address in self._reconciler.held:
+        if self._reconciler.holds(vip.address):
             return False
         try:
             self._local_conflicts.refuse_on_devices(vip)
         except AnnounceError:
             return False
         return True
-
-    async def _raise(self, held: Held) -> None:
-        """Try to put an address up; again, for a while, when it took too long and this node leads on.
-
-        Being late does not make this node unfit: a busy machine is late once, and in time at the next renewal.
-        """
-        give_up_at = current_time() + _RAISE_SECONDS
-        while True:
-            await self._reconciler.put_up([held])
-            if held.problem not in (OVER, SHUT) or current_time() >= give_up_at or held.tenure.remaining_seconds <= 0:
-                return
-            await sleep(_FIRST_PAUSE_SECONDS)
-
-    async def _withdraw(self, held: Held) -> None:
-        """Close the fence if nothing else needs it, take the address off, and return when the kernel says so."""
-        self._reconciler.let_go(held)
-        with CancelScope(shield=True):  # bounded: by _LOWER_SECONDS, without a fence by the address's lifetime
-            await self._lower(held)
-        if held.problem:  # it is fenced, and its lifetime runs out
-            _logger.error("not withdrawn vip=%s address=%s: %s", held.vip.name, held.vip.address, held.problem)
-        elif held.is_entered:
-            _logger.log(
-                self._log_level,
-                "withdrawn vip=%s address=%s device=%s",
-                held.vip.name,
-                held.vip.address,
-                held.place.device,
-            )
-
-    async def _lower(self, held: Held) -> None:
-        """Try to take an address off until that works; give up after _LOWER_SECONDS if a fence keeps it silent.
-
-        Without a fence, give up only after the address's lifetime: the caller then lets another node take over.
-        """
-        give_up_at, pause, logged, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
-        while True:
-            if not held.is_lowering or held.lowered is None:
-                held.lowered = Event()
-                self._reconciler.enqueue(self._reconciler.lowering, held)
-            held.is_lowering = False
-            if not held.lowered.is_set():
-                await held.lowered.wait()
-            is_fenced = is_fenced and not self._reconciler.fence.problem  # a fence that failed once may be open
-            dies_at = self._reconciler.lives_until(held)
-            if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
-                held.problem = ""  # by itself
-                self._owned_addresses.remove([held.place.address], self._reconciler.held)
-            if held.problem and held.problem != logged:
-                logged = held.problem
-                _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, logged)
-            left = (give_up_at if is_fenced else max(give_up_at, dies_at + _EXPIRY_SECONDS)) - current_time()
-            if not held.problem or left <= 0 or (self._reconciler.is_over and is_fenced):
-                return
-            await sleep(min(pause, left))
-            pause = min(2 * pause, CHECK_SECONDS)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from enum import IntEnum, auto
 from typing import TYPE_CHECKING
 
 from anyio import Event
@@ -22,34 +23,42 @@ _logger = logging.getLogger("kubevip.address")
 _PAUSE_SECONDS = 0.02
 
 
+class State(IntEnum):
+    """How far an address is on its way up and down. `reconciler.py` explains the states, and alone changes them."""
+
+    WANTED = auto()
+    RAISING = auto()
+    UP = auto()
+    MISSING = auto()
+    RELEASED = auto()
+    LOWERING = auto()
+    GONE = auto()
+
+
 @define(eq=False)
 class Held:
-    """A virtual IP that is, or is to be, on a device."""
+    """A virtual IP that is, or is to be, on a device in one tenure."""
 
     vip: VirtualIP
     tenure: Tenure
     place: Place
+    state: State = State.WANTED
     report: Callable[[Health], None] = lambda health: None
     """The core's callback, once `announce` is entered."""
     lowered: Event | None = None
     """Set after an attempt to take the address off; None until that is requested."""
-    is_entered: bool = False
-    is_leaving: bool = False
-    """Whether the address is no longer to be up, and its group needs no open fence for it."""
-    is_lowering: bool = False
-    """Whether the address is being taken off together with others."""
     problem: str = "not up yet"
-    """Why the address is not on its device; "" when it is."""
+    """Why the last try to put the address up, or to take it off, has failed; "" when it has worked."""
     put_in_reading: int = -1
     """`Devices.readings` when the address was put up last: only a later reading is sure to know of that."""
     advice: str = ""
     """A change to recommend although all is well; "" for nothing."""
     health: Health | None = None
 
-    def note_lowered(self) -> None:
-        """Wake the task that waits for the address to be taken off."""
-        if self.lowered is not None:
-            self.lowered.set()
+    @property
+    def is_entered(self) -> bool:
+        """Whether its task holds it: it is UP or MISSING."""
+        return State.UP <= self.state <= State.MISSING
 
     def rename(self, device: str, other_names: Collection[str] = ()) -> None:
         """Stay on the device, which is called `device` now; warn if the next takeover would not find it."""
@@ -65,12 +74,10 @@ class Held:
         _logger.warning("renamed vip=%s device=%s: %s", vip.name, before, self.advice)
 
     def report_health(self, link_trouble: str, unfenced: str, *, is_shut: bool) -> None:
-        """Report the address's health if it changed, once `announce` is entered.
+        """Report the address's health if it changed.
 
         :param is_shut: whether the fence keeps the address silent.
         """
-        if not self.is_entered:
-            return
         if self.problem:
             health = Health(level=Level.FAILED, reason=f"{self.vip.address}: {self.problem}")
         elif link_trouble:

@@ -1,4 +1,38 @@
-"""Keeps addresses on devices: hands requests to the kernel's thread, then renews, repairs and reports."""
+"""Keeps the held addresses on their devices: raises, renews, repairs and withdraws them.
+
+A `Held` is one address in one tenure. It is in one of the states below, and only this module changes that state.
+Each change to the kernel is queued here, and the kernel's thread makes it in its next turn (`turns.py`).
+An address answers only while it is on its device *and* the fence is open for its group (`held_groups.py`).
+
+    state     on the device   meaning
+    --------  --------------  --------------------------------------------------------------------------------
+    WANTED    no              the announcer has found it free; the reconciler does not know it yet
+    RAISING   after the turn  a batch puts it up, or has; the task of the address has not entered `announce`
+    UP        yes             its task holds it; its lifetime is renewed, and its health reported
+    MISSING   no              its task holds it, but the kernel lacks it; it is put back, twice a second
+    RELEASED  perhaps         it keeps the fence open no longer; it stays so that listeners can send their resets
+    LOWERING  until the turn  it waits to be taken off
+    GONE      no              the end; the next tenure makes a new `Held`
+
+    from         to        who               when
+    -----------  --------  ----------------  -------------------------------------------------------------------
+    WANTED       RAISING   `raise_batch`     a takeover, or `announce` with a batch of one; never after `silence`
+    RAISING      UP        `enter`           its task has entered `announce`
+    RAISING      MISSING   `enter`           the same, while its device is down
+    RAISING      LOWERING  `abandon`         its batch failed for it, or it left the configuration
+    RAISING      LOWERING  `silence`, timer  its tenure ended before its task came; the timer needs no notice
+    UP           MISSING   kernel's event    another program removed it, or its device
+    MISSING      UP        a turn            it is back
+    UP, MISSING  RELEASED  `silence`         its tenure has ended; the same turn closes the fence for its group
+    any          LOWERING  `withdraw`        its task leaves `announce`
+    RELEASED     LOWERING  `silence`         at once, if there is no working fence to keep it silent
+    LOWERING     GONE      a turn            it is off, or a newer `Held` has taken it over on the same device
+    LOWERING     RELEASED  a turn            the kernel refused; `withdraw` tries again
+
+**The end of a lease changes no state by itself, and safety needs none of these steps.** The fence closes in the kernel,
+on time. The thread reads the clock right before it puts an address up, and refuses one whose lease is over or whose
+fence is closed (`Held.problem` is then OVER or SHUT). The steps after that only tidy up.
+"""
 
 from __future__ import annotations
 
@@ -7,42 +41,49 @@ import math
 import time
 from collections.abc import Mapping
 from contextlib import asynccontextmanager
+from functools import partial
+from itertools import islice
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
-from anyio import Event, create_task_group, current_time, move_on_at, sleep
+from anyio import Event, create_task_group, current_time, sleep
 from attrs import evolve
 
 from kubevip import Latest
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._sizes import BATCH, PER_TURN
-from kubevip_announce_arp._upkeep.addresses import Place
-from kubevip_announce_arp._upkeep.guards import FenceState, Guards, name_groups
-from kubevip_announce_arp._upkeep.held import Held, Lifetimes
+from kubevip_announce_arp._upkeep.guards import FenceState, Guards
+from kubevip_announce_arp._upkeep.held import Held, Lifetimes, State
 from kubevip_announce_arp._upkeep.held_groups import HeldGroups
-from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, Kernel, Outcome, Work
+from kubevip_announce_arp._upkeep.kernel import CHECK_SECONDS, OVER, Kernel, Outcome, Work
 from kubevip_announce_arp._upkeep.kernel_thread import KernelThread
-from kubevip_announce_arp._upkeep.reports import CarrierFilter, Reports, Troubles
+from kubevip_announce_arp._upkeep.reports import HealthReports
+from kubevip_announce_arp._upkeep.turns import Plan, Turns
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Collection, Iterable
-    from ipaddress import IPv4Network, IPv6Network
+    from collections.abc import AsyncGenerator, Callable, Collection, Sequence
 
-    from kubevip import IPAddress, Tenure, VirtualIP
+    from kubevip import Health, IPAddress, Tenure, VirtualIP
     from kubevip_announce_arp._netlink.devices import Devices
+    from kubevip_announce_arp._upkeep.addresses import Place
     from kubevip_announce_arp._upkeep.owned import OwnedAddresses
+    from kubevip_announce_arp._upkeep.reports import Troubles
     from kubevip_netfilter.devices import Device
 
 _logger = logging.getLogger("kubevip.address")
 
 #: For so long addresses are collected for the fence. The kernel checks all of it at each change, so a large one waits.
 _COLLECT_SECONDS, _COLLECT_SECONDS_PER_ADDRESS = 0.01, 0.00005
+_LOWER_SECONDS, _FIRST_PAUSE_SECONDS = 1.0, 0.01  # how long to try to take an address off; pauses double
+_EXPIRY_SECONDS = 2.0  # by how much the kernel may be late to remove an address: it looks about once a second
+_ENDED = "the announcer has ended"
 
 
 class AddressReconciler:
-    """Queues address changes for the kernel thread: `putting` and `lowering`, then `work`.
+    """Owns the states of the held addresses, and plans the turns that bring the kernel in line with them.
 
-    :param kernel: makes the changes, in that thread.
+    :param kernel: makes the changes, in its thread.
     :param table: the name of the fence's tables; "" without a fence.
     :param unfenced: why there is no fence; "" with one.
     :param renew_seconds: how often to renew the lifetime of addresses.
@@ -58,34 +99,20 @@ class AddressReconciler:
         unfenced: str,
         renew_seconds: float,
     ) -> None:
-        self._devices, self.owned_addresses, self._kernel = devices, owned_addresses, kernel
+        self._devices, self._owned_addresses, self._kernel = devices, owned_addresses, kernel
+        self._offset = time.monotonic() - current_time()  # trio's clock has another origin
+        self._held: dict[IPAddress, Held] = {}  # RAISING, UP or MISSING; a newer one replaces one of the same address
+        self._in_state: dict[State, dict[Held, None]] = {State.RAISING: {}, State.MISSING: {}, State.LOWERING: {}}
+        self._to_put: dict[Held, None] = {}  # with the next turn
+        self._silenced: WeakSet[Tenure] = WeakSet()
+        self._is_check_due, self._has_guards = True, Event()
         self.fence = FenceState(table, unfenced)
-        self.offset = time.monotonic() - current_time()  # trio's clock has another origin
-        self.held: dict[IPAddress, Held] = {}
-        self.missing: set[Held] = set()  # held, entered, and not on their devices
-        self.unclaimed: dict[Held, None] = {}  # raised with others, and not announced yet
-        self.putting: dict[Held, None] = {}
-        self.lowering: dict[Held, None] = {}
-        self.carriers: dict[int, CarrierFilter] = {}
-        self.guards = Guards(lambda: self._guarding.set())
+        self.guards = Guards(lambda: self._has_guards.set())
         self._thread = KernelThread(kernel, self._renewal_failed)
-        self.held_groups = HeldGroups(
-            self._thread, is_fenced=bool(table), offset=self.offset, wake=lambda: self._wake.set()
-        )
-        self._turns: list[Event] = []  # of the tasks that wait for the next work
-        self._turns_in_progress: list[Event] = []  # of the tasks that wait for the current work
-        self._is_working, self._idle = False, Event()  # of the thread
-        self._in_progress: tuple[Held, ...] = ()  # the addresses that it works on, or will never get to
-        self._idle.set()
-        self._wake, self._guarding = Event(), Event()
-        self.is_over = False
-        self._is_check_due, self._sleeps_until = True, math.inf
-        self._reports = Reports(self.report)
-        self._lifetimes = Lifetimes(renew_seconds, None if unfenced else self.lives_until)
-
-    def lives_until(self, held: Held) -> float:
-        """Return when an address is gone by itself, unless it is renewed; in the event loop's time."""
-        return self._kernel.lives_until(held.place) - self.offset
+        self._turns = Turns(self._thread, self._plan, self._has_requests, self._due_at)
+        self._groups = HeldGroups(self._thread, is_fenced=bool(table), offset=self._offset, wake=self._turns.wake)
+        self._health = HealthReports(devices, self.fence, self._groups, self._held.values())
+        self._lifetimes = Lifetimes(renew_seconds, None if unfenced else self._lives_until)
 
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
@@ -93,26 +120,122 @@ class AddressReconciler:
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._thread.run)
-                tg.start_soon(self._guard)
+                tg.start_soon(self._collect_guards)
                 tg.start_soon(self._check)
-                tg.start_soon(self._reports.run)
-                while True:
-                    self._sleeps_until = self._due_at()
-                    with move_on_at(self._sleeps_until):
-                        await self._wake.wait()
-                    self._wake = Event()
-                    await self._idle.wait()
-                    self.work()
+                tg.start_soon(self._health.queue.run)
+                await self._turns.run()
         finally:
             stop_listening()
-            self.is_over = True
-            for held in (*self._in_progress, *self.putting, *self.lowering, *self.held.values()):
-                held.problem = held.problem or "the announcer has ended"
-                held.note_lowered()  # an address that is still up is taken off when the instance closes
-            for turn in (*self._turns, *self._turns_in_progress):
-                turn.set()
+            for held in self._held.values():
+                held.problem = held.problem or _ENDED
+            for held in tuple(self._in_state[State.LOWERING]):
+                self._note_lowered(held, held.problem or _ENDED)  # it is taken off when the instance closes
+            self._turns.stop()
             self.guards.stop()
-            self.held_groups.stop()
+            self._groups.stop()
+
+    # The way in
+
+    def holds(self, address: IPAddress) -> bool:
+        """Return whether an address is RAISING, UP or MISSING."""
+        return address in self._held
+
+    def find_raising(self, address: IPAddress) -> Held | None:
+        """Return the address if a batch has raised it, and its task has not come yet."""
+        held = self._held.get(address)
+        return held if held is not None and held.state is State.RAISING else None
+
+    async def raise_batch(self, batch: Sequence[Held]) -> None:
+        """Try once to put addresses on their devices, in one turn; `Held.problem` says why that failed.
+
+        This is the only way up. An address that failed stays RAISING: pass it again, or `abandon` it.
+        """
+        for held in batch:
+            if held.state is State.WANTED and held.tenure not in self._silenced:
+                self._held[held.vip.address] = held
+                self._move(held, State.RAISING)
+                self._groups.join(held.tenure)
+                self._health.follow_link(held.place.index)
+            self._to_put[held] = None
+        await self._turns.flush()
+        for held in batch:
+            if held.state is not State.RAISING:
+                held.problem = OVER
+
+    def is_link_down(self, held: Held) -> bool:
+        """Return whether the only problem of an address is its link: it may then be held, and wait for the link."""
+        return held.problem == self._health.link_trouble(held.place.index)
+
+    def enter(self, held: Held, report: Callable[[Health], None]) -> None:
+        """Keep a RAISING address on its device from now on, and report its health."""
+        held.report = report
+        self._move(held, State.MISSING if held.problem else State.UP)
+        self._health.report(held)
+
+    def adopt(self, places: Collection[Place]) -> None:
+        """Go on with addresses that the process before this one put up, and left as they are."""
+        self._owned_addresses.add(places)
+        self._kernel.adopt(places)
+        self._groups.inherited.update(place.group for place in places)
+
+    # The way out
+
+    def abandon(self, vip: VirtualIP) -> None:
+        """Take an address off soon if it is RAISING: no task will come for it."""
+        if (held := self.find_raising(vip.address)) is not None and held.vip == vip:
+            self._queue_lowering(held)
+            self._turns.wake()
+
+    async def silence(self, tenures: Collection[Tenure]) -> bool:
+        """Close the fence for these tenures, and raise nothing in them any more; return whether all is silent.
+
+        Without a working fence their addresses are taken off before this returns.
+        """
+        tenures = set(tenures)
+        self._silenced.update(tenures)
+        leaving = [held for held in self._held.values() if held.tenure in tenures]
+        for held in leaving:
+            (self._queue_lowering if held.state is State.RAISING else self._release)(held)
+        for tenure in tenures:
+            self._groups.lower(tenure)
+        await self._turns.flush()
+        if self.fence.problem:
+            await self._lower(leaving)
+            return all(held.state is State.GONE for held in leaving)
+        return True
+
+    async def withdraw(self, held: Held) -> None:
+        """Take an address off, and close the fence if no other needs it; `Held.problem` says why that failed.
+
+        Behind a fence this gives up after _LOWER_SECONDS. Without one it gives up only after the address's lifetime,
+        because the caller then lets another node take over.
+        """
+        give_up_at, pause, logged, is_fenced = current_time() + _LOWER_SECONDS, _FIRST_PAUSE_SECONDS, "", True
+        while True:
+            await self._lower([held])
+            dies_at = self._lives_until(held)
+            if held.problem and dies_at < current_time() and not self._devices.has(held.place.index, held.vip.address):
+                self._note_lowered(held, "")  # its lifetime has run out
+                self._owned_addresses.remove([held.place.address], self._held)
+            if held.state is State.GONE:
+                held.problem = ""
+                return
+            if held.problem != logged:
+                logged = held.problem
+                _logger.warning("withdrawing vip=%s address=%s: %s", held.vip.name, held.vip.address, logged)
+            is_fenced = is_fenced and not self.fence.problem  # a fence that failed once may be open
+            left = (give_up_at if is_fenced else max(give_up_at, dies_at + _EXPIRY_SECONDS)) - current_time()
+            if left <= 0 or (self._turns.is_over and is_fenced):
+                return
+            await sleep(min(pause, left))
+            pause = min(2 * pause, CHECK_SECONDS)
+
+    def take_off(self, places: Collection[Place]) -> None:
+        """Take off the adopted addresses that are not held here."""
+        unused = tuple(place for place in places if place.address not in self._held)
+        if unused and not self._turns.is_over:
+            addresses = [place.address for place in unused]
+            self._thread.carry_out(Work(lower=unused), lambda _: self._owned_addresses.remove(addresses, self._held))
 
     @asynccontextmanager
     async def paused_for_upgrade(self, seconds: float) -> AsyncGenerator[Mapping[str, object]]:
@@ -122,224 +245,128 @@ class AddressReconciler:
 
         :raises AnnounceError: when that cannot be promised now.
         """
-        while self._is_working:
-            await self._idle.wait()
-        answer: Latest[Mapping[str, object] | str | None] = Latest(None)
-        self._is_working, self._idle = True, Event()  # nothing else is handed to the thread
-        go_on = self._thread.hand_over(seconds, answer.set)
-        try:
-            state = await answer.wait_until(lambda said: said is not None)
-            if not isinstance(state, Mapping):
-                raise AnnounceError(f"the addresses cannot be handed over to another version: {state}")
-            yield state
-        finally:
-            go_on()
-            self._is_working = False
-            self._idle.set()
-            self._wake.set()
+        async with self._turns.paused():
+            answer: Latest[Mapping[str, object] | str | None] = Latest(None)
+            renew_again = self._thread.hand_over(seconds, answer.set)
+            try:
+                state = await answer.wait_until(lambda said: said is not None)
+                if not isinstance(state, Mapping):
+                    raise AnnounceError(f"the addresses cannot be handed over to another version: {state}")
+                yield state
+            finally:
+                renew_again()
 
-    def adopt(self, places: Collection[Place]) -> None:
-        """Go on with addresses that the process before this one put up, and left as they are."""
-        self.owned_addresses.add(places)
-        self._kernel.adopt(places)
-        self.held_groups.inherited.update(place.group for place in places)
+    # States
 
-    def take_off(self, places: Collection[Place]) -> None:
-        """Take off the adopted addresses that are not held here."""
-        unused = tuple(place for place in places if place.address not in self.held)
-        if unused and not self.is_over:
-            addresses = [place.address for place in unused]
-            self._thread.carry_out(
-                Work(lower=unused), lambda outcome: self.owned_addresses.remove(addresses, self.held)
-            )
+    def _move(self, held: Held, state: State) -> None:
+        """Change the state of an address. No other code does."""
+        if held.state in self._in_state:
+            del self._in_state[held.state][held]
+        held.state = state
+        if state in self._in_state:
+            self._in_state[state][held] = None
 
-    async def _guard(self) -> None:
+    def _is_current(self, held: Held) -> bool:
+        return self._held.get(held.vip.address) is held
+
+    def _release(self, held: Held) -> None:
+        self._groups.leave(held.tenure)
+        if self._is_current(held):
+            del self._held[held.vip.address]
+        self._move(held, State.RELEASED)
+
+    def _queue_lowering(self, held: Held) -> None:
+        if held.state is State.WANTED:
+            self._move(held, State.GONE)
+        elif held.state is State.RAISING or held.is_entered:
+            self._release(held)
+        if held.state is State.RELEASED and self._turns.is_over:
+            held.problem = held.problem or _ENDED
+        elif held.state is State.RELEASED:
+            held.lowered = Event()
+            self._move(held, State.LOWERING)
+
+    async def _lower(self, batch: Collection[Held]) -> None:
+        """Try once to take addresses off; each is GONE or RELEASED afterwards."""
+        for held in batch:
+            self._queue_lowering(held)
+        if self._in_state[State.LOWERING]:
+            self._turns.start()
+        for held in batch:
+            if held.state is State.LOWERING and held.lowered is not None:
+                await held.lowered.wait()
+
+    def _note_lowered(self, held: Held, problem: str) -> None:
+        held.problem = problem
+        self._move(held, State.RELEASED if problem else State.GONE)
+        if held.lowered is not None:
+            held.lowered.set()
+
+    # Turns
+
+    def _has_requests(self) -> bool:
+        return bool(self._to_put or self._in_state[State.LOWERING])
+
+    def _due_at(self) -> float:
+        """Return when the next renewal of lifetimes, or the next report of a link, is due."""
+        return min(self._lifetimes.due_at if self._held else math.inf, self._health.due_at)
+
+    def _lives_until(self, held: Held) -> float:
+        """Return when an address is gone by itself, unless it is renewed; in the event loop's time."""
+        return self._kernel.lives_until(held.place) - self._offset
+
+    async def _collect_guards(self) -> None:
         """Collect new addresses for the fence: at the start thousands come one after the other."""
         while True:
-            await self._guarding.wait()
-            self._guarding = Event()
+            await self._has_guards.wait()
+            self._has_guards = Event()
             await sleep(_COLLECT_SECONDS + _COLLECT_SECONDS_PER_ADDRESS * self.guards.count)
-            self._wake.set()
+            self._turns.wake()
 
     async def _check(self) -> None:
-        """Retry failed work, and do the due work, now and then.
-
-        Without such work, the thread alone checks that the fence is there.
-        """
+        """Retry failed work, and do the due work, now and then. Without any, the thread alone checks the fence."""
         while True:
             await sleep(CHECK_SECONDS)
-            has_failed = self.missing or self.unclaimed or self.fence.problem or self.held_groups.shut
-            if has_failed or self._due_at() <= current_time():  # `run` may still wait for an older due time
+            is_unsettled = self._in_state[State.MISSING] or self._in_state[State.RAISING]
+            if is_unsettled or self.fence.problem or self._groups.shut or self._due_at() <= current_time():
                 self._is_check_due = True
-                self._wake.set()
+                self._turns.wake()
             else:
                 self._thread.renew()
 
-    async def flush(self) -> None:
-        """Return when all changes that are requested now were tried."""
-        if self.is_over:
-            return
-        done = Event()
-        self._turns.append(done)
-        self.work()
-        if not done.is_set():
-            await done.wait()
-
-    async def put_up(self, batch: Iterable[Held]) -> None:
-        """Try once to put held addresses on their devices; `Held.problem` says why that failed."""
-        self.putting.update(dict.fromkeys(batch))
-        await self.flush()
-
-    def hold(self, vip: VirtualIP, tenure: Tenure, device: Device, place: Place | None = None) -> Held:
-        """Add an address to the held ones.
-
-        :param place: made ahead of the takeover; used if it is still right.
-        """
-        subnet = self._subnet_to_route(vip, device)
-        if place is None or (place.group, place.device, place.subnet) != (tenure.group, device.name, subnet):
-            place = Place(
-                address=vip.address, group=tenure.group, index=device.ifindex, device=device.name, subnet=subnet
-            )
-        held = self.held[vip.address] = Held(vip, tenure, place)
-        self.held_groups.join(tenure)
-        if device.ifindex not in self.carriers:
-            self.carriers[device.ifindex] = CarrierFilter(device.trouble)
-        return held
-
-    def _subnet_to_route(self, vip: VirtualIP, device: Device) -> IPv4Network | IPv6Network | None:
-        """Return the subnet that the address was written with, if its device is not in it by itself."""
-        if vip.subnet is None or self._devices.machine().has_subnet_for(vip.address, device.name):
-            return None
-        return vip.subnet
-
-    def let_go(self, held: Held) -> None:
-        """Remove an address from the held ones, once."""
-        if held.is_leaving:
-            return
-        held.is_leaving = True
-        self.held_groups.leave(held.tenure)
-        self.missing.discard(held)
-        if self.held.get(held.vip.address) is held:
-            del self.held[held.vip.address]
-
-    def lower_unclaimed(self, held: Held) -> None:
-        """Take an address off that a batch raised, and for which `announce` was not entered."""
-        self.unclaimed.pop(held, None)
-        self.let_go(held)
-        self.lowering[held] = None
-        self._wake.set()
-
-    def enqueue(self, where: dict[Held, None], held: Held) -> None:
-        """Add an address to `putting` or `lowering`, and start the work."""
-        if self.is_over:
-            held.problem = held.problem or "the announcer has ended"
-            held.note_lowered()
-        elif held not in where:
-            where[held] = None
-            self.work()
-
-    def report(self, held: Held) -> None:
-        """Report the health of an address, once `announce` is entered."""
-        if not held.is_entered:
-            return
-        carrier = self.carriers.get(held.place.index)
-        held.report_health(
-            carrier.reported if carrier is not None else "",
-            self.fence.problem,
-            is_shut=self.held_groups.is_shut(held.tenure.group),
-        )
-
-    def work(self) -> None:
-        """Hand the pending changes to the thread; while the thread is at work, they come afterwards."""
-        if self._is_working:
-            return
-        now = current_time()
-        if self._is_check_due or self.fence.problem:  # until then the fence keeps them silent
-            for held in [held for held in self.unclaimed if held.tenure.valid_until <= now]:
-                self.lower_unclaimed(held)
-        turns, self._turns = self._turns, []
-        before = self._troubles()
-        for index, carrier in self.carriers.items():
-            device = self._devices.device(index)
-            carrier.step(now, device.trouble if device is not None else "gone")
-        putting, self.putting = [held for held in self.putting if self._is_held(held)], {}
-        lowering = self._next_to_lower()
-        work = self._plan(now, putting, lowering)
-        if not work:
-            self.guards.done()
-            self._report_health(before, putting)
-            for turn in turns:
-                turn.set()
-            return
-        self._is_working, self._idle = True, Event()
-        self._in_progress, self._turns_in_progress = (*putting, *lowering), turns
-
-        def done(outcome: Outcome) -> None:
-            self._is_working, self._in_progress = False, ()
-            self._idle.set()
-            self.guards.done()
-            self._apply_outcome(work, outcome, putting, lowering)
-            self._report_health(before, putting)
-            for turn in turns:
-                turn.set()
-            if self.putting or self.lowering or self._turns:
-                self.work()
-            elif self._due_at() < self._sleeps_until:
-                self._wake.set()
-
-        self._thread.carry_out(work, done)
-
-    def _next_to_lower(self) -> list[Held]:
-        """Take the next addresses out of `lowering`: all, unless the fence keeps the rest silent."""
-        waiting, self.lowering, lowering = self.lowering, {}, list[Held]()
-        for held in waiting:
-            if len(lowering) >= PER_TURN and not (held.is_lowering or self.fence.problem):
-                self.lowering[held] = None
-            elif self._is_held_again(held):
-                held.problem = ""
-                held.note_lowered()
-            else:
-                lowering.append(held)
-        return lowering
-
-    def _troubles(self) -> Troubles:
-        carriers = {index: carrier.reported for index, carrier in self.carriers.items()}
-        return Troubles(carriers, self.fence.problem, self.held_groups.shut)
-
-    def _report_health(self, before: Troubles, put: Iterable[Held]) -> None:
-        """Report the health of the addresses that were put up; of all addresses, if a common trouble has changed."""
-        now = self._troubles()
-        if shut := now.shut - before.shut:
-            _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
-        for held in put:
-            self.report(held)
-        if now != before:
-            self._reports.queue_reports(self.held.values(), may_pass=now._replace(shut=before.shut) == before)
-
-    def _plan(self, now: float, putting: list[Held], lowering: list[Held]) -> Work:
-        for held in lowering:
-            self.held_groups.lower(held.tenure)
-        refresh = [held for held in self._lifetimes.take_due(now, self.held.values()) if self._is_held(held)]
-        named = {held.place.group for held in (*refresh, *self.missing)}
-        turn = self.held_groups.plan(now, {held.place.group for held in putting}, named)
+    def _plan(self) -> Plan:
+        now, missing = current_time(), self._in_state[State.MISSING]
         check, self._is_check_due = self._is_check_due, False
+        if check or self.fence.problem:  # until then the fence keeps them silent
+            for held in [held for held in self._in_state[State.RAISING] if held.tenure.valid_until <= now]:
+                if held not in self._to_put:  # the thread refuses those, and its answer says why
+                    self._queue_lowering(held)
+        before = self._health.troubles()
+        self._health.step_links(now)
+        putting, self._to_put = [held for held in self._to_put if self._is_current(held)], {}
+        lowering = self._next_to_lower()
+        for held in lowering:
+            self._groups.lower(held.tenure)
+        refresh = [held for held in self._lifetimes.take_due(now, self._held.values()) if self._is_current(held)]
+        named = {held.place.group for held in (*refresh, *missing)}
+        turn = self._groups.plan(now, {held.place.group for held in putting}, named)
         if check:
-            groups = {held.place.group for held in self.missing} & turn.until.keys()
+            groups = {held.place.group for held in missing} & turn.until.keys()
             turn.renew.update(turn.fence_keys.get(group, group) for group in groups)
-        putting += [
+        putting += [  # a missing address is put back whenever the fence of its group is renewed
             held
-            for held in self.missing.difference(putting)
+            for held in (missing.keys() - putting if missing else ())
             if turn.fence_keys.get(held.place.group, held.place.group) in turn.renew
         ]
-        self._leave_out_downed(putting)
-        guard, unguard = self.guards.next_changes(BATCH if self.held else None)
-        return Work(
+        putting = self._without_downed(putting)
+        guard, unguard = self.guards.next_changes(BATCH if self._held else None)
+        work = Work(
             guard=guard,
             unguard=unguard,
             parked=self.guards.take_parked(),
             close=turn.close,
             lower=tuple(held.place for held in lowering),
-            owned=self.owned_addresses.add(held.place for held in putting),
+            owned=self._owned_addresses.add(held.place for held in putting),
             until=turn.until,
             renew=frozenset(turn.renew),
             fence_keys=turn.fence_keys,
@@ -347,68 +374,73 @@ class AddressReconciler:
             refresh=tuple(held.place for held in refresh),
             check=check and not self.fence.unfenced,
         )
+        return Plan(work, partial(self._finish, work, putting, lowering, before))
 
-    def _apply_outcome(self, work: Work, outcome: Outcome, putting: list[Held], lowering: list[Held]) -> None:
-        self.held_groups.note_opened(work.renew, outcome.opened, work.until)
-        self.fence.note_outcome(outcome, was_checked=work.check)
-        for held in putting:
-            problem = outcome.failed.get(held.place.address, "") if outcome.failed else ""
-            if held.is_entered and problem and problem != held.problem:
-                _logger.warning("missing vip=%s: %s", held.vip.name, problem)
-            elif not problem and held in self.missing:
-                _logger.info("restored vip=%s", held.vip.name)
-            held.problem, held.put_in_reading = problem, self._devices.readings
-            if held.is_entered and self._is_held(held):
-                (self.missing.add if problem else self.missing.discard)(held)
-        for held in lowering:
-            held.problem = outcome.still_up.get(held.place.address, "")
-            held.note_lowered()
-        self.owned_addresses.remove((held.place.address for held in lowering if not held.problem), self.held)
+    def _next_to_lower(self) -> list[Held]:
+        """Return the addresses to take off in this turn: all, unless the fence keeps the rest silent."""
+        waiting, lowering = self._in_state[State.LOWERING], list[Held]()
+        while waiting and not lowering:
+            for held in tuple(islice(waiting, None if self.fence.problem else PER_TURN)):
+                newer = self._held.get(held.vip.address)
+                if newer is not None and newer.place.index == held.place.index:
+                    self._note_lowered(held, "")  # this node leads again, and raised it before the last tenure let go
+                else:
+                    lowering.append(held)
+        return lowering
 
-    def _renewal_failed(self, outcome: Outcome) -> None:
-        """Renew all groups once more, as work: one of them is closed, or all are."""
-        before = self._troubles()
-        self.fence.note_outcome(outcome, was_checked=False)
-        self._report_health(before, ())
-        self.held_groups.reopen(outcome.opened)
-
-    def _leave_out_downed(self, putting: list[Held]) -> None:
+    def _without_downed(self, putting: list[Held]) -> list[Held]:
         """Put nothing on a device that is switched off: an IPv6 address would not work when it is switched on."""
         for index in {held.place.index for held in putting}:
             device = self._devices.device(index)
             if device is not None and device.is_up:
                 continue
             downed = [held for held in putting if held.place.index == index]
-            putting[:] = [held for held in putting if held.place.index != index]
+            putting = [held for held in putting if held.place.index != index]
             for held in downed:
                 held.problem = device.trouble if device is not None else f"the device {held.place.device} is gone"
-            self._reports.queue_reports(downed, may_pass=False)
+            self._health.queue.queue_reports(downed, may_pass=False)
+        return putting
 
-    def _is_held_again(self, held: Held) -> bool:
-        """Return whether an address is to stay: this node leads again, and raised it before the last tenure let go."""
-        now = self.held.get(held.vip.address)
-        return now is not None and now is not held and now.place.index == held.place.index
+    def _finish(self, work: Work, put: list[Held], lowered: list[Held], before: Troubles, outcome: Outcome) -> None:
+        self.guards.done()
+        if work:
+            self._groups.note_opened(work.renew, outcome.opened, work.until)
+            self.fence.note_outcome(outcome, was_checked=work.check)
+        for held in put:
+            problem = outcome.failed.get(held.place.address, "") if outcome.failed else ""
+            if held.is_entered and problem and problem != held.problem:
+                _logger.warning("missing vip=%s: %s", held.vip.name, problem)
+            elif not problem and held.state is State.MISSING:
+                _logger.info("restored vip=%s", held.vip.name)
+            held.problem, held.put_in_reading = problem, self._devices.readings
+            if held.is_entered:
+                self._move(held, State.MISSING if problem and self._is_current(held) else State.UP)
+        for held in lowered:
+            self._note_lowered(held, outcome.still_up.get(held.place.address, ""))
+        self._owned_addresses.remove((held.place.address for held in lowered if not held.problem), self._held)
+        self._health.report_changes(before, put)
 
-    def _is_held(self, held: Held) -> bool:
-        return self.held.get(held.vip.address) is held
+    def _renewal_failed(self, outcome: Outcome) -> None:
+        """Renew all groups once more, in a turn: one of them is closed, or all are."""
+        before = self._health.troubles()
+        self.fence.note_outcome(outcome, was_checked=False)
+        self._health.report_changes(before, ())
+        self._groups.reopen(outcome.opened)
 
-    def _due_at(self) -> float:
-        """Return when the next renewal of lifetimes, or the next report of a link, is due."""
-        refresh = self._lifetimes.due_at if self.held else math.inf
-        return min(refresh, *(carrier.due_at for carrier in self.carriers.values()), math.inf)
+    # The kernel's events
 
     def _on_event(self, event: AddressEvent | Device | None) -> None:
         """Check the held addresses after an event of the kernel about an address or a device."""
         if isinstance(event, AddressEvent):
-            held = self.held.get(event.address)
+            held = self._held.get(event.address)
             is_gone = event.is_gone and not self._devices.has(event.ifindex, event.address)
             if held is not None and held.is_entered and event.ifindex == held.place.index and is_gone:
-                self._restore_missing(held, "somebody removed it")
+                self._restore(held, "somebody removed it")
             return
-        for held in self.held.values():
+        for held in tuple(self._held.values()):
             if event is None or event.ifindex == held.place.index or event.name == held.place.device:
                 self._check_device(held)
-        self._wake.set()
+        self._turns.wake()
 
     def _check_device(self, held: Held) -> None:
         """Check whether the device of a held address is there, and whether the address is on it."""
@@ -416,26 +448,28 @@ class AddressReconciler:
         device = self._devices.device(place.index) or self._devices.device_named(place.device)
         if device is None:
             held.problem = f"this machine has no device {place.device} any more"
-            self.missing.add(held)
+            if held.is_entered:
+                self._move(held, State.MISSING)
             return
         if device.ifindex != place.index:
-            self.carriers.pop(place.index, None)
-            self.carriers.setdefault(device.ifindex, CarrierFilter(device.trouble))
+            self._health.follow_link(device.ifindex, instead_of=place.index)
             held.place = evolve(place, index=device.ifindex, device=device.name)
         elif device.name != place.device:
             held.rename(device.name, device.other_names)
-            self.enqueue(self.putting, held)  # which records where it is, for leftovers to be known
+            self._put_again(held)  # which records where it is, for leftovers to be known
         if held.is_entered and not self._devices.has(device.ifindex, held.place.address):
-            self._restore_missing(held, "it is gone from its device")
+            self._restore(held, "it is gone from its device")
 
-    def _restore_missing(self, held: Held, why: str) -> None:
+    def _restore(self, held: Held, why: str) -> None:
         """Put a missing address back at once. Only a failure of that makes this node less fit."""
-        if held.put_in_reading == self._devices.readings:  # the event may be of the tenure before
-            self.enqueue(self.putting, held)
-            return
-        if held not in self.missing and held.tenure.remaining_seconds > 0:
-            _logger.warning(
-                "missing vip=%s address=%s device=%s: %s", held.vip.name, held.vip.address, held.place.device, why
-            )
-        self.missing.add(held)
-        self.enqueue(self.putting, held)
+        if held.put_in_reading != self._devices.readings:  # or the event may be of the tenure before
+            if held.state is State.UP and held.tenure.remaining_seconds > 0:
+                _logger.warning(
+                    "missing vip=%s address=%s device=%s: %s", held.vip.name, held.vip.address, held.place.device, why
+                )
+            self._move(held, State.MISSING)
+        self._put_again(held)
+
+    def _put_again(self, held: Held) -> None:
+        self._to_put[held] = None
+        self._turns.start()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 import math
 from itertools import islice
 from typing import TYPE_CHECKING, NamedTuple
@@ -9,11 +10,17 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import Event, move_on_after, sleep
 
 from kubevip_announce_arp._sizes import PER_TURN
+from kubevip_announce_arp._upkeep.guards import name_groups
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection
+    from collections.abc import Callable, Collection, Iterable
 
+    from kubevip_announce_arp._netlink.devices import Devices
+    from kubevip_announce_arp._upkeep.guards import FenceState
     from kubevip_announce_arp._upkeep.held import Held
+    from kubevip_announce_arp._upkeep.held_groups import HeldGroups
+
+_logger = logging.getLogger("kubevip.address")
 
 _PAUSE_SECONDS = 0.002
 
@@ -60,17 +67,77 @@ class Reports:
             while some := tuple(islice(self._waiting, PER_TURN)):
                 for held in some:
                     del self._waiting[held]
-                    if not held.is_leaving:
+                    if held.is_entered:
                         self._report(held)
                 await sleep(_PAUSE_SECONDS)
             self._has_any, self._is_urgent = Event(), Event()
+
+
+class HealthReports:
+    """Knows the troubles that many addresses share, and reports the health that follows for each.
+
+    :param held: a view of all held addresses.
+    """
+
+    def __init__(self, devices: Devices, fence: FenceState, groups: HeldGroups, held: Collection[Held]) -> None:
+        self.queue = Reports(self.report)
+        self._devices, self._fence, self._groups, self._held = devices, fence, groups, held
+        self._links: dict[int, CarrierFilter] = {}
+
+    @property
+    def due_at(self) -> float:
+        """When `step_links` is to be called although the kernel has reported nothing."""
+        return min((link.due_at for link in self._links.values()), default=math.inf)
+
+    def follow_link(self, index: int, *, instead_of: int = 0) -> None:
+        """Follow the link of the device with that index, which may have replaced another device."""
+        if instead_of:
+            self._links.pop(instead_of, None)
+        if index not in self._links:
+            self._links[index] = CarrierFilter(self._trouble_now(index))
+
+    def step_links(self, now: float) -> None:
+        """Look at all followed links again."""
+        for index, link in self._links.items():
+            link.step(now, self._trouble_now(index))
+
+    def link_trouble(self, index: int) -> str:
+        """Return the trouble of a link, if it has lasted long enough to count; "" for none."""
+        link = self._links.get(index)
+        return link.reported if link is not None else ""
+
+    def troubles(self) -> Troubles:
+        """Return the shared troubles as they are now, for `report_changes` to compare with."""
+        links = {index: link.reported for index, link in self._links.items()}
+        return Troubles(links, self._fence.problem, self._groups.shut)
+
+    def report(self, held: Held) -> None:
+        """Report the health of one address, if its task holds it."""
+        if held.is_entered:
+            is_shut = self._groups.is_shut(held.tenure.group)
+            held.report_health(self.link_trouble(held.place.index), self._fence.problem, is_shut=is_shut)
+
+    def report_changes(self, before: Troubles, put: Iterable[Held]) -> None:
+        """Report the health of the addresses that were put up; of all addresses, if a shared trouble has changed."""
+        now = self.troubles()
+        if shut := now.shut - before.shut:
+            _logger.warning("fence: group=%s is silent, it could not be opened in time; tried again", name_groups(shut))
+        for held in put:
+            self.report(held)
+        if now != before:
+            self.queue.queue_reports(self._held, may_pass=now._replace(shut=before.shut) == before)
+
+    def _trouble_now(self, index: int) -> str:
+        device = self._devices.device(index)
+        return device.trouble if device is not None else "gone"
 
 
 class CarrierFilter:
     """Follows the trouble of one link ("" = it works), and filters short flaps out."""
 
     def __init__(self, trouble: str) -> None:
-        self.reported = self._seen = trouble
+        self.reported: str = trouble
+        self._seen: str = trouble
         self.due_at = math.inf
         """When `step` is to be called again although nothing was seen."""
 
