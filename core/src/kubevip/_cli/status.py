@@ -83,6 +83,7 @@ def render(status: _Answer, *, check: bool = False) -> str:
             lines += aligned(table)
     weak = [it.name for it in status.elections if not it.is_exclusive]
     lines += [f"note: election {name} is {NOT_EXCLUSIVE}" for name in weak]
+    lines += [f"note: election {it.name}: {note}" for it in status.elections for note in it.notes]
     shown = (*_ABOVE, ProblemKind.SOURCE_UNREAD, *(() if check else _IN_TABLES))
     lines += [f"degraded: {it.message}" for it in problems if it.kind not in shown]
     return "\n".join(map(printable, lines))

@@ -89,6 +89,7 @@ class ElectionRow(NamedTuple):
     is_exclusive: bool = True  #: false if a partition can leave two holders
     is_real_time: bool | None = None  #: whether it has the real-time scheduling that it asked for
     warnings: tuple[str, ...] = ()
+    notes: tuple[str, ...] = ()  #: remarks that are no problems
     members: tuple[MemberRow, ...] = ()
     refused: int | None = None  #: how many connections of strangers it turned away
     renewal_ms: float | None = None  #: how long a renewal of the lease takes, as a moving average

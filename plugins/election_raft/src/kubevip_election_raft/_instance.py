@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import AsyncGenerator, Iterable, Sequence
+from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
 from random import Random
@@ -211,7 +211,7 @@ class _Member:
             hear_ping=self._gossip.hear,
         )
 
-    def _describe(self) -> dict[str, object]:
+    def _describe(self) -> Mapping[str, object]:
         node, rotation = self._node, self._start.rotation
         return describe_members(
             node,

@@ -102,15 +102,18 @@ class CommandAnnouncer:
     async def announce(self, vip: VirtualIP, tenure: Tenure, report: Callable[[Health], None]) -> AsyncGenerator[None]:
         """Enter when `before` has succeeded; leave when `after` has ended, also when cancelled.
 
-        :raises AnnounceError: when `before` has failed.
+        :raises AnnounceError: when `before` has failed, or the tenure is over.
         """
         group = self._groups[vip.group]
         group.users += 1
         try:
             async with group.turn:
                 if group.outcome is None:
-                    group.needs_after = True
-                    group.outcome = await self._run("before", vip.group)
+                    async with self._limiter:  # the wait for it may outlast the tenure
+                        if tenure.remaining_seconds <= 0:
+                            raise AnnounceError(f"group {vip.group}: before: not run, as this node leads no more")
+                        group.needs_after = True
+                        group.outcome = await self._run("before", vip.group)
             if group.outcome:
                 raise AnnounceError(f"group {vip.group}: before: {group.outcome}")
             yield
@@ -127,8 +130,9 @@ class CommandAnnouncer:
         async with group.turn:
             if group.needs_after and not group.users:
                 group.outcome = None
-                if failure := await self._run("after", name):
-                    logger.error("group %s: after: %s", name, failure)
+                async with self._limiter:
+                    if failure := await self._run("after", name):
+                        logger.error("group %s: after: %s", name, failure)
                 group.needs_after = False
 
     async def _run(self, key: str, group: str) -> str:
@@ -139,10 +143,9 @@ class CommandAnnouncer:
         environment = make_environment(
             self._host, self._config.environment, event=key, group=group, addresses=addresses
         )
-        async with self._limiter:
-            logger.info("running program=%s event=%s group=%s", words[0], key, group)
-            try:
-                await run_command(words, environment, self._config.timeout)
-            except CommandError as error:
-                return str(error)
+        logger.info("running program=%s event=%s group=%s", words[0], key, group)
+        try:
+            await run_command(words, environment, self._config.timeout)
+        except CommandError as error:
+            return str(error)
         return ""

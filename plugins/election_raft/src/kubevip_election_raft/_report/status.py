@@ -64,10 +64,11 @@ def describe_members(
     rows += [_describe_guest(node, transport, name, endpoints, now) for name in node.guests]
     own_warnings = [*(pace.warnings if pace is not None else ()), *warnings]
     asked, usual = node.leases.holder.promise_seconds, node.leases.holding_timing.promise_seconds
+    notes: list[str] = []  # no warning: the core reports a missing fence, and a command `after` is no fault
     if asked > usual and is_unfenced():  # else an upgrade asks for that
-        own_warnings.append(
-            f"{own} has addresses without a fence, or that need time to be given up: if it is lost, they move after "
-            f"{asked * 1000:.0f} ms, not {usual * 1000:.0f}"
+        notes.append(
+            f"{own} needs time to give its addresses up: if it is lost, they move after {asked * 1000:.0f} ms, "
+            f"not {usual * 1000:.0f}"
         )
     own_warnings += filter(None, (describe_overload(node), describe_hung_disk(node, now) or describe_probation(node)))
     if not finds_itself and (differs := describe_configuration(node)):
@@ -83,6 +84,7 @@ def describe_members(
         "voters_heard": len(node.members) - len(silent),
         "members": rows,
         "is_real_time": pace and pace.is_real_time,
+        "notes": notes,
         "refused": transport.refused_count,
         "warnings": [*own_warnings, *transport.warnings, *(() if finds_itself else describe_others(node, now))],
     }
