@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Any
 
 import pytest
+from anyio import to_thread
 from attrs import evolve, frozen
+from tests.plugins.election_etcd import servers
 from tests.plugins.election_k8s.leases import LoopClock
 from tests.plugins.election_raft.members import stall_free_backend
 from tests.plugins.election_vrrp.segment import Segment, config_of
@@ -18,7 +20,7 @@ from tests.plugins.election_vrrp.segment import Segment, config_of
 from kubevip import Duration, Port
 from kubevip._plugins.builtin import SINGLE, SingleConfig
 from kubevip.abc import Election
-from kubevip.testing import check_election, check_handover, free_port, make_host
+from kubevip.testing import Store, check_election, check_handover, free_port, make_host, relay
 from kubevip_announce_bgp._config import AnycastConfig
 from kubevip_announce_bgp.plugin import ANYCAST
 from kubevip_election_etcd._config import EtcdConfig
@@ -27,7 +29,7 @@ from kubevip_election_k8s._config import LeaseConfig
 from kubevip_election_k8s._election.instance import open_election
 from kubevip_election_raft._config import MemberConfig, RaftConfig, TimingConfig
 from kubevip_election_raft.plugin import RAFT
-from kubevip_k8s.testing import FakeCluster
+from kubevip_k8s.testing import FakeCluster, Stall, User
 
 pytestmark = pytest.mark.anyio
 
@@ -129,9 +131,11 @@ def anyio_backend(
     return virtual_time if rig.is_virtual else (virtual_time[0], {})
 
 
-@pytest.mark.parametrize(
-    "rig", [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, VRRP_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name
-)
+RIGS = [SINGLE_RIG, ANYCAST_RIG, RAFT_RIG, LEASE_RIG, VRRP_RIG]
+NAMES = [it.name for it in (*RIGS, ETCD_RIG)]
+
+
+@pytest.mark.parametrize("rig", [*RIGS, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
 async def test_election_keeps_its_duties_when_it_wins(rig: Rig, tmp_path: Path) -> None:
     (make,) = rig.open(tmp_path, 1)
     await check_election(make)
@@ -140,3 +144,42 @@ async def test_election_keeps_its_duties_when_it_wins(rig: Rig, tmp_path: Path) 
 @pytest.mark.parametrize("rig", [RAFT_RIG, LEASE_RIG, VRRP_RIG, WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
 async def test_competing_nodes_hand_over_one_at_a_time(rig: Rig, tmp_path: Path) -> None:
     await check_handover(rig.open(tmp_path, 3))
+
+
+@pytest.mark.parametrize("rig", [LEASE_RIG], indirect=True, ids=lambda rig: rig.name)
+async def test_lease_has_one_holder_when_the_api_fails(rig, tmp_path):
+    cluster, config = FakeCluster(), LeaseConfig(lease="kube-system/lock")
+    tokens = [cluster.add_token(User(name=f"n{node}", groups=("system:masters",))) for node in range(3)]
+
+    def make(node):
+        (tmp_path / str(node)).mkdir()
+        host = make_host(tmp_path / str(node), node_name=f"n{node}")
+        return open_election(config, host, cluster.api(tokens[node]), LoopClock())
+
+    @asynccontextmanager
+    async def cut_off(node):
+        cluster.fail(Stall(), when=lambda request: request.token == tokens[node])
+        yield
+        cluster.heal()
+
+    async def restart():
+        cluster.drop_watches()
+
+    await check_handover([partial(make, node) for node in range(3)], store=Store(cut_off=cut_off, restart=restart))
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("rig", [WITH_ETCD], indirect=True, ids=lambda rig: rig.name)
+async def test_etcd_election_has_one_holder_when_etcd_fails(rig, tmp_path):
+    def restart():
+        server.kill()
+        server.start([server])
+        servers.await_ready(server)
+
+    with servers.running(tmp_path) as (server,):
+        async with AsyncExitStack() as stack:
+            port = int(server.url.rpartition(":")[2])
+            ways = [await stack.enter_async_context(relay("127.0.0.1", port)) for _ in range(3)]
+            makes = [etcd(f"http://127.0.0.1:{way.port}", tmp_path, 3)[node] for node, way in enumerate(ways)]
+            store = Store(cut_off=lambda node: ways[node].cut_off(), restart=partial(to_thread.run_sync, restart))
+            await check_handover(makes, store=store, lead_within_seconds=30)

@@ -12,6 +12,7 @@ from threading import Thread  # noqa: TID251 -- an election that reports from on
 from types import ModuleType
 from typing import Any
 
+import anyio.lowlevel
 import pytest
 from anyio import CancelScope, create_task_group, current_time, sleep, sleep_forever
 from anyio.abc import TaskGroup
@@ -32,14 +33,17 @@ from kubevip import (
     Tenure,
     VirtualIP,
 )
-from kubevip.errors import AnnounceError, KubevipError
+from kubevip.errors import AnnounceError, KubevipError, SourceError
 from kubevip.testing import (
     Edits,
+    Store,
     Wire,
+    check_agent,
     check_announcer,
     check_election,
     check_handover,
     check_health_check,
+    check_observer,
     check_plugin,
     check_source,
     make_tenure,
@@ -182,9 +186,10 @@ class LateElection:
             yield election
 
 
-async def test_check_names_an_election_that_reports_too_late() -> None:
-    with pytest.raises(AssertionError, match=r"duty 6 .* had returned"):
-        await check_election(LateElection.open)
+@pytest.mark.parametrize(("broken", "message"), [(LateElection, r"duty 6 .* had returned")])
+async def test_check_names_an_election_that_reports_too_late(broken: Any, message: str) -> None:
+    with pytest.raises(AssertionError, match=message):
+        await check_election(broken.open)
 
 
 @pytest.mark.parametrize(
@@ -197,6 +202,94 @@ async def test_check_names_nodes_that_do_not_hand_over(broken: str, message: str
         await check_handover(
             [opening(lambda: LeaseElection(leases, broken)) for _ in range(3)], lead_within_seconds=1.0
         )
+
+
+@define
+class Server:
+    """A store of locks that forgets them when it restarts. A request and its answer take 10 ms each."""
+
+    locks: dict[str, Lease] = field(factory=dict)
+    cut: set[int] = field(factory=set)
+    started: float = -1e9
+    terms: int = 0
+
+    async def take(self, node: int, group: str, who: object, *, waits_after_start: bool) -> int | None:
+        await sleep(0.01)
+        if node in self.cut:
+            raise TimeoutError
+        lease = self.locks.setdefault(group, Lease())
+        is_taken = (current_time() - self.started > 2.5 or not waits_after_start) and lease.take(who)
+        await sleep(0.01)
+        return lease.terms if is_taken else None
+
+    @asynccontextmanager
+    async def cut_off(self, node: int) -> AsyncGenerator[None]:
+        self.cut.add(node)
+        yield
+        self.cut.remove(node)
+
+    async def restart(self) -> None:
+        self.locks, self.started = {}, current_time()
+
+
+class ServerElection:
+    """A good election on such a server; `broken` names the mistake that only a fault of the check shows."""
+
+    def __init__(self, server: Server, node: int, broken: str) -> None:
+        self._server, self._node, self._broken = server, node, broken
+
+    async def campaign(self, candidacy: Candidacy) -> None:
+        server, broken, me, term = self._server, self._broken, object(), None
+        try:
+            while True:
+                asked = current_time()
+                try:
+                    found = await server.take(self._node, candidacy.group, me, waits_after_start=broken != "hasty")
+                except TimeoutError:
+                    if broken == "raises":
+                        raise
+                    if broken == "gives up":
+                        await sleep_forever()
+                    found = term if broken == "hopes" else None
+                if found is None:
+                    term = None
+                    candidacy.report(Following())
+                else:
+                    server.terms += term is None  # stands for a counter that outlives the server
+                    term = term or (found if broken == "forgets terms" else server.terms)
+                    since = current_time() if broken == "from the answer" else asked
+                    candidacy.report(Leading(term=term, valid_until=since + (12.5 if broken == "overlong" else 2.0)))
+                await sleep(0.5)
+        finally:
+            if (lease := server.locks.get(candidacy.group)) and lease.holder is me:
+                lease.holder, lease.until = None, 0.0
+
+
+async def run_nodes(broken: str) -> None:
+    server = Server()
+    makes = [opening(ServerElection(server, node, broken)) for node in range(3)]
+    await check_handover(makes, store=Store(cut_off=server.cut_off, restart=server.restart))
+
+
+async def test_check_accepts_nodes_that_outlast_every_fault() -> None:
+    await run_nodes("")
+
+
+@pytest.mark.parametrize(
+    ("broken", "message"),
+    [
+        ("overlong", r"duty 3 .* at the same time when node \d was halted"),
+        ("from the answer", r"duty 3 .* at the same time when node \d was halted"),
+        ("hopes", r"duty 3 .* at the same time when node \d was cut off"),
+        ("raises", r"duty 4 .* raised TimeoutError"),
+        ("gives up", r"duty 4 .* after the store could be reached again"),
+        ("hasty", r"duty 7 .* at the same time after a restart of the store"),
+        ("forgets terms", r"duty 2 .* came back"),
+    ],
+)
+async def test_check_names_what_an_election_breaks_in_a_fault(broken: str, message: str) -> None:
+    with pytest.raises(AssertionError, match=message):
+        await run_nodes(broken)
 
 
 # Announcers
@@ -299,6 +392,13 @@ class Text:
 
     number: int = 1
     is_good: bool = True
+    is_away: bool = False
+
+    @asynccontextmanager
+    async def away(self) -> AsyncGenerator[None]:
+        self.is_away = True
+        yield
+        self.is_away = False
 
     def change(self) -> None:
         self.number += 1
@@ -315,12 +415,14 @@ class Text:
 
     @property
     def edits(self) -> Edits:
-        return Edits(change=self.change, touch=lambda: None, spoil=self.spoil, mend=self.mend)
+        return Edits(change=self.change, touch=lambda: None, spoil=self.spoil, mend=self.mend, away=self.away)
 
 
 class PollingSource:
     def __init__(self, text: Text, broken: str = "") -> None:
         self._text, self._broken = text, broken
+        if broken == "loads another":
+            self.load = lambda: (Desired(), ())
 
     async def run(self, feed: Feed) -> None:
         seen: tuple[int, bool] | None = None
@@ -328,6 +430,8 @@ class PollingSource:
             await sleep_forever()
         try:
             while True:
+                if self._text.is_away:
+                    await self._miss_the_server(feed)
                 now = (self._text.number, self._text.is_good)
                 if now != seen and (seen is None or self._broken != "deaf"):
                     if self._text.is_good or self._broken == "publishes the bad":
@@ -341,6 +445,13 @@ class PollingSource:
             with CancelScope(shield=True):
                 await sleep(5.0 if self._broken == "slow" else 0.0)
 
+    async def _miss_the_server(self, feed: Feed) -> None:
+        if self._broken == "empties":
+            feed.publish(Desired())
+        if self._broken == "hangs":
+            await sleep_forever()
+        raise ConnectionError if self._broken == "raises another" else SourceError("the server is away")
+
 
 async def test_check_accepts_a_good_source() -> None:
     text = Text()
@@ -350,12 +461,16 @@ async def test_check_accepts_a_good_source() -> None:
 @pytest.mark.parametrize(
     ("broken", "message"),
     [
-        ("silent", r"nothing was published within 5 s; rejected: nothing"),
-        ("deaf", r"a change was not published"),
-        ("hides the bad", r"nothing was rejected"),
-        ("publishes the bad", r"it published something unreadable"),
-        ("placeless", r"a problem has no place"),
-        ("slow", r"it went on for 5"),
+        ("silent", r"whole snapshots.* nothing was published within 5 s; rejected: nothing"),
+        ("deaf", r"whole snapshots.* a change was not published"),
+        ("hides the bad", r"tells all problems.* nothing was rejected"),
+        ("publishes the bad", r"tells all problems.* it published something unreadable"),
+        ("placeless", r"tells all problems.* a problem has no place"),
+        ("slow", r"until cancelled.* it went on for 5"),
+        ("loads another", r"SupportsLoad.* it loaded"),
+        ("empties", r"server is away.* without its server"),
+        ("hangs", r"server is away.* a change was not published"),
+        ("raises another", r"server is away.* not a SourceError"),
     ],
 )
 async def test_check_names_what_a_source_breaks(broken: str, message: str) -> None:
@@ -499,15 +614,65 @@ async def test_check_accepts_a_good_health_check() -> None:
     ("broken", "message"),
     [
         ("gloomy", "the target is well, and it said"),
-        ("blind", "the target is ill, and it said"),
+        ("blind", "says whether the target is well.* the target is ill, and it said"),
         ("raises", "it raised KubevipError: refused"),
         ("mute", "did not say why"),
         ("wordy", "more than one line"),
         ("sleepy", "no answer within 5 s"),
         ("hasty", "the target is silent, and it returned"),
-        ("stubborn", "when cancelled"),
+        ("stubborn", "so it ends when it is cancelled.* when cancelled"),
     ],
 )
 async def test_check_finds_a_broken_health_check(broken: str, message: str) -> None:
     with pytest.raises(AssertionError, match=message):
         await checked(Thermometer(broken))
+
+
+# Agents and observers
+
+
+@frozen
+class Worker:
+    """A good agent and observer; `broken` names what it does wrong."""
+
+    broken: str
+
+    async def run(self, report: Callable[[Health], None]) -> None:
+        report("well" if self.broken == "reports a text" else Health())
+        try:
+            await (anyio.lowlevel.checkpoint() if self.broken == "returns" else sleep_forever())
+        finally:
+            with CancelScope(shield=True):
+                await sleep(9 if self.broken == "slow" else 0)
+
+    def notify(self, event: Any) -> None:
+        if self.broken == "blocks":
+            time.sleep(0.3)  # noqa: TID251 -- the fault
+        if self.broken == "knows all events":
+            assert event.fields
+
+    @asynccontextmanager
+    async def open(self) -> AsyncGenerator[Worker]:
+        yield self
+        await sleep(9 if self.broken == "slow" else 0)
+
+
+@pytest.mark.parametrize("check", [check_agent, check_observer])
+async def test_check_accepts_a_good_agent_and_observer(check: Any) -> None:
+    await check(Worker("").open)
+
+
+@pytest.mark.parametrize(
+    ("check", "broken", "message"),
+    [
+        (check_agent, "returns", r"runs until cancelled.* returned without being cancelled"),
+        (check_agent, "slow", r"runs until cancelled.* went on for 9"),
+        (check_agent, "reports a text", r"reports a Health.* it reported 'well'"),
+        (check_observer, "blocks", r"does not block.* events 'leading' take over"),
+        (check_observer, "knows all events", r"takes any event.* 'of-a-later-version'"),
+        (check_observer, "slow", r"closes in bounded time.* it took 9"),
+    ],
+)
+async def test_check_names_what_an_agent_or_observer_breaks(check: Any, broken: str, message: str) -> None:
+    with pytest.raises(AssertionError, match=message):
+        await check(Worker(broken).open)

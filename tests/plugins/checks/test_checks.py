@@ -71,6 +71,17 @@ async def test_tcp_check_follows_the_port(opened):
             assert await check.probe(HERE) == GOOD
 
 
+async def test_tcp_check_keeps_the_contract(opened):
+    port, listeners = free_port(), []
+
+    async def listen():
+        listeners.append(await create_tcp_listener(local_host="127.0.0.1", local_port=port))
+
+    await listen()
+    await check_health_check(lambda: opened(TCP, port=port), spoil=lambda: listeners.pop().aclose(), mend=listen)
+    await listeners.pop().aclose()
+
+
 async def test_http_check_keeps_the_contract(opened):
     def answering(answer):
         async def change():
@@ -141,6 +152,19 @@ def start(tmp_path):
     for process in started:
         process.kill()
         process.wait()
+
+
+async def test_process_check_keeps_the_contract(opened, start):
+    running = [start()]
+
+    async def kill():
+        running[-1].kill()
+        running[-1].wait()
+
+    async def start_again():
+        running.append(start())
+
+    await check_health_check(lambda: opened(PROCESS, name=start.name), spoil=kill, mend=start_again)
 
 
 async def test_process_check_notices_the_end_of_the_last_one(opened, start):

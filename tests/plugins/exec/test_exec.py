@@ -13,7 +13,7 @@ from attrs import evolve
 
 from kubevip import Machine, Outlook, Section, Severity, VirtualIP, structure
 from kubevip.errors import AnnounceError, ConfigError
-from kubevip.testing import check_health_check, make_host, make_tenure
+from kubevip.testing import Wire, check_announcer, check_health_check, make_host, make_tenure
 from kubevip_exec._commands import run_command
 from kubevip_exec._hooks import Hooks
 from kubevip_exec._programs import CommandError, UnsafeProgramError, find_program
@@ -223,6 +223,17 @@ async def test_addresses_of_a_group_share_each_command(log, tmp_path):
                     await announced.enter_async_context(commands.announce(vip, make_tenure(), print))
             assert log.lines == ["after", "before db"]
         assert log.lines == ["after", "before db", "after"]
+
+
+async def test_exec_keeps_the_duties_of_an_announcer(log, tmp_path):
+    """The kit also enters it in a tenure that is over, where `before` must not mount a disk."""
+
+    async def is_mounted():
+        return log.lines[-1:] == ["before db"]
+
+    wire = Wire(is_reachable=is_mounted, count_sent=lambda: log.lines.count("before db"))
+    patient = {"enter_within_seconds": 30, "grace_seconds": 30, "quiet_seconds": 0.3, "cuts": 3}
+    await check_announcer(lambda: announcer(log, make_host(tmp_path)), VIPS[0], wire, **patient)
 
 
 async def test_failed_before_refuses_the_address_and_cleans_up(log, tmp_path):

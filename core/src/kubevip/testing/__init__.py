@@ -1,12 +1,14 @@
 """For the tests of plugins: hosts, fakes that record their calls, virtual time, and conformance checks.
 
-Nothing here needs pytest. The `check_...` functions raise AssertionError with the numbered duty of `kubevip.abc`
-that is broken.
+Nothing here needs pytest or trio: the daemon runs on asyncio, so checks on asyncio suffice. The `check_...` functions
+raise AssertionError with the duty of `kubevip.abc` that is broken.
 """
 
+from kubevip.testing._checks.agents import check_agent, check_observer
 from kubevip.testing._checks.announcers import Wire, check_announcer
 from kubevip.testing._checks.config_sources import Edits, check_source
-from kubevip.testing._checks.elections import check_election, check_handover
+from kubevip.testing._checks.elections import check_election
+from kubevip.testing._checks.handover import Store, check_handover
 from kubevip.testing._checks.health_checks import check_health_check
 from kubevip.testing._checks.plugins import check_plugin, check_provider, undocumented_fields
 from kubevip.testing._checks.proxies import check_proxy
@@ -22,6 +24,7 @@ from kubevip.testing._fakes import (
     make_tenure,
 )
 from kubevip.testing._ports import free_port
+from kubevip.testing._relay import Relay, relay
 from kubevip.testing._running import RunningApp, running_app
 
 __all__ = [
@@ -32,13 +35,17 @@ __all__ = [
     "ManualElection",
     "ManualTenure",
     "Recorder",
+    "Relay",
     "RunningApp",
+    "Store",
     "VirtualTimeLoop",
     "Wire",
+    "check_agent",
     "check_announcer",
     "check_election",
     "check_handover",
     "check_health_check",
+    "check_observer",
     "check_plugin",
     "check_provider",
     "check_proxy",
@@ -46,6 +53,7 @@ __all__ = [
     "free_port",
     "make_host",
     "make_tenure",
+    "relay",
     "running_app",
     "undocumented_fields",
 ]

@@ -14,7 +14,7 @@ from kubevip._contract.places import Problem
 from kubevip._contract.snapshot import Snapshot
 from kubevip._contract.toolbox.latest import Latest
 from kubevip.abc import SupportsLoad
-from kubevip.errors import ConfigError
+from kubevip.errors import ConfigError, SourceError
 from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
 
 if TYPE_CHECKING:
@@ -26,6 +26,7 @@ if TYPE_CHECKING:
 PUBLISH = "ConfigSource.run (publishes whole snapshots, the newest wins)"
 REJECT = "ConfigSource.run (tells all problems of what cannot be read; the last good snapshot stays)"
 END = "ConfigSource.run (until cancelled; returns when nothing will change again)"
+AWAY = "ConfigSource.run (keeps its last snapshot while its server is away, and goes on when it is back)"
 LOAD = "SupportsLoad.load (what run would publish first; ConfigError with all problems)"
 
 
@@ -41,6 +42,8 @@ class Edits:
     """Makes the input unreadable."""
     mend: Callable[[], None] | None = None
     """Restores the input as it was before `spoil`."""
+    away: Callable[[], AbstractAsyncContextManager[object]] | None = None
+    """Takes the source's server away while the body runs; `Relay.cut_off` does that."""
 
 
 class _Watch:
@@ -81,7 +84,7 @@ async def check_source(
 ) -> None:
     """Check a source, whose input is readable now.
 
-    :param make: opens an instance; it is opened twice.
+    :param make: opens an instance; it is opened two or three times.
     :param edits: the ways to edit the input; None: it never changes.
     :param notice_within_seconds: how long an edit may take to show, without a reload.
     :raises AssertionError: naming the broken duty.
@@ -116,6 +119,9 @@ async def check_source(
                 edits.spoil()
                 await _refused_at_start(again, notice_within_seconds)
                 edits.mend()
+        if edits.away is not None:
+            async with make() as source:
+                await _lose_server(source, edits.away, edits.change, notice_within_seconds)
 
 
 async def _first(source: ConfigSource, watch: _Watch, seconds: float) -> None:
@@ -165,12 +171,12 @@ async def _edited(watch: _Watch, edits: Edits, seconds: float) -> None:
         await _changes(watch, edits.change, seconds)
 
 
-async def _changes(watch: _Watch, change: Callable[[], None], seconds: float) -> None:
+async def _changes(watch: _Watch, change: Callable[[], None], seconds: float, duty: str = PUBLISH) -> None:
     before = watch.last
     change()
     with move_on_after(seconds):
         await watch.published.wait_until(lambda snapshots: snapshots[-1] != before)
-    require(watch.last != before, PUBLISH, f"a change was not published within {seconds:g} s")
+    require(watch.last != before, duty, f"a change was not published within {seconds:g} s")
 
 
 async def _asked(watch: _Watch, seconds: float) -> None:
@@ -180,6 +186,38 @@ async def _asked(watch: _Watch, seconds: float) -> None:
     await sleep(min(seconds, 1.0))
     require(watch.last == before, PUBLISH, "reading again what had not changed brought something else")
     require(len(watch.rejected.value) == rejected, REJECT, "reading again what had not changed was a problem")
+
+
+async def _lose_server(
+    source: ConfigSource,
+    away: Callable[[], AbstractAsyncContextManager[object]],
+    change: Callable[[], None] | None,
+    seconds: float,
+) -> None:
+    """Take the server away: the source may wait, reject or raise `SourceError`, but must publish nothing else."""
+    watch = _Watch()
+
+    async def keep_running() -> None:
+        while True:
+            try:
+                return await source.run(watch.feed)
+            except* SourceError:
+                await sleep(seconds / 10)  # as the core starts it again
+            except* Exception as errors:
+                require(False, AWAY, f"it raised {errors.exceptions[0]!r}, and not a SourceError")
+
+    async with create_task_group() as tg:
+        tg.start_soon(keep_running)
+        await _first(source, watch, seconds)
+        before, count = watch.last, len(watch.published.value)
+        async with away():
+            watch.reload.set(watch.reload.value + 1)
+            await sleep(seconds)
+        for published in watch.published.value[count:]:
+            require(published == before, AWAY, f"it published {published!r} without its server")
+        if change is not None:
+            await _changes(watch, change, 2 * seconds, AWAY)  # it may be in a pause between two attempts
+        tg.cancel_scope.cancel()
 
 
 async def _refused_at_start(source: ConfigSource, seconds: float) -> None:

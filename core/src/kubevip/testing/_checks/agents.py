@@ -1,0 +1,109 @@
+"""Checks of the two simplest kinds of services: agents and observers."""
+
+from __future__ import annotations
+
+import threading  # noqa: TID251 -- only to name the thread that a report came from
+import time
+from typing import TYPE_CHECKING
+
+import anyio.lowlevel
+from anyio import CancelScope, Event, create_task_group, current_time, sleep
+
+from kubevip._contract import calls
+from kubevip._contract.health import Health
+from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+    from contextlib import AbstractAsyncContextManager
+
+    from kubevip.abc import Agent, Observer
+
+RUN = "Agent.run (runs until cancelled, and can be run again)"
+REPORT = "Agent.run (reports a Health, from the event-loop thread, while it runs)"
+NOTIFY = "Observer.notify (takes any event, and does not block)"
+CLOSE = "Observer (closes in bounded time)"
+
+#: An event of each name, and one of a later version.
+EVENTS: Mapping[str, Mapping[str, object]] = {
+    "leading": {"group": "check", "term": 1, "why": "n3 is silent", "kind": "other"},
+    "announced": {"vip": "check", "group": "check", "outage_ms": (100.0, 5.0, 1.0, 1.0)},
+    "health": {"vip": "check", "level": "degraded"},
+    "unfit": {"group": "check"},
+    "fitness": {"group": "check", "fitness": 0},
+    "withdrawn": {"vip": "check"},
+    "following": {"group": "check", "leader": "n2"},
+    "fit": {"group": "check"},
+    "of-a-later-version": {},
+}
+_BURSTS = 100  # of all events: as many as in a takeover of hundreds of groups
+
+
+async def check_agent(
+    make: Callable[[], AbstractAsyncContextManager[Agent]], *, run_seconds: float = 1.0, grace_seconds: float = 1.0
+) -> None:
+    """Check an agent that can do its work now: cancel it as it begins, then let it run twice.
+
+    :param make: opens an instance, once.
+    :param run_seconds: how long each run lasts.
+    :raises AssertionError: naming the broken duty. The agent's own errors pass through.
+    """
+    with plain_failures():
+        async with make() as agent:
+            for seconds in (0.0, run_seconds, run_seconds):
+                await _run(agent, seconds, grace_seconds)
+
+
+async def _run(agent: Agent, seconds: float, grace_seconds: float) -> None:
+    scope, ended, thread, wrong = CancelScope(), Event(), threading.get_ident(), list[str]()
+
+    def report(health: Health) -> None:
+        if threading.get_ident() != thread:
+            wrong.append("it reported from another thread")
+        elif ended.is_set():
+            wrong.append("it reported after it had ended")
+        if type(health) is not Health:
+            wrong.append(f"it reported {health!r}")
+
+    async def run() -> None:
+        with scope:
+            await agent.run(report)
+        ended.set()
+
+    async with create_task_group() as tg:
+        tg.start_soon(run)
+        await sleep(seconds)
+        require(not ended.is_set(), RUN, "it returned without being cancelled")
+        asked = current_time()
+        scope.cancel()
+    took = current_time() - asked
+    require(took <= grace_seconds + SLACK_SECONDS, RUN, f"it went on for {took:.2f} s when cancelled")
+    await sleep(SLACK_SECONDS)
+    for seen in wrong:
+        require(False, REPORT, seen)
+
+
+async def check_observer(
+    make: Callable[[], AbstractAsyncContextManager[Observer]], *, grace_seconds: float = 5.0
+) -> None:
+    """Check an observer: send it many events of every name, and close it.
+
+    :param make: opens an instance, once.
+    :param grace_seconds: how long closing may take, the last deliveries included.
+    :raises AssertionError: naming the broken duty.
+    """
+    with plain_failures():
+        async with make() as observer:
+            for name, fields in EVENTS.items():
+                event, began = calls.Event(name=name, message=f"{name}, by the check", fields=fields), time.monotonic()
+                for _ in range(_BURSTS):
+                    try:
+                        observer.notify(event)
+                    except Exception as error:  # the check looks for this fault
+                        require(False, NOTIFY, f"it raised {error!r} for the event {name!r}")
+                    took = time.monotonic() - began
+                    require(took <= 2 * SLACK_SECONDS, NOTIFY, f"{_BURSTS} events {name!r} take over {took:.1f} s")
+                await anyio.lowlevel.checkpoint()
+            asked = current_time()
+        took = current_time() - asked
+        require(took <= grace_seconds + SLACK_SECONDS, CLOSE, f"it took {took:.2f} s, the grace is {grace_seconds:g} s")

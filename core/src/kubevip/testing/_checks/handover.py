@@ -1,0 +1,189 @@
+"""Checks an election on several nodes that compete, while their leader is stopped, halted and cut off.
+
+No check can see one part of duty 5: that an election which raises has released nothing.
+"""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from typing import TYPE_CHECKING
+
+from anyio import create_task_group, move_on_after, sleep
+from attrs import frozen
+
+from kubevip._contract.toolbox.latest import Latest
+from kubevip.testing._checks.candidate import RELEASE, REPORTS, RESTART, RETRIES, VALIDITY, Candidate, Limits
+from kubevip.testing._duty import SLACK_SECONDS, plain_failures, require
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+    from contextlib import AbstractAsyncContextManager
+
+    from anyio.abc import TaskGroup
+
+    from kubevip.abc import Election
+
+
+@frozen(kw_only=True)
+class Store:
+    """The test's ways to disturb the server on which an election keeps its locks. None: that cannot be done."""
+
+    cut_off: Callable[[int], AbstractAsyncContextManager[object]] | None = None
+    """Cuts one node off from the server while the body runs; the number is the node's place in `makes`, from 0."""
+    restart: Callable[[], Awaitable[object]] | None = None
+    """Kills the server and starts it again; returns when it answers."""
+
+
+class _Contest:
+    """The nodes that stand for one group. Every report is judged at once: no other node may hold then."""
+
+    def __init__(self, elections: Sequence[Election], group: str, limits: Limits, tasks: TaskGroup) -> None:
+        self._elections, self._group, self._limits, self._tasks = elections, group, limits, tasks
+        self._standing: dict[int, Candidate] = {}
+        self._terms: list[list[int]] = [[] for _ in elections]
+        self._leader: Latest[int | None] = Latest(None)
+        self._overlaps: list[str] = []
+
+    def stand(self) -> None:
+        """Let every node stand that does not."""
+        for node in range(len(self._elections)):
+            if node not in self._standing:
+                self._stand(node)
+
+    async def stop(self, *, but: int | None = None) -> None:
+        """Cancel the candidacies."""
+        for node in [it for it in self._standing if it != but]:
+            await self._standing[node].stop()
+            del self._standing[node]
+        self._judge(VALIDITY, "")
+
+    async def rotate(self) -> None:
+        """Cancel the leader, and let it stand again when another leads: as often as there are nodes."""
+        node = await self._led(RELEASE)
+        for _ in self._elections:
+            await self._standing[node].keeps_leading()
+            await self._standing[node].stop()
+            former, node = node, await self._led(RELEASE, but=node)
+            self._stand(former)
+
+    async def halt(self, *, is_before_report: bool) -> None:
+        """Halt the leader until another node leads, as if its process were frozen; then let it go on.
+
+        Right after a report this shows a lease that outlasts its lock. Right before one it shows a lease that counts
+        from the answer, and not from the request.
+        """
+        node = await self._led(REPORTS)
+        leader = self._standing[node]
+        await leader.keeps_leading()
+        await leader.keeps_leading()  # now the brake knows the steps between two reports
+        leader.is_disturbed = True
+        async with leader.brake.halted(is_before_report=is_before_report) as is_halted:
+            if is_halted:  # a lock that lasts as long as a connection lets nobody follow, which is safe
+                await self._wait_for_leader(leader.seconds_left + self._limits.lead_within_seconds, but=node)
+        await sleep(SLACK_SECONDS)
+        self._judge(VALIDITY, f" when {leader.name} was halted")
+
+    async def cut_off(self, cut: Callable[[int], AbstractAsyncContextManager[object]]) -> None:
+        """Cut the leader off from its store: another has to lead, and afterwards the first has to be able to."""
+        node = await self._led(REPORTS)
+        self._standing[node].is_disturbed, when = True, f" when node {node + 1} was cut off from its store"
+        async with cut(node):
+            await self._led(REPORTS, but=node, after_seconds=self._standing[node].seconds_left, when=when)
+        await sleep(SLACK_SECONDS)
+        await self.stop(but=node)
+        await self._led(RETRIES, when=" after the store could be reached again")
+        self.stand()
+
+    async def restart(self, restart: Callable[[], Awaitable[object]]) -> None:
+        """Restart the store under a leader. Then restart it twice under one node, whose terms must not come back."""
+        leader, when = self._standing[await self._led(REPORTS)], " after a restart of the store"
+        await leader.keeps_leading()
+        for candidate in self._standing.values():
+            candidate.is_disturbed = True
+        lease_seconds = leader.seconds_left
+        await restart()
+        await sleep(lease_seconds)
+        self._judge(RESTART, when)
+        await self._led(RETRIES, after_seconds=lease_seconds, when=when)
+        for _ in range(2):
+            await self.stop()
+            await restart()
+            self._stand(0).is_disturbed = True
+            await self._led(RETRIES, after_seconds=lease_seconds, when=when)
+
+    def _stand(self, node: int) -> Candidate:
+        def judge_report(candidate: Candidate) -> None:
+            if candidate.is_holding:
+                others = (it for it in self._standing.values() if it.is_holding and it is not candidate)
+                self._overlaps += (f"{it.name} and {candidate.name}" for it in others)
+                self._leader.set(node)
+
+        self._standing[node] = Candidate(f"node {node + 1}", self._group, self._terms[node], self._limits, judge_report)
+        self._tasks.start_soon(self._standing[node].run, self._elections[node])
+        return self._standing[node]
+
+    async def _wait_for_leader(self, seconds: float, *, but: int | None) -> int | None:
+        def is_held(node: int | None) -> bool:
+            return node != but and node in self._standing and self._standing[node].is_holding
+
+        with move_on_after(seconds):
+            return await self._leader.wait_until(is_held)
+        return None
+
+    async def _led(self, duty: str, *, but: int | None = None, after_seconds: float = 0.0, when: str = "") -> int:
+        """Return the node that leads; `duty` is broken if none does in time."""
+        seconds = after_seconds + self._limits.lead_within_seconds
+        node = await self._wait_for_leader(seconds, but=but)
+        self._judge(VALIDITY, when)
+        who = "nobody" if but is None else f"nobody but node {but + 1}"
+        require(node is not None, duty, f"{who} led {self._group!r} within {seconds:g} s{when}")
+        assert node is not None  # for the type checker
+        return node
+
+    def _judge(self, duty: str, when: str) -> None:
+        for candidate in self._standing.values():
+            candidate.check()
+        for both in self._overlaps:
+            require(False, duty, f"{both} held {self._group!r} at the same time{when}")
+
+
+async def check_handover(
+    makes: Sequence[Callable[[], AbstractAsyncContextManager[Election]]],
+    *,
+    store: Store | None = None,
+    group: str = "check",
+    lead_within_seconds: float = 10.0,
+    longest_lease_seconds: float = 60.0,
+    grace_seconds: float = 1.0,
+) -> None:
+    """Check nodes that compete: never do two hold the group, whatever happens to the leader.
+
+    Cancels the leader as often as there are nodes, and halts it twice. With `store` it also cuts the leader off, and
+    restarts the store. A halt stops the coroutine `campaign`, but no other task of the election; so an election that
+    renews in a task of its own is checked only by `Store.cut_off`. Each fault takes about one lease.
+
+    :param makes: opens one node each; all run in this process and so on one clock.
+    :param store: the ways to disturb the election's server; `relay` helps to cut a node off.
+    :param lead_within_seconds: how long a group may be without a leader, after the last lease has ended.
+    :raises AssertionError: naming the duty of `kubevip.abc.Election` that is broken.
+    """
+    limits = Limits(
+        lead_within_seconds=lead_within_seconds,
+        longest_lease_seconds=longest_lease_seconds,
+        grace_seconds=grace_seconds,
+        renewals=1,
+    )
+    with plain_failures():
+        async with AsyncExitStack() as opened:
+            elections = [await opened.enter_async_context(make()) for make in makes]
+            async with create_task_group() as tasks:
+                contest = _Contest(elections, group, limits, tasks)
+                contest.stand()
+                await contest.rotate()
+                for is_before_report in (False, True):
+                    await contest.halt(is_before_report=is_before_report)
+                if store is not None and store.cut_off is not None:
+                    await contest.cut_off(store.cut_off)
+                if store is not None and store.restart is not None:
+                    await contest.restart(store.restart)
+                await contest.stop()

@@ -1,0 +1,53 @@
+"""No provider of the repository stays outside the conformance kit."""
+
+import inspect
+from importlib import import_module
+
+import pytest
+from tests.conformance import (
+    test_every_agent,
+    test_every_announcer,
+    test_every_election,
+    test_every_proxy,
+    test_every_source,
+)
+from tests.conformance.rigs import REGISTRY
+
+from kubevip import Kind
+
+#: The providers that the tests beside this one are parametrized with.
+HERE = {
+    Kind.AGENT: {*test_every_agent.AGENTS},
+    Kind.ANNOUNCER: {name for stack in test_every_announcer.RIGS for name in stack.split("+")},
+    Kind.ELECTION: {*test_every_election.NAMES},
+    Kind.OBSERVER: {*test_every_agent.OBSERVERS},
+    Kind.PROXY: {it.name.partition("-")[0] for it in test_every_proxy.RIGS},
+    Kind.SOURCE: {*(it.name.partition("-")[0] for it in test_every_source.RIGS), *test_every_source.WITH_SERVERS},
+}
+
+#: The others, each with its test, which needs the rigs of another folder.
+ELSEWHERE = {
+    (Kind.ANNOUNCER, "bgp"): "plugins.announce_bgp.test_duties_netns:test_bgp_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "exec"): "plugins.exec.test_exec:test_exec_keeps_the_duties_of_an_announcer",
+    (Kind.ANNOUNCER, "route"): "plugins.announce_bgp.test_duties_netns:test_route_keeps_the_duties_of_an_announcer",
+    (Kind.CHECK, "apiserver"): "plugins.control_plane.test_apiserver_check:test_check_keeps_the_duties_of_a_check",
+    (Kind.CHECK, "exec"): "plugins.exec.test_exec:test_exec_check_keeps_the_contract",
+    (Kind.CHECK, "http"): "plugins.checks.test_checks:test_http_check_keeps_the_contract",
+    (Kind.CHECK, "process"): "plugins.checks.test_checks:test_process_check_keeps_the_contract",
+    (Kind.CHECK, "tcp"): "plugins.checks.test_checks:test_tcp_check_keeps_the_contract",
+    (Kind.PROXY, "nft"): "conformance.test_every_proxy:test_kernel_keeps_the_duties_of_a_proxy",
+}
+CHECKS = {Kind.ANNOUNCER: "check_announcer(", Kind.CHECK: "check_health_check(", Kind.PROXY: "check_proxy("}
+
+
+@pytest.mark.parametrize("kind", Kind)
+def test_every_provider_runs_through_the_kit(kind):
+    checked = {*HERE.get(kind, ()), *(name for of_kind, name in ELSEWHERE if of_kind is kind)}
+    unavailable = {"envoy"} if test_every_proxy.find_spec("envoy") is None else set()
+    assert set(REGISTRY.providers(kind)) - unavailable <= checked
+
+
+@pytest.mark.parametrize(("kind", "name"), ELSEWHERE)
+def test_test_elsewhere_calls_the_kit(kind, name):
+    module, _, test = ELSEWHERE[kind, name].partition(":")
+    assert CHECKS[kind] in inspect.getsource(getattr(import_module(f"tests.{module}"), test))
