@@ -16,6 +16,7 @@ from attrs import define
 from kubevip import Backoff, Handover, Health, Level
 from kubevip.errors import AddressInUse, AnnounceError
 from kubevip_announce_arp._address.local_conflicts import LocalConflicts
+from kubevip_announce_arp._address.order import AddressOrder
 from kubevip_announce_arp._address.parked import ParkedAddresses
 from kubevip_announce_arp._address.standby import StandbyWatch
 from kubevip_announce_arp._config import UNFENCED_TAKEOVER_SECONDS
@@ -98,6 +99,7 @@ class AddressAnnouncer:
         self._parked = ParkedAddresses(devices, self._reconciler.guards, self._owned_addresses.owns)
         self._parked.check_addresses(silenced)
         self._standby = StandbyWatch(devices)
+        self._order = AddressOrder(self.owns, self._reconciler.is_holding_on, self._reconciler.move_to_end)
         self._conflict_probe, self._raising, self._rng = conflict_probe, Lock(fast_acquire=True), host.rng
         self._prepared: dict[IPAddress, _Prepared] = {}
 
@@ -114,14 +116,14 @@ class AddressAnnouncer:
 
     async def run(self) -> None:
         """Carry out the requested changes in the kernel, and repair them, until cancelled."""
-        stop_listening = [
-            self._devices.listen(it.on_event) for it in (self._local_conflicts, self._parked, self._standby)
-        ]
+        listeners = (self._local_conflicts, self._parked, self._standby, self._order)
+        stop_listening = [self._devices.listen(it.on_event) for it in listeners]
         try:
             async with create_task_group() as tg:
                 tg.start_soon(self._local_conflicts.run)
                 tg.start_soon(self._owned_addresses.run)
                 tg.start_soon(self._standby.run)
+                tg.start_soon(self._order.run)
                 await self._reconciler.run()
         finally:
             for stop in stop_listening:

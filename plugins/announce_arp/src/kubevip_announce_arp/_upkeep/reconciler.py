@@ -62,7 +62,7 @@ from kubevip_announce_arp._upkeep.turns import Plan, Turns
 from kubevip_netfilter.devices import AddressEvent
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable, Collection, Sequence
+    from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Sequence
 
     from kubevip import Health, IPAddress, Tenure, VirtualIP
     from kubevip_announce_arp._netlink.devices import Devices
@@ -104,6 +104,7 @@ class AddressReconciler:
         self._held: dict[IPAddress, Held] = {}  # RAISING, UP or MISSING; a newer one replaces one of the same address
         self._in_state: dict[State, dict[Held, None]] = {State.RAISING: {}, State.MISSING: {}, State.LOWERING: {}}
         self._to_put: dict[Held, None] = {}  # with the next turn
+        self._to_move: list[Held] = []  # to the end of the list of their device, some with each turn
         self._silenced: WeakSet[Tenure] = WeakSet()
         self._is_check_due, self._has_guards = True, Event()
         self.fence = FenceState(table, unfenced)
@@ -171,6 +172,15 @@ class AddressReconciler:
         held.report = report
         self._move(held, State.MISSING if held.problem else State.UP)
         self._health.report(held)
+
+    def is_holding_on(self, index: int) -> bool:
+        """Return whether any address is held on the device of that index."""
+        return any(held.place.index == index for held in self._held.values())
+
+    def move_to_end(self, addresses: Iterable[IPAddress]) -> None:
+        """Take held addresses off and put them back in the same turn, so that their device lists them last."""
+        self._to_move = [self._held[address] for address in addresses if address in self._held]
+        self._turns.start()
 
     def adopt(self, places: Collection[Place]) -> None:
         """Go on with addresses that the process before this one put up, and left as they are."""
@@ -305,7 +315,7 @@ class AddressReconciler:
     # Turns
 
     def _has_requests(self) -> bool:
-        return bool(self._to_put or self._in_state[State.LOWERING])
+        return bool(self._to_put or self._to_move or self._in_state[State.LOWERING])
 
     def _due_at(self) -> float:
         """Return when the next renewal of lifetimes, or the next report of a link, is due."""
@@ -343,6 +353,8 @@ class AddressReconciler:
                     self._queue_lowering(held)
         before = self._health.troubles()
         self._health.step_links(now)
+        moving = self._next_to_move()
+        self._to_put.update(dict.fromkeys(moving))
         putting, self._to_put = [held for held in self._to_put if self._is_current(held)], {}
         lowering = self._next_to_lower()
         for held in lowering:
@@ -365,7 +377,7 @@ class AddressReconciler:
             unguard=unguard,
             parked=self.guards.take_parked(),
             close=turn.close,
-            lower=tuple(held.place for held in lowering),
+            lower=tuple(held.place for held in (*lowering, *(held for held in moving if held in putting))),
             owned=self._owned_addresses.add(held.place for held in putting),
             until=turn.until,
             renew=frozenset(turn.renew),
@@ -375,6 +387,11 @@ class AddressReconciler:
             check=check and not self.fence.unfenced,
         )
         return Plan(work, partial(self._finish, work, putting, lowering, before))
+
+    def _next_to_move(self) -> list[Held]:
+        waiting = [held for held in self._to_move if self._is_current(held) and not held.problem]
+        self._to_move = waiting[PER_TURN:]
+        return waiting[:PER_TURN]
 
     def _next_to_lower(self) -> list[Held]:
         """Return the addresses to take off in this turn: all, unless the fence keeps the rest silent."""

@@ -1,0 +1,97 @@
+"""Keeps the machine's own IPv4 address the first one of its device.
+
+`hostname -I`, the kubelet and Calico take the first address for the node's. Linux lists IPv4 addresses in the order in
+which they came, and `netplan apply`, `nmcli con up` and DHCP clients remove the machine's address and add it again. It
+then stands behind the virtual IPs. No message moves an address, so they are taken off and put back at once.
+
+IPv6 has no such remedy: there the kernel lists the newest address first.
+"""
+
+from __future__ import annotations
+
+import logging
+from typing import TYPE_CHECKING
+
+from anyio import CapacityLimiter, Event, sleep, to_thread
+
+from kubevip_netfilter.devices import AddressEvent, read_devices
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+    from kubevip import IPAddress
+    from kubevip_netfilter.devices import Device
+
+_logger = logging.getLogger("kubevip.address")
+
+#: A network manager makes several changes in a row. The order is read when they are likely to be done.
+SETTLE_SECONDS = 0.1
+
+
+def find_misplaced(listed: Iterable[AddressEvent], is_ours: Callable[[AddressEvent], bool]) -> list[IPAddress]:
+    """Return our IPv4 addresses that stand before the first own address of their device, in the kernel's list."""
+    misplaced: list[IPAddress] = []
+    ahead: dict[int, list[AddressEvent]] = {}
+    settled: set[int] = set()  # the devices whose first own address was seen
+    for entry in listed:
+        if entry.address.version != 4 or entry.address.is_link_local or entry.ifindex in settled:
+            continue
+        ours = ahead.setdefault(entry.ifindex, [])
+        if is_ours(entry):
+            ours.append(entry)
+        elif not _is_virtual(entry, ours):
+            settled.add(entry.ifindex)
+            misplaced += [it.address for it in ours]
+    return misplaced
+
+
+def _is_virtual(entry: AddressEvent, ours: list[AddressEvent]) -> bool:
+    """Return whether an address looks like one of another instance. Two instances would else overtake each other."""
+    # Before Linux 5.18 the protocol of every address is 0, so ours shows what kubevip's looks like.
+    protocol = ours[0].protocol if ours else entry.protocol
+    return entry.is_host_address and not entry.is_permanent and entry.protocol == protocol
+
+
+class AddressOrder:
+    """Reads the order of addresses whenever another program has changed one. In the event-loop thread only.
+
+    :param is_ours: returns whether this instance put an address where the kernel says that it is or was.
+    :param is_holding_on: returns whether an address is held on the device of that index.
+    :param move_to_end: takes held addresses off their devices, and puts them back.
+    """
+
+    def __init__(
+        self,
+        is_ours: Callable[[AddressEvent], bool],
+        is_holding_on: Callable[[int], bool],
+        move_to_end: Callable[[list[IPAddress]], None],
+    ) -> None:
+        self._is_ours, self._is_holding_on, self._move_to_end = is_ours, is_holding_on, move_to_end
+        self._changed_on: set[int | None] = set()  # indexes of devices; None: any
+        self._changed, self._limiter = Event(), CapacityLimiter(1)
+
+    def on_event(self, event: AddressEvent | Device | None) -> None:
+        """Read the order soon if an event may have changed it. A removal may: a secondary address moves to the end."""
+        if event is None:
+            self._changed_on.add(None)
+        elif isinstance(event, AddressEvent) and event.address.version == 4 and not self._is_ours(event):
+            self._changed_on.add(event.ifindex)
+        if self._changed_on:
+            self._changed.set()
+
+    async def run(self) -> None:
+        """Move misplaced addresses, until cancelled."""
+        while True:
+            await self._changed.wait()
+            await sleep(SETTLE_SECONDS)
+            changed_on, self._changed_on, self._changed = self._changed_on, set(), Event()
+            if not any(index is None or self._is_holding_on(index) for index in changed_on):
+                continue  # kube-proxy and container networks change other devices all the time
+            try:
+                _, listed = await to_thread.run_sync(read_devices, limiter=self._limiter)
+            except OSError as error:
+                _logger.warning("the order of this machine's addresses cannot be read: %s", error.strerror)
+                continue
+            if misplaced := find_misplaced(listed, self._is_ours):
+                _logger.info("moving %d addresses behind this machine's own, such as %s", len(misplaced), misplaced[0])
+                self._move_to_end(misplaced)
