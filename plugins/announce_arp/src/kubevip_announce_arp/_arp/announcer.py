@@ -14,6 +14,7 @@ from attrs import define
 from kubevip import Handover, Health, Level
 from kubevip.errors import AnnounceError
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
+from kubevip_announce_arp._arp.doubts import Doubts, PauseWatch
 from kubevip_announce_arp._arp.marks import Marks, Sender
 from kubevip_announce_arp._arp.misplaced import misplaced
 from kubevip_announce_arp._arp.schedule import AnnouncementSchedule, ConflictPolicy, Timetable
@@ -60,13 +61,15 @@ class _Announced:
     """Why the last frames could not be sent; "" when they could."""
     is_gone: bool = False
     """Whether the address went from its device and has not come back."""
+    is_held_back: bool = False
+    """Whether an announcement is due, and waits until the election confirms the tenure."""
     report_gone_at: float = math.inf
     """When to report that the address is gone; infinite when that is done."""
     health: Health | None = None
 
     def due_at(self) -> float:
         """Return when the next frame or report is due."""
-        send_at = math.inf if self.is_gone else self.schedule.due_at
+        send_at = math.inf if self.is_gone or self.is_held_back else self.schedule.due_at
         settled_at = self.conflict.settled_at if self.rival else math.inf
         return min(send_at, settled_at, self.report_gone_at)
 
@@ -113,6 +116,7 @@ class ArpAnnouncer:
         tasks.start_soon(self._bursts.run)
         self._stop_listening = devices.listen(self._on_event)
         self._conflict_count = 0
+        self._pauses, self._doubts = PauseWatch(), Doubts(self._release)
 
     def status(self) -> Mapping[str, object]:
         """Return how often another machine claimed an address that is held here."""
@@ -131,10 +135,17 @@ class ArpAnnouncer:
 
     async def run(self) -> None:
         """Repeat announcements, and report the ends of conflicts, until cancelled."""
+        await self._pauses.has_paused()  # the first reading
         while True:
             with move_on_at(self._timetable.next_at):
                 await self._changed.wait()
             self._changed = Event()
+            if self._timetable.next_at > current_time():
+                continue
+            if await self._pauses.has_paused() and self._announced:
+                _logger.info("this machine was paused, or its clock was set: announcing waits for the election")
+                for announced in self._announced.values():
+                    self._doubts.cast(announced.tenure)
             for number, announced in enumerate(self._timetable.take_due(current_time()), start=1):
                 await self._handle_due(announced)
                 if number % PER_TURN == 0:
@@ -249,6 +260,11 @@ class ArpAnnouncer:
         self._timetable.set(announced, current_time())
         self._changed.set()
 
+    def _release(self, announced: _Announced) -> None:
+        announced.is_held_back = False
+        if self._announced.get(announced.vip.address) is announced:
+            self._make_due(announced)
+
     async def _handle_due(self, announced: _Announced) -> None:
         now = current_time()
         if announced.rival and now >= announced.conflict.settled_at:
@@ -261,8 +277,10 @@ class ArpAnnouncer:
                 announced.vip.name,
                 announced.vip.address,
             )
-        if now >= announced.schedule.due_at and not announced.is_gone:
-            await self._send(announced)
+        if now >= announced.schedule.due_at and not (announced.is_gone or announced.is_held_back):
+            announced.is_held_back = self._doubts.hold_back(announced.tenure, announced)
+            if not announced.is_held_back:
+                await self._send(announced)
         self._report_health(announced)
         if self._announced.get(announced.vip.address) is announced:
             self._timetable.set(announced, announced.due_at())
@@ -313,6 +331,8 @@ class ArpAnnouncer:
             self._changed.set()
             return
         is_own = bool(self._devices.with_hardware_address(claim.hardware_address))
+        if claim.marks and not is_own and self._marks.sender(announced.vip.group, claim.marks) is not Sender.STRANGER:
+            self._doubts.cast(announced.tenure)  # it may be this node's successor
         before, announced.rival_name = announced.rival_name, self._name_rival(announced, claim)
         announced.rival = claim.hardware_address
         should_log, defend = announced.conflict.note_claim(now)
