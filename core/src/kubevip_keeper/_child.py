@@ -38,6 +38,7 @@ class Child:
         self.status: int | None = None
         self.stop_asked_at: float | None = None
         self.renews_to = ""  # the interpreter that has the keeper of its new version; "" before an upgrade
+        self.status_line = ""  # its last one, for the service manager
         self.started_at = time.monotonic()
         self.watchdog = Watchdog(self.started_at)
         self._log = log
@@ -84,7 +85,7 @@ class Child:
         child.pid, child.incarnation, child.started_at = state["pid"], state["incarnation"], state["started_at"]
         child.wills, child.is_ready, child.status = Wills.described(state["wills"]), state["is_ready"], None
         child.stop_asked_at, child.renews_to, child._log = None, "", log
-        child.watchdog = Watchdog(time.monotonic())
+        child.watchdog, child.status_line = Watchdog(time.monotonic()), ""
         child._from_child, child._to_child, child._owed, kept = state["pipes"]
         for fd in state["pipes"]:
             os.set_inheritable(fd, False)
@@ -173,6 +174,8 @@ class Child:
             became_ready()
         if isinstance(seconds := message.get("alive"), int | float) and seconds > 0:
             self.watchdog.feed(seconds, time.monotonic())
+        if isinstance(line := message.get("status"), str):
+            self.status_line = line
         if isinstance(program := message.get("renew"), str):
             self.renews_to = program
         if isinstance(will := message.get("will"), dict):

@@ -127,7 +127,10 @@ class Keeper:
             seconds = self._seconds_to_kill(child)
             self._signals.wait(child.watchdog.look_at - time.monotonic() if seconds is None else seconds, *child.fds)
             self._obey_signals(child)
+            shown = child.status_line
             child.read_messages(self._notify_ready)
+            if child.status_line != shown and not self._stops:
+                self._notify.send(STATUS=child.status_line)
             seconds = self._seconds_to_kill(child)
             if seconds is not None and seconds <= 0:
                 self._log.error("not stopped within %g s: killing it pid=%d", self._stop_seconds, child.pid)
@@ -225,7 +228,7 @@ class Keeper:
             child.kill()
 
     def _notify_ready(self) -> None:
-        self._notify.send(READY="1", STATUS="running")
+        self._notify.send(READY="1", STATUS=(self._child.status_line if self._child else "") or "running")
 
 
 def pause_after(ran_seconds: float, backoff: Backoff, chance: float) -> float:

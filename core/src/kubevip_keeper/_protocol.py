@@ -3,6 +3,7 @@
 control process -> keeper
     {"ready": true}             joined, though not leading yet
     {"alive": 8}                its event loop runs; if it does not say so again within so many seconds, it hangs
+    {"status": "holds api"}     one line for the service manager to show
     {"will": {"order": 10, "function": "package.module:function", "payload": "BASE64" or null}}
     {"renew": "/path/of/python"} it is another version now, and that interpreter has the keeper that belongs to it
 keeper -> control process

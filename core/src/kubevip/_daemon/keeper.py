@@ -60,6 +60,9 @@ class NoKeeper:
     def renew(self, program: str) -> None:
         """Do nothing."""
 
+    def show(self, line: str) -> None:
+        """Do nothing."""
+
     def will(self, order: int, function: str, payload: bytes | None) -> None:
         """Check the arguments as a keeper would, so that tests find a wrong one.
 
@@ -178,6 +181,11 @@ class KeeperLink:
     def renew(self, program: str) -> None:
         """Ask the keeper to become the keeper of this version, which the interpreter `program` has."""
         self._send_message("renew", {"renew": program})
+
+    def show(self, line: str) -> None:
+        """Give the service manager a line of at most 300 characters to show, unless the pipe is full."""
+        if not self._unsent:
+            self._write(encode({"status": line}))  # so short a line goes whole or not at all (pipe(7))
 
     def will(self, order: int, function: str, payload: bytes | None) -> None:
         """Leave a last will, replace it, or (None) withdraw it; see `kubevip_keeper._wills`. Never blocks.

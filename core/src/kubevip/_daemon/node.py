@@ -39,6 +39,7 @@ from kubevip._daemon.scheduling.large_start import ease_large_start
 from kubevip._daemon.scheduling.realtime import RealTime
 from kubevip._daemon.state_dir import keep_last_good, watch_state_dir
 from kubevip._daemon.status import status_of
+from kubevip._daemon.status_line import keep_showing
 from kubevip._daemon.upgrades import Upgrades
 from kubevip._plugins.machine import read_machine
 from kubevip._runtime.context import Context, Observers
@@ -199,6 +200,8 @@ class _Node:
             tg.start_soon(self._garbage.keep_settling)
             tg.start_soon(watch_state_dir, self._options.state_dir, self._reconciler)
             tg.start_soon(keep_last_good, self._last_good, self._sources, self._reconciler)
+            if "INVOCATION_ID" in os.environ:  # systemd sets it (systemd.exec(5)); elsewhere nobody reads the line
+                tg.start_soon(keep_showing, self._store.published, self._status_from_thread, self._link.show)
             logger.info("started node=%s instance=%s", self._name, self._options.instance)
             await self._upgrades.go_on()  # a stop waits: only the holder of an address can give it away
             await self._stopping.wait()

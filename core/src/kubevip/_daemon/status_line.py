@@ -1,0 +1,50 @@
+"""The one line that `systemctl status` shows: what this node holds, and what is wrong."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from anyio import current_time, move_on_after, sleep
+
+from kubevip._contract.toolbox.background import in_background
+from kubevip.status import list_some, printable, problems_of, read_status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Mapping
+
+    from kubevip._contract.snapshot import Snapshot
+    from kubevip._contract.toolbox.latest import Latest
+
+#: The line follows a change of the snapshot at once. A silent member changes none, and shows within POLL_SECONDS.
+POLL_SECONDS, LEAST_PAUSE_SECONDS = 5.0, 0.5
+#: The status of thousands of addresses takes long. The pause after it is so many times longer.
+PAUSE_FACTOR = 50
+MOST_CHARACTERS = 240
+
+
+def summarize(document: Mapping[str, object]) -> str:
+    """Return the line for a status: "holds api (192.168.0.75); problem: election raft: member n3 is not heard"."""
+    status = read_status(document)
+    if held := [f"{it.name} ({it.address})" for it in status.vips if it.is_held]:
+        line = f"holds {list_some(held)}"
+    elif holders := sorted({it.holder for it in status.vips if it.holder}):
+        line = f"stands by for {list_some(holders)}"
+    else:
+        line = "holds no address"
+    if problems := problems_of(status):
+        worst = min(problems, key=lambda it: not it.is_urgent)
+        line += f"; {'problem' if len(problems) == 1 else f'{len(problems)} problems, first'}: {worst.message}"
+    return printable(line if len(line) <= MOST_CHARACTERS else f"{line[: MOST_CHARACTERS - 3]}...")
+
+
+async def keep_showing(
+    published: Latest[Snapshot], take_status: Callable[[], Awaitable[Mapping[str, object]]], show: Callable[[str], None]
+) -> None:
+    """Pass the current line to `show` again and again, until cancelled."""
+    while True:
+        seen, began = published.value, current_time()
+        document = await take_status()
+        show(await in_background(lambda: summarize(document)))  # noqa: B023 -- awaited before the next round
+        await sleep(max(LEAST_PAUSE_SECONDS, PAUSE_FACTOR * min(current_time() - began, 0.5)))
+        with move_on_after(POLL_SECONDS):
+            await published.wait_until(lambda snapshot: snapshot is not seen)  # noqa: B023 -- as above
