@@ -103,7 +103,7 @@ async def test_listener_takes_new_backends_while_it_runs(rig: Rig) -> None:
         tg.start_soon(task.run)
         await task.settled.wait()
         assert rig.shown == [("shop", "*:80", True, "")]
-        task.backends.set(())
+        assert task.edit(evolve(SHOP, backends=()))
         await sleep(1)
         assert rig.record.words == ["listen shop", "backends shop 0"]
         tg.cancel_scope.cancel()

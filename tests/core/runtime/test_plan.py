@@ -60,10 +60,9 @@ def test_plan_stops_addresses_before_candidacies() -> None:
     )
 
 
-def test_plan_passes_backends_to_the_running_listener() -> None:
-    backends = (Backend(address="192.0.2.9", port=80),)
-    changed = (evolve(BOUND, backends=backends), evolve(EVERYWHERE, backends=backends))
-    assert change(evolve(RESOLVED, load_balancers=changed)) == Plan(update=(("vip", "api4"), ("listener", "shop")))
+def test_plan_passes_backends_to_the_task_of_the_address() -> None:
+    changed = (evolve(BOUND, backends=(Backend(address="192.0.2.9", port=80),)), EVERYWHERE)
+    assert change(evolve(RESOLVED, load_balancers=changed)) == Plan(update=(("vip", "api4"),))
 
 
 def test_plan_restarts_only_the_listener_with_a_new_port() -> None:

@@ -332,7 +332,7 @@ async def test_drained_backend_gets_the_weight_zero_in_place(rig: Rig) -> None:
 
     def weights() -> list[int]:
         bound = reconciler._bound["api"].value[0].balancer.backends
-        return [it.weight for it in (*bound, *reconciler._running["listener", "shop"].task.backends.value)]
+        return [it.weight for it in (*bound, *reconciler._running["listener", "shop"].task._backends.value)]
 
     drained.change(["192.0.2.8:80"], is_drained=True)
     async with rig.running(rig.resolved(API, balancers=balancers)):

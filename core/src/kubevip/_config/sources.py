@@ -149,6 +149,11 @@ class Sources:
         return max(self._refused.values(), key=lambda refusal: refusal.at, default=None)
 
     @property
+    def is_merged(self) -> bool:
+        """Whether `wanted` has the newest good version of the configuration file."""
+        return self._snapshots.get(FILE_SOURCE) == self._merged.get(FILE_SOURCE)
+
+    @property
     def file(self) -> Desired:
         """The configuration file that is in force; an empty value where there is none."""
         return self._merged.get(FILE_SOURCE, _NOTHING)

@@ -6,7 +6,7 @@ A daemon refuses a changed file for the errors in these descriptions. `kubevip c
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Literal
 
 from attrs import evolve, field, frozen
 
@@ -93,11 +93,12 @@ def survey(options: Options, registry: PluginRegistry | None = None, *, is_about
         if not is_about_file and not judged.errors:
             raise
         node, is_here = resolved.members[0].name, False
-    answers = _ask_providers(options, resolved, node, machine, later)
+    answers = _ask_providers(options, resolved, node, machine, "node", later)
     if is_here:
         problems = [*_problems_of(answers), *_never_held(resolved.vips, node, machine)]
     else:  # the nodes may have the devices and keys that this machine lacks
-        without_keys = _problems_of(_ask_providers(options._replace(insecure=True), resolved, node, machine, later))
+        insecure = options._replace(insecure=True)
+        without_keys = _problems_of(_ask_providers(insecure, resolved, node, machine, "elsewhere", later))
         errors = errors_of(_problems_of(answers))
         problems = [it if it in without_keys else evolve(it, severity=Severity.WARNING) for it in errors]
     return Survey(
@@ -163,7 +164,7 @@ class ChangeJudge:
 
     def _problems_here(self, resolved: Resolved) -> Sequence[Problem]:
         machine = read_machine()
-        answers = _ask_providers(self.options, resolved, self.node, machine)
+        answers = _ask_providers(self.options, resolved, self.node, machine, "daemon")
         return in_file_order((*_problems_of(answers), *_never_held(resolved.vips, self.node, machine)))
 
 
@@ -184,7 +185,12 @@ def _never_held(vips: Iterable[VirtualIP], node: str, machine: Machine) -> Itera
 
 
 def _ask_providers(
-    options: Options, resolved: Resolved, node: str, machine: Machine, awaited: Iterable[VirtualIP] = ()
+    options: Options,
+    resolved: Resolved,
+    node: str,
+    machine: Machine,
+    asker: Literal["daemon", "node", "elsewhere"],
+    awaited: Iterable[VirtualIP] = (),
 ) -> list[Answer]:
     """Ask sources and elections; each group's proxies, checks and announcers; then proxies, agents and observers.
 
@@ -198,6 +204,7 @@ def _ask_providers(
         machine=machine,
         allow_insecure=options.insecure,
         state_dir=options.state_dir,
+        asker=asker,
         devices={name: device for name, device in devices.items() if device},
     )
     answers: list[Answer] = []

@@ -6,12 +6,13 @@ The parameter lists of the protocols can never change, so new parameters become 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Literal, Protocol, runtime_checkable
 
 from attrs import field, frozen
 
 from kubevip._contract.drained import DrainedBackends
 from kubevip._contract.machine import Machine
+from kubevip._contract.places import Severity
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
@@ -35,6 +36,7 @@ class Listener:
     `address` None means every address of the machine, IPv4 and IPv6. `tenure` is set on a listener that is bound to a
     virtual IP: ask it before binding. `options` has the item's structured options for the provider, or None.
     `health_check` says how to check the backends; it is set only for a provider that `checks_backends`.
+    After an upgrade the connections from before it may go on for `upgrade_drain_seconds`.
     """
 
     name: str
@@ -46,6 +48,7 @@ class Listener:
     tenure: Tenure | None = None
     options: object | None = None
     health_check: BackendCheck | None = None
+    upgrade_drain_seconds: float = 3600.0
 
     @property
     def is_bound(self) -> bool:
@@ -86,6 +89,18 @@ class Standby(Serving, Protocol):
 
     async def close(self) -> None:
         """Stop listening, reset the connections or let them drain; returns when that is done, also when cancelled."""
+
+
+@runtime_checkable
+class SupportsEdits(Protocol):
+    """A `Serving` or `Standby` that takes changed keys while it runs. Any other listener is restarted for them."""
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`, which has the same protocol, address and port; return False to be restarted instead.
+
+        Returns at once. No connection ends, none is refused, and the results of checks stay.
+        """
+        ...
 
 
 class Will(Protocol):
@@ -234,6 +249,7 @@ class Outlook:
     `vips` and `load_balancers` are the items to describe; `devices` maps a virtual IP's name to the device
     it would be on here, if there is one. `state_dir` is that of the daemon, which may run now; it need not be there, or
     be readable. `status` is the running daemon's status, for `Provider.examine`; None: there is none.
+    `asker` is the daemon itself, a command on this node, or a command on a machine that is none of the nodes.
     """
 
     node_name: str
@@ -245,6 +261,12 @@ class Outlook:
     devices: Mapping[str, str] = field(factory=dict[str, str])
     state_dir: FilePath | None = None
     status: Mapping[str, object] | None = None
+    asker: Literal["daemon", "node", "elsewhere"] = "node"
+
+    def severity_of(self, error: Exception) -> Severity:
+        """Judge a named file that cannot be used: the nodes may have a missing one, the daemon a forbidden one."""
+        is_forbidden = isinstance(error, PermissionError) and self.asker != "daemon"
+        return Severity.WARNING if is_forbidden or self.asker == "elsewhere" else Severity.ERROR
 
 
 @frozen(kw_only=True)

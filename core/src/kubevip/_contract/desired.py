@@ -179,7 +179,8 @@ class LoadBalancer:
     """A port that is balanced over backends.
 
     `bind_to` names virtual IPs: the listener is there while this node holds them; empty: every address of every node,
-    always. `protocol` is the user's `type` ("tcp"); `proxy` names the proxy instance.
+    always. `protocol` is the user's `type` ("tcp"); `proxy` names the proxy instance. Connections go on for
+    `drain_seconds` after their backend or listener was removed, and for `upgrade_drain_seconds` after an upgrade.
     """
 
     name: str
@@ -190,6 +191,7 @@ class LoadBalancer:
     backends: tuple[Backend, ...] = ()
     health_check: Section | BackendCheck | None = None
     drain_seconds: float = 10.0
+    upgrade_drain_seconds: float = 3600.0
     options: Mapping[str, object] = field(factory=dict[str, object])
     places: Places = field(factory=Places, eq=False)
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
-from anyio import current_time, sleep
+from anyio import current_time, move_on_after, sleep
 
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Level
@@ -31,6 +31,9 @@ UNSEEN_SECONDS = 3.0
 
 #: So long this node may still know the previous holder.
 STALE_HOLDER_SECONDS = 1.0
+
+#: How long a reload waits for the edit to be carried out, so that it can name the interruptions.
+APPLY_SECONDS = 5.0
 
 #: The pause before each look. The first one leaves the processor to the takeover.
 POLL_SECONDS = 0.05
@@ -97,7 +100,14 @@ class Requests:
             problems = "\n".join(map(str, refusal.problems))
             raise ControlError(f"{refusal.origin} is refused; the previous configuration stays in force:\n{problems}")
         warnings = [str(problem) for problems in tuple(self._sources.warnings.values()) for problem in problems]
-        return "\n".join(("the configuration was read again", *warnings))
+        with move_on_after(APPLY_SECONDS):
+            is_applied = False
+            while not is_applied:  # one pause more: bound listeners take an edit in a task of their own
+                is_applied = self._sources.is_merged and self._reconciler.applied.value is self._sources.wanted.value
+                await sleep(POLL_SECONDS / 5)
+        interruptions = dict.fromkeys(self._reconciler.interruptions)  # once for a listener on several addresses
+        self._reconciler.interruptions.clear()
+        return "\n".join(("the configuration was read again", *warnings, *interruptions))
 
     async def _move(self, group: str, to: str) -> str:
         found = next((it for it in self._store.snapshot().groups if it.name == group), None)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, Lock, create_task_group, move_on_after
-from attrs import evolve, frozen
+from attrs import frozen
 
-from kubevip._runtime.listener import ListenerTask
+from kubevip._runtime.listener import ListenerTask, socket_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,7 +53,7 @@ class BoundListeners:
     ) -> None:
         self.wanted = wanted
         self._vip, self._context, self._report = vip, context, report
-        self._running: dict[str, tuple[BoundListener, ListenerTask]] = {}
+        self._running: dict[str, tuple[BoundListener, ListenerTask]] = {}  # by `socket_of`
         self._leaving: dict[ListenerTask, Event] = {}  # the draining listeners, each with an event for its end
         self._tenure: Tenure | None = None
         self._is_relaying = False
@@ -80,9 +80,8 @@ class BoundListeners:
                 finally:
                     self._cut()
         finally:
-            for name in tuple(self._running):
-                del self._running[name]
-                self._report(name, None)
+            while self._running:
+                self._report(self._running.popitem()[1][1].name, None)
             for ended in self._leaving.values():
                 ended.set()
 
@@ -158,17 +157,21 @@ class BoundListeners:
             task.listen(tenure)
 
     def _apply(self, tg: TaskGroup, wanted: tuple[BoundListener, ...]) -> None:
+        by_socket = {socket_of(bound.balancer): bound for bound in wanted}
         by_name = {bound.balancer.name: bound for bound in wanted}
-        for name, (bound, task) in tuple(self._running.items()):
-            if name not in by_name or not _same_socket(by_name[name], bound):
-                del self._running[name]
+        for socket, (bound, task) in tuple(self._running.items()):
+            if (edited := by_socket.get(socket)) is not None and edited.balancer.name != task.name:
+                self._report(task.name, None)
+            if edited is None or not task.edit(edited.balancer):
+                if (successor := edited or by_name.get(bound.balancer.name)) is not None:
+                    self._context.note_restart(bound.balancer, successor.balancer)
+                del self._running[socket]
                 self._leaving[task] = Event()
                 task.leave()
-                self._report(name, None)
-        for name, bound in by_name.items():
-            if name in self._running:
-                task = self._running[name][1]
-                task.backends.set(bound.balancer.backends)
+                self._report(task.name, None)
+        for socket, bound in by_socket.items():
+            if socket in self._running:
+                task = self._running[socket][1]
             else:
                 task = self._task(bound)
                 tg.start_soon(self._run, task)
@@ -176,13 +179,14 @@ class BoundListeners:
                     task.listen(self._tenure)
                     if self._is_relaying:
                         task.relay()
-            self._running[name] = (bound, task)
+            self._running[socket] = (bound, task)
 
     def _task(self, bound: BoundListener) -> ListenerTask:
         def report(health: Health) -> None:
-            self._report(bound.balancer.name, health)
+            self._report(task.name, health)
 
-        return ListenerTask(bound.balancer, self._vip.socket_address, bound.proxy, self._context, report=report)
+        task = ListenerTask(bound.balancer, self._vip.socket_address, bound.proxy, self._context, report=report)
+        return task
 
     async def _run(self, task: ListenerTask) -> None:
         try:
@@ -194,8 +198,3 @@ class BoundListeners:
     def _cut(self) -> None:
         for task in self._leaving:
             task.cut()
-
-
-def _same_socket(one: BoundListener, other: BoundListener) -> bool:
-    """Say whether only the backends differ, which go into the running listener."""
-    return evolve(one.balancer, backends=()) == evolve(other.balancer, backends=()) and one.proxy is other.proxy

@@ -2,6 +2,22 @@
 
 Unbound ones listen all the time, on every node. Bound ones belong to a virtual IP and listen while this node holds it
 (`bound_listeners.py`); where their proxy can stand by, all other work is done long before.
+
+`ListenerTask` is in one of these states. Its owner is the reconciler, or the `BoundListeners` of its address.
+
+state    shown by        next     when                                           who changes it
+=======  ==============  =======  =============================================  =================================
+WAITING  none of these   READY    the proxy stands by for a bound listener       `_stand_by`
+                         SERVING  the proxy is open; if bound, in a tenure       `_serve`
+READY    `_standby`      SERVING  a tenure begins; clients wait until `relay`    the owner: `listen`
+SERVING  `_serving`      READY    the tenure ends; without standby to WAITING    the owner: `close`
+                         WAITING  the proxy closes; also from READY              the proxy's slot cancels the work
+any                      DOWN     the proxy raises, or refuses to listen         `_failed`
+DOWN     `_is_down`      WAITING  a pause has passed; the flag stays until open  `supervise`
+any                      LEAVING  the listener is no longer wanted               the owner: `leave`
+LEAVING  `_is_leaving`   (gone)   the connections have ended, or their drain     the proxy; the owner's `cut` hastens
+
+`edit` changes no state. If the proxy cannot take an edit, the owner lets this task leave, and starts another.
 """
 
 from __future__ import annotations
@@ -12,9 +28,10 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from anyio import CancelScope, Event, current_time
+from attrs import evolve
 
 from kubevip._contract.backend_check import BackendCheck
-from kubevip._contract.calls import Listener
+from kubevip._contract.calls import Listener, SupportsEdits
 from kubevip._contract.health import Health, Level, ListenerHealth
 from kubevip._contract.snapshot import ListenerStatus
 from kubevip._contract.toolbox.latest import Latest
@@ -37,11 +54,15 @@ if TYPE_CHECKING:
 logger = logging.getLogger("kubevip.listener")
 
 
+def socket_of(balancer: LoadBalancer) -> str:
+    """Name a load balancer's socket on its address. An edit in place may change the name, but never this."""
+    return f"{balancer.port}/{balancer.protocol} by {balancer.proxy}"
+
+
 class ListenerTask:
     """Serve one load balancer on all addresses (`address` None), or in every tenure on one, until it is to leave.
 
-    `settled` is set once it listens, or failed to for the first time; there is a new one for each tenure. `backends`
-    goes into the running listener.
+    `settled` is set once it listens, or failed to for the first time; there is a new one for each tenure.
     """
 
     def __init__(
@@ -54,7 +75,7 @@ class ListenerTask:
         report: Callable[[Health], None] = lambda health: None,
     ) -> None:
         self.settled = Event()
-        self.backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
+        self._backends: Latest[tuple[Backend, ...]] = Latest(balancer.backends)
         self._balancer, self._address, self._proxy = balancer, address, proxy
         self._store, self._rng, self._report_health = context.store, context.rng, report
         host = "*" if address is None else f"[{address}]" if address.version == 6 else str(address)
@@ -75,6 +96,11 @@ class ListenerTask:
         return self._tenures.content.value
 
     @property
+    def name(self) -> str:
+        """The name of the load balancer, which an edit may change."""
+        return self._balancer.name
+
+    @property
     def is_ready(self) -> bool:
         """Whether the listener is on standby, and can listen at once."""
         return self._standby is not None
@@ -92,6 +118,21 @@ class ListenerTask:
                 )
         finally:
             self._forget()
+
+    def edit(self, balancer: LoadBalancer) -> bool:
+        """Go on as `balancer`; return False if that takes a restart."""
+        before, active = self._balancer, self._standby or self._serving
+        if socket_of(balancer) != socket_of(before):
+            return False
+        if evolve(balancer, backends=(), bind_to=()) != evolve(before, backends=(), bind_to=()):
+            if not supports(active, SupportsEdits) or not active.edit(self._listener(balancer, self._tenure)):
+                return False
+            self._forget()  # its row in the status has the old name
+            self._balancer = balancer
+            self._report(self._health)
+        self._balancer = balancer
+        self._backends.set(balancer.backends)
+        return True
 
     def leave(self, longest_drain_seconds: float = math.inf) -> None:
         """Stop listening; open connections drain, because the address stays, for `longest_drain_seconds` at most.
@@ -148,9 +189,9 @@ class ListenerTask:
             await self._tenures.while_filled(partial(self._serve, proxy))
 
     async def _stand_by(self, proxy: SupportsStandby) -> None:
-        backends = self.backends.value
+        balancer = self._balancer
         self._broken, self._refusal, self._health = CancelScope(), None, ListenerHealth()
-        async with proxy.stand_by(self._listener(backends, None), self._report) as standby:
+        async with proxy.stand_by(self._listener(balancer, None), self._report) as standby:
             self._standby, self._is_down = standby, False
             if not self._health.is_broken:  # the proxy may have said so while it was entered
                 self._count("")
@@ -160,7 +201,7 @@ class ListenerTask:
                         self._listen_now(standby, tenure)
                         if self._is_relaying:
                             self.relay()
-                    await self._follow_backends(backends, standby)
+                    await self._follow_backends(balancer.backends, standby)
             finally:
                 self._standby = self._serving = None
                 self._show(is_listening=False, health=ListenerHealth())
@@ -181,13 +222,12 @@ class ListenerTask:
     # Serving
 
     async def _serve(self, proxy: Proxy, tenure: Tenure | None) -> None:
-        backends = self.backends.value
-        self._health = ListenerHealth()
-        async with proxy.serve(self._listener(backends, tenure), self._report) as serving:
+        balancer, self._health = self._balancer, ListenerHealth()
+        async with proxy.serve(self._listener(balancer, tenure), self._report) as serving:
             self._serving, self._is_down = serving, False
             self._report_serving()
             try:
-                await self._follow_backends(backends, serving)
+                await self._follow_backends(balancer.backends, serving)
             finally:
                 self._serving = None
                 self._show(is_listening=False, health=ListenerHealth())
@@ -200,20 +240,21 @@ class ListenerTask:
 
     async def _follow_backends(self, backends: tuple[Backend, ...], serving: Serving) -> None:
         while True:
-            backends = await self.backends.wait_for_change(backends)
+            backends = await self._backends.wait_for_change(backends)
             serving.set_backends(backends)
 
-    def _listener(self, backends: tuple[Backend, ...], tenure: Tenure | None) -> Listener:
+    def _listener(self, balancer: LoadBalancer, tenure: Tenure | None) -> Listener:
         return Listener(
-            name=self._balancer.name,
-            protocol=self._balancer.protocol,
+            name=balancer.name,
+            protocol=balancer.protocol,
             address=self._address,
-            port=self._balancer.port,
-            backends=backends,
-            drain_seconds=self._balancer.drain_seconds,
+            port=balancer.port,
+            backends=balancer.backends,
+            drain_seconds=balancer.drain_seconds,
+            upgrade_drain_seconds=balancer.upgrade_drain_seconds,
             tenure=tenure,
-            options=self._balancer.options.get(self._balancer.proxy),
-            health_check=check if isinstance(check := self._balancer.health_check, BackendCheck) else None,
+            options=balancer.options.get(balancer.proxy),
+            health_check=check if isinstance(check := balancer.health_check, BackendCheck) else None,
         )
 
     # Reporting

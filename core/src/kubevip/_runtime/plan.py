@@ -133,17 +133,33 @@ def _change(wanted: Unit, running: Unit) -> Literal["none", "update", "restart",
                 moves = wanted.vip.address != running.vip.address and wanted.vip.group == running.vip.group
                 return "replace" if moves else "restart"
             return "none" if wanted.balancers == running.balancers else "update"
-        case LoadBalancer(), LoadBalancer():
-            if wanted == running:
-                return "none"
-            same_socket = evolve(wanted, backends=()) == evolve(running, backends=())
-            return "update" if same_socket else "restart"
         case GroupUnit(), GroupUnit() if wanted != running:
             old = running.group
             is_same = evolve(wanted.group, is_drained=old.is_drained, is_second_choice=old.is_second_choice) == old
             return "update" if is_same else "restart"
         case _:
             return "none" if wanted == running else "restart"
+
+
+def item_of(unit: Unit) -> ResolvedInstance | Group | VirtualIP | LoadBalancer | None:
+    """Return the configured item of a unit whose restart clients may notice; None for any other unit."""
+    if isinstance(unit, CheckUnit | AgentItem):
+        return None
+    return unit.group if isinstance(unit, GroupUnit) else unit.vip if isinstance(unit, VipUnit) else unit
+
+
+def find_renamed(wanted: Mapping[Key, Unit], running: Mapping[Key, Unit]) -> dict[Key, Key]:
+    """Return the new key of each running unit that is wanted under another name, with the same port or address."""
+
+    def by_place(units: Mapping[Key, Unit], others: Mapping[Key, Unit]) -> dict[object, Key]:
+        own = {key: unit for key, unit in units.items() if key not in others}
+        found: dict[object, Key] = {it.vip.address: key for key, it in own.items() if isinstance(it, VipUnit)}
+        found.update(((it.port, it.protocol), key) for key, it in own.items() if isinstance(it, LoadBalancer))
+        return found
+
+    gone = by_place(running, wanted)
+    new = by_place(wanted, running) if gone else {}
+    return {gone[place]: new[place] for place in gone.keys() & new.keys()}
 
 
 def backends_of(unit: Unit) -> Iterator[Backend]:

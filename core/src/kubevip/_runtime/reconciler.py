@@ -26,7 +26,18 @@ from kubevip._runtime.bound_listeners import BoundListener
 from kubevip._runtime.leadership.group import GroupStates, GroupTask
 from kubevip._runtime.leadership.node_check import NodeCheckTask
 from kubevip._runtime.listener import ListenerTask
-from kubevip._runtime.plan import CheckUnit, GroupUnit, Units, VipUnit, backends_of, plan, service_key, start_stage
+from kubevip._runtime.plan import (
+    CheckUnit,
+    GroupUnit,
+    Units,
+    VipUnit,
+    backends_of,
+    find_renamed,
+    item_of,
+    plan,
+    service_key,
+    start_stage,
+)
 from kubevip._runtime.service import AgentTask, ServiceTask
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.takeovers import Takeovers
@@ -109,6 +120,7 @@ class Reconciler:
         released: Callable[[], None] = lambda: None,
     ) -> None:
         self.applied: Latest[Resolved | None] = Latest(None)
+        self.interruptions = context.interruptions
         self._host, self._context, self._inside, self._released = host, context, inside, released
         self._units = Units()
         self._running: dict[Key, Running] = {}
@@ -147,6 +159,8 @@ class Reconciler:
                 while True:
                     resolved = await wanted.wait_for_change(resolved)
                     if resolved is not None:
+                        if (before := self.applied.value) is None or before.instances is not resolved.instances:
+                            self.interruptions.clear()  # a new file: these lines are about the one before
                         await self._apply(units, await self._find_touched(resolved))
                         self.applied.set(resolved)
             finally:
@@ -164,13 +178,22 @@ class Reconciler:
             new, old = self._units.wanted.get(key), self._running.get(key)
             if old is not None and old.unit == new:  # nearly all, when a large file has changed
                 continue
-            if old is not None and old.reconfigure(new):
+            if old is not None and (old.reconfigure(new) or self._edit(old, new)):
                 continue
             if new is not None:
                 wanted[key] = new
             if old is not None:
                 running[key] = old.unit
+        renamed = find_renamed(wanted, running)
+        for key, new_key in tuple(renamed.items()):
+            if self._edit(self._running[key], wanted[new_key]):
+                self._running[new_key] = self._running.pop(key)
+                self._report_unbound(key[1], Health())
+                del wanted[new_key], running[key], renamed[key]
         todo = plan(wanted, running)
+        for key in (*todo.restart, *todo.replace, *renamed):
+            if (before := item_of(running[key])) and (after := item_of(wanted[renamed.get(key, key)])):
+                self._context.note_restart(before, after)
         for key in todo.stop:
             await self._stop(key, gone=True)
         for key in todo.restart:
@@ -180,6 +203,13 @@ class Reconciler:
             self._update(key, wanted[key])
         for key in todo.replace:
             await self._replace(tg, key, wanted[key])
+
+    def _edit(self, running: Running, unit: Unit | None) -> bool:
+        """Hand a changed load balancer to its unbound listener; return whether that spares it a restart."""
+        task = running.task
+        if isinstance(unit, LoadBalancer) and isinstance(task, ListenerTask) and task.edit(self._weigh(unit)):
+            running.unit = unit
+        return running.unit is unit
 
     async def _start_all(self, tg: TaskGroup, units: Mapping[Key, Unit]) -> None:
         """Start services, then their users, then candidacies. Of many units each stage waits for the one before.
@@ -302,8 +332,7 @@ class Reconciler:
             case VipUnit():
                 self._bound[unit.vip.name].set(self._listeners_of(unit))
             case LoadBalancer():
-                assert isinstance(running.task, ListenerTask)
-                running.task.backends.set(self._weigh(unit).backends)
+                self._edit(running, unit)
             case GroupUnit():
                 self._apply_group_drain(unit)
             case _:
@@ -375,8 +404,14 @@ class Reconciler:
                 self._note_earlier_failures(task, vip.announcers)
                 return task
             case LoadBalancer() as balancer:
-                report = partial(self._report_unbound, balancer.name)
-                return ListenerTask(self._weigh(balancer), None, self._proxy(balancer), self._context, report=report)
+
+                def report(health: Health) -> None:
+                    self._report_unbound(listener.name, health)
+
+                listener = ListenerTask(
+                    self._weigh(balancer), None, self._proxy(balancer), self._context, report=report
+                )
+                return listener
             case AgentItem() as agent:
                 campaign = self._states[agent.group].campaign if agent.group is not None else None
                 return AgentTask(agent, self._slots[service_key(Kind.AGENT, agent.name)], campaign, self._context)

@@ -55,6 +55,9 @@ NOWHERE = IPv4Address(0)
 #: By type, the proxy whose options a load balancer may have without naming it.
 _USUAL_PROXIES = {"udp": "nft"}
 
+#: How long connections outlive an upgrade, unless `drain` is written.
+UPGRADE_DRAIN_SECONDS = 3600.0
+
 
 def read_native(data: Mapping[str, object], places: Places) -> tuple[Desired, tuple[Problem, ...]]:
     """Return the desired state in a native file, and warnings.
@@ -284,6 +287,7 @@ class _Reader:
                 bind_to=self._bind_to(balancer, index),
                 backends=self._backends(balancer, options, index),
                 drain_seconds=balancer.drain,
+                upgrade_drain_seconds=balancer.drain if "drain" in own else UPGRADE_DRAIN_SECONDS,
                 health_check=self._backend_check(balancer.health_check, index),
                 options=options,
                 places=self.places.below("loadBalancers", index),

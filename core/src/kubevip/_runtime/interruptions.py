@@ -1,0 +1,50 @@
+"""Names the keys for which an edit had to restart something that clients use. The manual lists these keys."""
+
+from __future__ import annotations
+
+import logging
+from typing import Any
+
+from attrs import fields
+
+from kubevip._config.resolved import ResolvedInstance
+from kubevip._config.structuring.conversion import key_of
+from kubevip._contract.desired import Group, Kind, LoadBalancer, VirtualIP
+
+logger = logging.getLogger("kubevip.reconcile")
+
+#: The effect of a restart on clients. Checks, sources, agents and observers restart unnoticed.
+_EFFECTS: dict[object, str] = {
+    Kind.ELECTION: "its groups are elected anew",
+    Kind.ANNOUNCER: "its addresses are withdrawn and announced anew",
+    Kind.PROXY: "its listeners restart, and their connections end",
+    Group: "the group is elected anew",
+    VirtualIP: "the address is withdrawn and announced anew",
+    LoadBalancer: "the listener restarts, and its connections end after `drain`",
+}
+
+#: The keys that a file spells differently from the core's values; "": the value has no key of its own.
+_SPELLINGS = {"protocol": "type", "announcers": "announce", "drainSeconds": "drain", "failBackSeconds": "failBack"}
+_SPELLINGS |= {"prefixLength": "address", "upgradeDrainSeconds": "drain", "backends": "", "hasManyHolders": ""}
+
+Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
+
+
+def describe_interruption(old: Item, new: Item) -> str:
+    """Log and return a line for people about the restart of `old` as `new`; "" if it is not worth one."""
+    effect = _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new))
+    if effect is None or not new.places.root.line:  # not of a file: the objects of a cluster change all the time
+        return ""
+    if isinstance(old, ResolvedInstance) and isinstance(new, ResolvedInstance):
+        keys = _changed_keys(old.config, new.config) if old.provider is new.provider else ["type"]
+    else:
+        keys = [_SPELLINGS.get(key, key) for key in _changed_keys(old, new)]
+    line = f"{new.places.root}: the edit of {', '.join(dict.fromkeys(filter(None, keys)))} interrupts: {effect}"
+    logger.warning("%s", line)
+    return line
+
+
+def _changed_keys(old: Any, new: Any) -> list[str]:  # Any: two values of one attrs class
+    changed = [key_of(it) for it in fields(old.__class__) if it.eq and getattr(old, it.name) != getattr(new, it.name)]
+    inner = _changed_keys(old.placement, new.placement) if isinstance(old, Group) else []
+    return [key for key in (*changed, *inner) if key != "placement"]
