@@ -26,7 +26,7 @@ from tests.plugins.proxy_http.authority import Authority
 
 from kubevip import BackendCheck, Section, structure
 from kubevip.testing import free_port
-from kubevip_dataplane._control.serving import wire_check
+from kubevip_dataplane._control.watching import wire_check
 from kubevip_dataplane.worker import Loop, Probe, ProbeSettings, Target
 from kubevip_lab._network import sandbox
 from kubevip_lab._network.daemon import Daemon

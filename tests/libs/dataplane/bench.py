@@ -104,6 +104,11 @@ class Bench:
 
     # Calls from tests
 
+    def edit(self, **options: Any) -> None:
+        """Give the listener other options, as the order `edit` does."""
+        self.listener.edit(self.wire(options))
+        self.listener.set_backends([one.target() for one in self._servers], 10.0)
+
     def server(self, **arguments: Any) -> Server:
         server = Server(**arguments)
         self._servers.append(server)

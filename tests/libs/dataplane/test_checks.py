@@ -27,7 +27,10 @@ class CheckBench:
         given = {"type": "tcp", "path": "/", "status": None, "caFile": None, "intervalSeconds": 2.0}
         asked = {**given, "timeoutSeconds": 1.0, "rise": 2, "fall": 3, **wire}
         self.checker = Checker(self.loop, Pace(self.loop), asked, self.tell)
-        self.checker.set_targets([server.target() for server in servers])
+        targets = [server.target() for server in servers]
+        for target in targets:
+            target.is_unchecked = True
+        self.checker.set_targets(targets)
 
     def tell(self) -> None:
         self.told += 1
@@ -100,7 +103,7 @@ def test_backend_that_answers_badly_is_down(make_bench: Callable[..., CheckBench
     assert bench.checker.down() == {}
     bench.answer(ill, BAD)
     assert bench.checker.down() == {ill.target().key: "it answered 503"}
-    assert bench.told == 1
+    assert bench.told == 2  # that it passed, and that it fell
     bench.answer(ill, GOOD)
     assert bench.checker.down() != {}
     bench.answer(ill, GOOD)
@@ -139,10 +142,10 @@ def test_backends_that_do_not_accept_are_down(make_bench: Callable[..., CheckBen
     }
 
 
-def test_file_that_is_missing_takes_no_backend_down(make_bench: Callable[..., CheckBench]) -> None:
+def test_no_backend_passes_while_the_ca_file_is_missing(make_bench: Callable[..., CheckBench]) -> None:
     bench = make_bench(Server(), type="tls", caFile="/nowhere/ca.crt")
     bench.until(lambda: bench.told > 0)
-    assert bench.checker.down() == {}
+    assert [*bench.checker.down().values()] == ["the files for TLS with it cannot be used"]
     assert "/nowhere/ca.crt cannot be used" in bench.checker.problem
 
 

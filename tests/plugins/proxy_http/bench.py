@@ -9,6 +9,7 @@ from typing import Any
 
 from tests.libs.dataplane.bench import Bench
 
+from kubevip_dataplane.pem import key_of, read_pem
 from kubevip_dataplane.worker import Message, Target
 from kubevip_proxy_http._config import HttpOptions, wire_options
 from kubevip_proxy_http._relay.listener import HttpListener
@@ -22,7 +23,11 @@ class HttpBench(Bench):
     """A bench with an HTTP listener."""
 
     def wire(self, options: dict[str, Any]) -> Message:
-        return wire_options(HttpOptions(**options), 1)
+        wire = wire_options(HttpOptions(**options), 1) | {"pem": {}}
+        for files in wire["pemFiles"]:  # as the control process does
+            with suppress(OSError):
+                wire["pem"][key_of(files)] = read_pem(files)
+        return wire
 
     def open_listener(self, listening: socket.socket, targets: Sequence[Target], wire: Message) -> HttpListener:
         return HttpListener(self.resources, listening, targets, HttpSettings(wire), self)

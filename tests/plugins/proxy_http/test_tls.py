@@ -107,21 +107,16 @@ def test_client_gets_the_certificate_that_it_asks_for(make_bench: Make, authorit
     assert b"\r\nX-Forwarded-Proto: https\r\n" in exchange(bench, client, server)
 
 
-def test_new_certificate_is_used_when_its_file_changes(make_bench: Make, authority: Authority, tmp_path: Path) -> None:
-    file = tmp_path / "tls.pem"
-    file.write_bytes(authority.issue("old.example.org").read_bytes())
-    bench = make_bench(tls=FrontTls(certificates=(Certificate(cert_file=file),)))
-    TlsPeer(bench, bench.client(), authority.client(), "old.example.org").shake()
-    file.write_text("half of it")
-    bench.advance(5.0)
-    assert str(file) in str(bench.listener.health()["problem"])
-    TlsPeer(bench, bench.client(), authority.client(), "old.example.org").shake()
-    new = tmp_path / "new.pem"
-    new.write_bytes(authority.issue("new.example.org").read_bytes())
-    os.replace(new, file)
-    bench.advance(5.0)
-    assert bench.listener.health()["problem"] == ""
-    TlsPeer(bench, bench.client(), authority.client(), "new.example.org").shake()
+def test_edit_gives_new_clients_the_new_certificate(make_bench: Make, authority: Authority) -> None:
+    """A certificate whose file is missing costs the others nothing."""
+    server = Server()
+    bench = make_bench([server], tls=FrontTls(certificates=(Certificate(cert_file=authority.issue("old.example")),)))
+    kept = TlsPeer(bench, bench.client(), authority.client(), "old.example")
+    kept.shake()
+    files = (Path("/nonexistent.pem"), authority.issue("new.example"))
+    bench.edit(tls=FrontTls(certificates=tuple(Certificate(cert_file=file) for file in files)))
+    TlsPeer(bench, bench.client(), authority.client(), "new.example").shake()
+    exchange(bench, kept, server)
 
 
 def test_client_without_certificate_is_turned_away(make_bench: Make, authority: Authority) -> None:

@@ -4,23 +4,25 @@ The order on a connection is kept; only the messages that say so are acknowledge
 
 ====================  ==================================================================================
 control -> worker
-`open`                id, backends, options; one listening socket comes along (SCM_RIGHTS). To one of the workers
-                      check, too: the health check that it runs for all of them
+`open`                id, backends, options; one listening socket comes along (SCM_RIGHTS)
+`watch`               id, backends, check: run that health check; one worker does it for all
 `backends`            id, backends, drain: for new connections; those to removed backends may go on for `drain`
-`close`               id, drain: stop listening, end connections after `drain`; again: a new end for a drain
+`edit`                id, options, and the fields of `backends`: both apply at once, and no connection ends
+`close`               id, drain: stop listening, end connections after `drain`; again: a new end for a drain. With
+                      keepsIdle an idle connection of HTTP stays for one more request
 `ping`                nothing: to be answered
 worker -> control
 `health`              id, connections, waiting, down ({key: reason}), problem, and since it was opened accepted
                       (connections), connectErrors and traffic ({key: [connections, accepted, bytes]}); on changes, at
                       most one a second
-`checked`             id, down ({key: reason}), problem: what the health checks found out, on changes
+`checked`             id, found ({key: reason, "" if it passed}), problem: the results of a `watch` that have changed
 `closed`              id: nothing listens and nothing is relayed any more
 `pong`                nothing: the answer
 ====================  ==================================================================================
 
-A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness}`; `key` is opaque, `host` a literal
-address, `name` the host as it was configured. A backend of weight 0, or with an illness, gets no new connections and
-keeps its open ones.
+A backend is `{key, host, port, weight, isBackup, name, isEncrypted, illness, isUnchecked}`; `key` is opaque, `host` a
+literal address if the weight is above 0, `name` the host as it was configured. A backend of weight 0, or with an
+illness, gets no new connections and keeps its open ones. A client that has no other waits for one that `isUnchecked`.
 """
 
 from __future__ import annotations
@@ -29,8 +31,8 @@ import json
 import struct
 from typing import Any, cast
 
-#: Longest message that is accepted; 4,000 backends take about 400 KiB.
-LIMIT_BYTES = 4 << 20
+#: Longest message that is accepted; 4,000 backends take about 400 KiB, and 1,000 certificates 6 MiB.
+LIMIT_BYTES = 16 << 20
 
 _LENGTH = struct.Struct("!I")
 

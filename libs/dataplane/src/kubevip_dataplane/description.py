@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Literal
 
-from kubevip import Description, Severity
+from kubevip import BackendCheck, Description, Severity
 from kubevip_dataplane.options import path_of
+from kubevip_dataplane.pem import read_pem
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator, Sequence
 
     from kubevip import Backend, LoadBalancer, Outlook, Problem, VirtualIP
+    from kubevip_dataplane.pem import PemFiles
 
 
 def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses_paths: bool = False) -> Description:
@@ -20,6 +22,9 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
     :param uses_paths: whether the proxy puts the path of a backend's URL before the path of each request.
     """
     problems = [problem for balancer in outlook.load_balancers for problem in _loops(balancer, outlook)]
+    for balancer in outlook.load_balancers:
+        if isinstance(check := balancer.health_check, BackendCheck) and check.ca_file is not None:
+            problems += find_broken_files(balancer, "healthCheck", [(("caFile",), (str(check.ca_file),))], outlook)
     if not uses_paths:
         problems += [problem for balancer in outlook.load_balancers for problem in _unused_paths(balancer)]
     return Description(
@@ -37,6 +42,18 @@ def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable
             if name not in known:
                 message = f"{name} is no backend of this load balancer (there is {', '.join([*known][:10]) or 'none'})"
                 yield balancer.places.problem(message, section, "routes", index, "backends", at)
+
+
+def find_broken_files(
+    balancer: LoadBalancer, section: str, named: Iterable[tuple[Sequence[str | int], PemFiles]], outlook: Outlook
+) -> Iterator[Problem]:
+    """Read the files that the keys in `section` name, and yield a problem for each that TLS cannot use."""
+    for path, files in named:
+        try:
+            read_pem(files)
+        except OSError as error:
+            message = f"{error.filename or files[0]} cannot be used ({error.strerror}): mend the file, or its path"
+            yield balancer.places.problem(message, section, *path, severity=outlook.severity_of(error))
 
 
 def _unused_paths(balancer: LoadBalancer) -> Iterator[Problem]:

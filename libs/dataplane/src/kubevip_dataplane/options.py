@@ -13,8 +13,11 @@ from attrs import field, frozen
 from kubevip import Duration
 
 if TYPE_CHECKING:
+    from collections.abc import Iterator
+
     from kubevip import Backend
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import PemFiles
 
 
 def path_of(backend: Backend) -> str:
@@ -145,6 +148,11 @@ class Certificate:
     key_file: Path | None = None
     """The key, not encrypted; left out: it is in `certFile`, too."""
 
+    @property
+    def files(self) -> tuple[str, str]:
+        """The files of the certificate and of its key."""
+        return str(self.cert_file), str(self.key_file or self.cert_file)
+
 
 @frozen(kw_only=True)
 class FrontTls:
@@ -184,3 +192,16 @@ class BackendTls:
             raise ValueError("verify: false ignores caFile; leave one of them out")
         if self.key_file is not None and self.cert_file is None:
             raise ValueError("keyFile without certFile")
+
+
+def find_pem_files(front: FrontTls | None, back: BackendTls) -> Iterator[tuple[tuple[str | int, ...], PemFiles]]:
+    """Yield the files that `tls` and `backendTls` name, each with the path of its key."""
+    if front is not None:
+        for index, certificate in enumerate(front.certificates):
+            yield ("tls", "certificates", index), certificate.files
+        if front.client_ca_file is not None:
+            yield ("tls", "clientCaFile"), (str(front.client_ca_file),)
+    if back.ca_file is not None:
+        yield ("backendTls", "caFile"), (str(back.ca_file),)
+    if back.cert_file is not None:
+        yield ("backendTls", "certFile"), (str(back.cert_file), str(back.key_file or back.cert_file))

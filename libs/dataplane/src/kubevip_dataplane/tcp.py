@@ -27,6 +27,10 @@ class TcpListener(BalancedListener[TcpSettings]):
 
     has_lasting_clients = False  # a timer that is set and deleted takes a fiftieth of a short connection
 
+    def edit(self, options: Message) -> None:
+        """Use `options` for new connections; the open ones go on."""
+        self.set_options(TcpSettings(options))
+
     def new_connection(self, client: Socket, host: str) -> Connection:
         """Return the connection of a client that was accepted."""
         if self.options.routes is None:

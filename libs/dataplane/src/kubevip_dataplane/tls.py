@@ -12,9 +12,12 @@ from fcntl import ioctl
 from termios import FIONREAD
 from typing import TYPE_CHECKING, Any, Protocol
 
+from kubevip_dataplane.pem import opened
+
 if TYPE_CHECKING:
     from kubevip_dataplane._worker.loop import Loop
     from kubevip_dataplane._worker.sockets import Socket
+    from kubevip_dataplane.pem import Contents
 
 #: The events to watch for: OpenSSL may have to write before it can read, and the other way round.
 WATCH_TLS = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.EPOLLET
@@ -185,14 +188,23 @@ def start_handshake(
     return encrypted
 
 
-def client_context(*, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None) -> ssl.SSLContext:
+def client_context(
+    *, ca_file: str | None, verify: bool, certificate: tuple[str, str] | None = None, contents: Contents | None = None
+) -> ssl.SSLContext:
     """Return the TLS context for a backend; without `ca_file` the authorities of the system count.
 
+    :param contents: the content of the files, from the control process; None: the files are read here.
     :raises OSError: when a file cannot be read, or has no usable certificate or key.
     """
-    context = ssl.create_default_context(cafile=ca_file)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     if not verify:
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    elif ca_file is None:
+        context.load_default_certs()
+    else:
+        with opened([ca_file], contents) as (authorities,):
+            context.load_verify_locations(authorities)
     if certificate is not None:
-        context.load_cert_chain(*certificate)
+        with opened(certificate, contents) as (cert_file, key_file):
+            context.load_cert_chain(cert_file, key_file)
     return context

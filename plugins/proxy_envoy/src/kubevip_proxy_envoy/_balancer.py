@@ -2,28 +2,24 @@
 
 from __future__ import annotations
 
-import socket
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
 from anyio import Event, current_time
+from attrs import evolve
 
 from kubevip import Backend, BackendCheck, Duration, ListenerHealth, RequestCounts
 from kubevip_dataplane.pool import BackendWatch, HealthTeller, read_requests
 from kubevip_dataplane.worker import Tally
-from kubevip_proxy_envoy._resources.clusters import cluster
-from kubevip_proxy_envoy._resources.listeners import listener as listener_resource
-from kubevip_proxy_envoy._resources.listeners import quic_listener
+from kubevip_proxy_envoy._settings import Settings, files_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-    from pathlib import Path
+    from collections.abc import Callable, Collection, Mapping, Sequence
 
     from kubevip import Listener, Serving
     from kubevip_dataplane.pool import WorkerPool
     from kubevip_netfilter.sock_diag import End
     from kubevip_proxy_envoy._config import EnvoyOptions
-    from kubevip_proxy_envoy._resources.names import Resource
 
 #: For backends without a `healthCheck`: one that accepts no connection is left out, as in `proxy: http`.
 DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
@@ -32,7 +28,7 @@ DEFAULT_CHECK = BackendCheck(type="tcp", timeout=Duration(1.8), rise=1, fall=1)
 class Balancer:
     """Envoy's configuration for `listener`, and the reports from Envoy and the workers in front of it.
 
-    :param pool: looks up the names of backends, between `enter` and `leave`.
+    :param pool: looks up the names of backends and reads the files, between `enter` and `leave`.
     :param changed: called when Envoy's configuration has to change.
     """
 
@@ -45,95 +41,101 @@ class Balancer:
         report: Callable[[ListenerHealth], None],
         changed: Callable[[], None],
     ) -> None:
-        self.name, self._listener, self._options = name, listener, options
+        self.name, self._listener, self._options, self._pool = name, listener, options, pool
+        self._wanted = listener, options  # in force when its files are read
         self._check = listener.health_check or DEFAULT_CHECK
         self._watch = BackendWatch(pool, listener.backends, None, self._update)
         self._backends: Sequence[Backend] = ()  # the backends whose addresses are known
+        self._former: dict[End, Backend] = {}  # no longer in the answer for a name; their connections go on
         self._ends_at: dict[End, float] = {}  # when the connections to some backends are reset
         self._tallies = {"": Tally(RequestCounts.BOUNDS_SECONDS)}  # "": Envoy itself, and backends that are gone
         self._changed = changed
         self._health = HealthTeller(listener.name, report)
         self.front: Serving | None = None
         """The workers, which pass connections on to Envoy."""
-        self.version = 0
-        """Grows whenever Envoy's configuration has to change."""
+        self.settings: Settings | None = None
+        """The configuration for Envoy; None while a file or the first address of a name is missing."""
         self.is_ready = Event()
-        """Set once Envoy serves the load balancer."""
+        """Set once Envoy serves the load balancer, or cannot for want of a file."""
         self._port: int | None = None
         self._problem = ""
         self._down: Collection[str] = ()
         self._front = ListenerHealth()
 
     def enter(self) -> None:
-        """Begin to follow the names of its backends."""
+        """Begin to follow the names of its backends, and its files."""
         self._watch.enter()
-        self._update()
+        self._apply_wanted()
 
     def leave(self) -> None:
-        """Stop following the backends."""
+        """Stop following them."""
         self._watch.leave()
+        self._pool.files.forget(self)
 
     # Envoy's configuration
-
-    @property
-    def files(self) -> Iterator[Path]:
-        """The files whose content is in the load balancer's resources."""
-        options, check = self._options, self._check
-        if options.tls is not None:
-            for one in options.tls.certificates:
-                yield from (one.cert_file, one.key_file or one.cert_file)
-            if options.tls.client_ca_file is not None:
-                yield options.tls.client_ca_file
-        for file in (options.backend_tls.ca_file, options.backend_tls.cert_file, options.backend_tls.key_file):
-            if file is not None:
-                yield file
-        if check.ca_file is not None:
-            yield check.ca_file
-
-    @property
-    def listeners(self) -> tuple[str, ...]:
-        """The names of the listeners in Envoy: one for the workers, and one for HTTP/3."""
-        return (self.name, f"{self.name}-http3") if self._options.http3 else (self.name,)
 
     def find_refusal(self, refusals: Mapping[str, str]) -> str:
         """Return why Envoy refused the configuration of this load balancer; "" if Envoy accepted it."""
         if problem := refusals.get(self.name):
             return problem
-        problem = refusals.get(self.listeners[-1], "")
+        problem = refusals.get(self.settings.listener_names(self.name)[-1], "") if self.settings else ""
         return f"http3: {problem}; clients come by HTTP/2 and HTTP/1.1" if problem else ""
 
-    def resources(
-        self, files: Mapping[Path, bytes], authorities: str, log: Path
-    ) -> tuple[tuple[Resource, ...], Resource]:
-        """Return its listeners and its cluster; `files` has the content of `files`, `log` is the access log."""
-        listener, options = self._listener, self._options
-        made = [listener_resource(self.name, listener.port, options, files, log)]
-        if options.http3:
-            place = str(listener.address or ("::" if has_ipv6() else "0.0.0.0"))
-            made.append(quic_listener(self.listeners[1], self.name, place, listener.port, options, files, log))
-        return (*made,), cluster(self.name, self._backends, options, self._check, files, authorities)
+    def edit(self, listener: Listener, options: EnvoyOptions) -> None:
+        """Go on as `listener`, as soon as the files that it names are read."""
+        self._wanted = listener, options
+        self._apply_wanted()
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new requests; running requests to removed backends drain."""
-        self._watch.set_backends(backends)
-        self._update()
+        self.edit(evolve(self._wanted[0], backends=tuple(backends)), self._wanted[1])
+
+    def _apply_wanted(self) -> None:
+        listener, options = self._wanted
+        check = listener.health_check or DEFAULT_CHECK
+        self._pool.files.follow(self, files_of(options, check), self._apply_wanted)
+        if self._pool.files.has_read(files_of(options, check)):
+            self._listener, self._options, self._check = listener, options, check
+            self._health.name = listener.name
+            self._watch.set_backends(listener.backends)
+            self._update()
 
     def _update(self) -> None:
-        before = self._backends
-        self._backends = tuple(it for it in self._watch.backends if self._watch.address(it) is not None)
-        ends = set(map(_end_of, self._backends))
-        self._ends_at = {end: when for end, when in self._ends_at.items() if end not in ends}
-        for backend in before:
-            if _end_of(backend) not in ends:
-                self._ends_at[_end_of(backend)] = current_time() + self._listener.drain_seconds
-                if (tally := self._tallies.pop(str(backend), None)) is not None:
-                    self._tallies[""].absorb(tally)
-        for backend in self._backends:
-            self._tallies.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
-        if self._backends != before:
-            self.version += 1
+        needed = files_of(self._options, self._check)
+        known = tuple(it for it in self._watch.backends if self._watch.address(it) is not None)
+        if not self._pool.files.has_read(needed) or (self._watch.unchecked() and not known):
+            return  # Envoy goes on with the backends that it has, until the new names have addresses
+        self._replace_backends(known)
+        settings = Settings(
+            address=self._listener.address,
+            port=self._listener.port,
+            options=self._options,
+            check=self._check,
+            backends=known,
+            contents=self._pool.files.contents(needed),
+        ).without_broken_certificates()
+        if settings is None:
+            self.is_ready.set()
+        elif settings != self.settings:
+            self.settings = settings
         self._changed()
         self._report_health()
+
+    def _replace_backends(self, backends: Sequence[Backend]) -> None:
+        before, self._backends = self._backends, backends
+        ends = set(map(_end_of, backends))
+        self._ends_at = {end: when for end, when in self._ends_at.items() if end not in ends}
+        gone = {
+            end: it for end, it in (*self._former.items(), *((_end_of(it), it) for it in before)) if end not in ends
+        }
+        self._former = {end: it for end, it in gone.items() if self._watch.is_still_named(it)}
+        for end, backend in gone.items():
+            if end not in self._former:
+                self._ends_at[end] = current_time() + self._listener.drain_seconds
+            if (tally := self._tallies.pop(str(backend), None)) is not None:
+                self._tallies[""].absorb(tally)
+        for backend in backends:
+            self._tallies.setdefault(str(backend), Tally(RequestCounts.BOUNDS_SECONDS))
 
     # Connections to backends
 
@@ -149,7 +151,9 @@ class Balancer:
     def in_use(self) -> set[End]:
         """The backends whose connections have to stay."""
         closed = self._down if self._check.close_connections else ()
-        return {_end_of(it) for it in self._backends if str(it) not in closed} | self._ends_at.keys()
+        return (
+            {_end_of(it) for it in self._backends if str(it) not in closed} | self._ends_at.keys() | self._former.keys()
+        )
 
     # Reports
 
@@ -190,6 +194,7 @@ class Balancer:
             connections=front.connections,
             accepted=front.accepted,
             problem=self._problem or (front.problem if is_own else ""),
+            warning=self._pool.files.find_problem(files_of(self._options, self._check)) or self._watch.find_warning(),
             is_broken=front.is_broken,
             requests={key: read_requests(*tally.wire()) for key, tally in self._tallies.items()},
         )
@@ -197,13 +202,3 @@ class Balancer:
 
 def _end_of(backend: Backend) -> End:
     return ip_address(backend.address), backend.port
-
-
-def has_ipv6() -> bool:
-    """Return whether this machine has IPv6."""
-    try:
-        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
-            sock.bind(("::", 0))
-    except OSError:
-        return False
-    return True

@@ -19,11 +19,12 @@ from kubevip_proxy_envoy._resources.bootstrap import bootstrap
 from kubevip_proxy_envoy._sockets import reset_connections
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Collection, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Mapping, Sequence
     from pathlib import Path
     from random import Random
 
     from kubevip_proxy_envoy._balancer import Balancer
+    from kubevip_proxy_envoy._settings import Settings
 
 logger = logging.getLogger("kubevip.envoy")
 
@@ -36,6 +37,10 @@ FIRST_PAUSE_SECONDS, LONGEST_PAUSE_SECONDS = 0.1, 30.0
 #: Without hot restart, for which Envoys of one machine would need numbers; Envoy logs its errors into our log.
 _ARGUMENTS = ("--disable-hot-restart", "--log-level", "error", "--file-flush-interval-msec", "500")
 
+#: After an edit of `tls` or `trustedProxies`, Envoy drains the connections from before: it ends each after a response,
+#: with a probability that grows from 0 to 1 in this time, and then the rest. Its default is ten minutes.
+_DRAIN = ("--drain-time-s", "86400")
+
 
 class Engine:
     """An Envoy, and the load balancers that it has. Made by `open_engine`.
@@ -47,10 +52,10 @@ class Engine:
         self._command = (str(program), "-c", str(folder / "bootstrap.json"), "--concurrency", str(workers))
         self._admin, self._files, self._rng = Admin(folder / "admin.sock"), Files(folder), rng
         self._files.write("bootstrap.json", bootstrap(folder, node))
-        self._files.write_all(())
+        self._files.write_all({})
         self._requests = RequestLog(self._files.request_log)
         self._balancers: dict[str, Balancer] = {}
-        self._last_name = 0
+        self._last_name = self._looks_for_refusals = 0
         self._has_changed = Event()
         self._has_answered = False
         self._limiter = CapacityLimiter(1)
@@ -93,7 +98,7 @@ class Engine:
     async def _run_once(self) -> tuple[str, bool]:
         """Start Envoy and watch it until it ends; return the reason, and whether it ever answered."""
         try:
-            process = WorkerProcess(("-P", "-m", "kubevip_proxy_envoy._launch", *self._command, *_ARGUMENTS))
+            process = WorkerProcess(("-P", "-m", "kubevip_proxy_envoy._launch", *self._command, *_ARGUMENTS, *_DRAIN))
         except OSError as error:
             return f"cannot be started: {error.strerror or error}", False
         self.pid = process.pid
@@ -120,9 +125,10 @@ class Engine:
         while True:
             self._has_changed = Event()
             balancers = tuple(self._balancers.values())
+            settings = {it.name: it.settings for it in balancers if it.settings is not None}
             try:
                 ports, down, refusals = await to_thread.run_sync(
-                    self._update_and_read, balancers, abandon_on_cancel=True, limiter=self._limiter
+                    self._update_and_read, settings, abandon_on_cancel=True, limiter=self._limiter
                 )
             except OSError as error:
                 logger.debug("envoy does not answer reason=%r", str(error))
@@ -130,10 +136,10 @@ class Engine:
                 continue
             self._has_answered = True
             for balancer in [one for one in balancers if one.name in self._balancers]:  # some may have left meanwhile
-                problem = self._files.problems.get(balancer.name) or balancer.find_refusal(refusals)
+                problem = balancer.find_refusal(refusals)
                 balancer.set_envoy_state(ports.get(balancer.name), down.get(balancer.name, ()), problem)
             await self._end_connections(pid)
-            is_complete = all(name in ports for name in self._balancers if name not in refusals)
+            is_complete = all(name in ports for name in settings if name not in refusals)
             with move_on_after(ASK_SECONDS if is_complete else ASK_SOON_SECONDS):
                 await self._has_changed.wait()
 
@@ -153,15 +159,20 @@ class Engine:
                 )
 
     def _update_and_read(
-        self, balancers: Collection[Balancer]
+        self, balancers: Mapping[str, Settings]
     ) -> tuple[Mapping[str, int], Mapping[str, Sequence[str]], Mapping[str, str]]:
         """Return the ports of load balancers, the backends that are down, and the refusals; blocks for a moment."""
-        self._files.write_all(balancers)
+        if self._files.write_all(balancers):
+            self._looks_for_refusals = 3  # Envoy keeps a listener whose edit it refuses, and takes a moment for that
         down = self._admin.down()  # lists a cluster only after its first checks
         listening = self._admin.ports()
-        is_complete = all(name in listening for balancer in balancers for name in balancer.listeners)
+        is_complete = all(name in listening for own, it in balancers.items() for name in it.listener_names(own))
         ports = {name: port for name, port in listening.items() if name in down}
-        return ports, down, {} if is_complete else self._admin.refusals()
+        if is_complete and not self._looks_for_refusals:
+            return ports, down, {}
+        refusals = self._admin.refusals()
+        self._looks_for_refusals = 1 if refusals else max(0, self._looks_for_refusals - 1)
+        return ports, down, refusals
 
 
 @asynccontextmanager

@@ -1,4 +1,4 @@
-"""Writes the files that Envoy watches, with the content of the user's files. All of it blocks: use a thread."""
+"""Writes the files that Envoy watches. All of it blocks: use a thread."""
 
 from __future__ import annotations
 
@@ -10,13 +10,14 @@ from itertools import count
 from typing import TYPE_CHECKING
 
 from kubevip import save_file
+from kubevip_proxy_envoy._resources.routes import ROUTES_FILE, route_table
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Generator
+    from collections.abc import Generator, Mapping
     from pathlib import Path
 
-    from kubevip_proxy_envoy._balancer import Balancer
     from kubevip_proxy_envoy._resources.names import Resource
+    from kubevip_proxy_envoy._settings import Resources, Settings
 
 #: Where distributions keep the authorities that a machine trusts; Envoy has none of its own.
 _AUTHORITIES = (
@@ -54,41 +55,27 @@ class Files:
         self._folder = folder
         self.request_log = folder / "requests.pipe"
         self._authorities = next((file for file in _AUTHORITIES if os.path.exists(file)), _AUTHORITIES[0])
-        self._made: dict[str, tuple[object, tuple[tuple[Resource, ...], Resource]]] = {}  # and what they were made of
-        self._is_written = False
-        self.problems: dict[str, str] = {}
-        """Why a load balancer keeps its previous configuration, by its name."""
+        self._made: dict[str, tuple[Settings, Resources]] | None = None  # and what they were made of
 
-    def write_all(self, balancers: Collection[Balancer]) -> None:
-        """Write the resources of `balancers`. A balancer whose files cannot be read keeps its previous resources."""
-        made: dict[str, tuple[object, tuple[tuple[Resource, ...], Resource]]] = {}
-        problems: dict[str, str] = {}
-        for balancer in balancers:
-            known = self._made.get(balancer.name)
-            try:
-                basis = (balancer.version, [_stamp(file) for file in balancer.files])
-                if known is None or known[0] != basis:
-                    content = {file: file.read_bytes() for file in balancer.files}
-                    known = basis, balancer.resources(content, self._authorities, self.request_log)
-            except OSError as error:
-                reason = (error.strerror or "").lower()
-                problems[balancer.name] = f"{error.filename} cannot be read ({reason}): its old content stays in use"
-            if known is not None:
-                made[balancer.name] = known
-        self.problems = problems
-        is_same = made.keys() == self._made.keys() and all(made[name] is self._made[name] for name in made)
-        if is_same and self._is_written:
-            return
-        self._made, self._is_written = made, True
+    def write_all(self, balancers: Mapping[str, Settings]) -> bool:
+        """Write the resources of load balancers, which are by name; return whether they have changed."""
+        known = self._made or {}
+        made = {
+            name: known[name]
+            if name in known and known[name][0] is it
+            else (it, it.resources(name, self._authorities, self.request_log))
+            for name, it in balancers.items()
+        }
+        if self._made is not None and made.keys() == known.keys() and all(made[name] is known[name] for name in made):
+            return False
+        resources = [it for _, it in made.values()]
         # Envoy reads them in any order. A load balancer gets clients once Envoy has its listener and its cluster.
-        self.write("clusters.json", {"resources": [cluster for _, (_, cluster) in made.values()]})
-        self.write("listeners.json", {"resources": [one for _, (some, _) in made.values() for one in some]})
+        self.write(ROUTES_FILE, {"resources": [route_table(route for it in resources for route in it.routes)]})
+        self.write("clusters.json", {"resources": [it.cluster for it in resources]})
+        self.write("listeners.json", {"resources": [listener for it in resources for listener in it.listeners]})
+        self._made = made
+        return True
 
     def write(self, name: str, content: Resource) -> None:
         """Write a file."""
         save_file(self._folder / name, json.dumps(content).encode(), sync=False)  # Envoy notices the rename
-
-
-def _stamp(file: Path) -> tuple[int, int, int]:
-    status = file.stat()
-    return status.st_ino, status.st_size, status.st_mtime_ns

@@ -6,7 +6,7 @@ So a listener comes and goes with its address like any other: at once, and with 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 from anyio import move_on_after
 from attrs import evolve
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
 
     from kubevip import Backend, Listener, ListenerHealth, Serving, Standby, Tenure
+    from kubevip.abc import SupportsEdits
     from kubevip_dataplane.pool import Message, WorkerPool
     from kubevip_proxy_envoy._engine import Engine
 
@@ -39,7 +40,7 @@ class EnvoyProxy:
     async def serve(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Serving]:
         """Listen and relay while the body runs; see `kubevip.abc.Proxy`."""
         async with self._balanced(listener, report) as (balancer, front, options):
-            async with serve(self._pool, front, options, balancer.set_front_health) as serving:
+            async with serve(self._pool, front, options, balancer.set_front_health, encode=self._encode) as serving:
                 balancer.front = serving
                 yield _Serving(balancer, serving)
 
@@ -47,7 +48,7 @@ class EnvoyProxy:
     async def stand_by(self, listener: Listener, report: Callable[[ListenerHealth], None]) -> AsyncGenerator[Standby]:
         """Be ready to listen and relay while the body runs; see `kubevip.abc.SupportsStandby`."""
         async with self._balanced(listener, report) as (balancer, front, options):
-            async with stand_by(self._pool, front, options, balancer.set_front_health) as standby:
+            async with stand_by(self._pool, front, options, balancer.set_front_health, encode=self._encode) as standby:
                 balancer.front = standby
                 yield _Standby(balancer, standby)
 
@@ -60,21 +61,32 @@ class EnvoyProxy:
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AsyncGenerator[tuple[Balancer, Listener, Message]]:
         """Let Envoy balance for `listener`; yield the balancer, and the workers' listener with its options."""
-        options = listener.options if listener.options is not None else EnvoyOptions()
-        if not isinstance(options, EnvoyOptions):
-            raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
         engine = self._engine
-        balancer = Balancer(engine.new_name(), listener, options, self._pool, report, engine.changed)
+        balancer = Balancer(engine.new_name(), listener, _options_of(listener), self._pool, report, engine.changed)
         balancer.enter()
         engine.add(balancer)
         try:
             with move_on_after(READY_SECONDS):
                 await balancer.is_ready.wait()
-            front = evolve(listener, backends=balancer.in_front, options=None, health_check=None)
-            yield balancer, front, _wire_options(options, len(self._pool.workers))
+            yield balancer, _in_front(listener, balancer), self._encode(listener)
         finally:
             engine.remove(balancer)
             balancer.leave()
+
+    def _encode(self, listener: Listener) -> Message:
+        return _wire_options(_options_of(listener), len(self._pool.workers))
+
+
+def _options_of(listener: Listener) -> EnvoyOptions:
+    options = listener.options if listener.options is not None else EnvoyOptions()
+    if not isinstance(options, EnvoyOptions):
+        raise ProxyError(f"load balancer {listener.name!r}: options of another provider: {options!r}")
+    return options
+
+
+def _in_front(listener: Listener, balancer: Balancer) -> Listener:
+    """Return the listener of the workers, whose one backend is Envoy."""
+    return evolve(listener, backends=balancer.in_front, health_check=None)
 
 
 class _Serving:
@@ -82,6 +94,11 @@ class _Serving:
 
     def __init__(self, balancer: Balancer, front: Serving) -> None:
         self._balancer, self._front = balancer, front
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        self._balancer.edit(listener, _options_of(listener))
+        return cast("SupportsEdits", self._front).edit(_in_front(listener, self._balancer))
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new requests."""

@@ -5,7 +5,10 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from attrs import evolve
+
 from kubevip import Provider, hookimpl
+from kubevip_dataplane.options import find_pem_files
 from kubevip_proxy_envoy._config import EnvoyConfig, EnvoyOptions
 
 if TYPE_CHECKING:
@@ -27,16 +30,21 @@ async def open_envoy(config: EnvoyConfig, host: Host) -> AsyncGenerator[Proxy]:
     with own_folder(host.state_dir) as folder:
         async with (
             open_engine(program, folder, host.node_name, config.workers, host.rng) as engine,
-            open_pool("kubevip_dataplane.tcp", config.workers, host.rng) as pool,
+            open_pool("kubevip_dataplane.tcp", config.workers, host.rng, state_dir=host.state_dir) as pool,
         ):
             yield EnvoyProxy(pool, engine)
 
 
 def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
-    """Describe the load balancers of this proxy."""
-    from kubevip_dataplane.description import describe
+    """Describe the load balancers of this proxy, and report files that cannot be used."""
+    from kubevip_dataplane.description import describe, find_broken_files
 
-    return describe(config.workers, outlook)
+    described = describe(config.workers, outlook)
+    problems = [*described.problems]
+    for balancer in outlook.load_balancers:
+        if isinstance(options := balancer.options.get(balancer.proxy), EnvoyOptions):
+            problems += find_broken_files(balancer, "envoy", find_pem_files(options.tls, options.backend_tls), outlook)
+    return evolve(described, problems=tuple(problems))
 
 
 ENVOY = Provider(

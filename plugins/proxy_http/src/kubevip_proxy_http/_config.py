@@ -19,6 +19,7 @@ from kubevip_dataplane.options import (
     check_workers,
     find_bad_numbers,
     find_bad_timeouts,
+    find_pem_files,
 )
 from kubevip_proxy_http._message.grammar import TOKEN
 
@@ -101,7 +102,8 @@ class AccessLog:
     """The access log: a line for each request."""
 
     file: Path
-    """The file that lines are appended to. It may be moved away at any time; a new one is made within a second."""
+    """The file that lines are appended to. It may be moved away at any time; a new one is made within a second.
+    `/dev/stdout` and `/dev/stderr` are those of the daemon."""
     format: Literal["combined", "json"] = "combined"
     """The format of Apache and nginx, or a JSON object a line."""
 
@@ -192,6 +194,7 @@ def wire_options(options: HttpOptions, workers: int) -> Message:
         "accessLog": None if options.access_log is None else (str(options.access_log.file), options.access_log.format),
         "tls": None if options.tls is None else _front(options.tls),
         "backendTls": _back(options.backend_tls),
+        "pemFiles": [files for _, files in find_pem_files(options.tls, options.backend_tls)],
     }
 
 
@@ -212,7 +215,7 @@ def _headers(headers: Headers) -> Message:
 
 def _front(tls: FrontTls) -> Message:
     return {
-        "certificates": [(str(it.cert_file), str(it.key_file or it.cert_file)) for it in tls.certificates],
+        "certificates": [it.files for it in tls.certificates],
         "clientCaFile": None if tls.client_ca_file is None else str(tls.client_ca_file),
         "isClientCertificateNeeded": tls.client_certificate == "required",
     }

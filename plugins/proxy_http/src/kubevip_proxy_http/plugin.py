@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from attrs import evolve
 
 from kubevip import Provider, hookimpl
+from kubevip_dataplane.options import find_pem_files
 from kubevip_proxy_http._config import HttpConfig, HttpOptions, wire_options
 
 if TYPE_CHECKING:
@@ -23,23 +24,23 @@ async def open_http(config: HttpConfig, host: Host) -> AsyncGenerator[Proxy]:
     from kubevip_dataplane.pool import WorkerProxy, open_pool, usable_cpus
 
     count = usable_cpus() if config.workers == "auto" else config.workers
-    async with open_pool("kubevip_proxy_http._worker", count, host.rng, host.handed_over) as pool:
-        yield WorkerProxy(pool, HttpOptions(), wire_options)
+    async with open_pool(
+        "kubevip_proxy_http._worker", count, host.rng, host.handed_over, state_dir=host.state_dir
+    ) as pool:
+        yield WorkerProxy(pool, HttpOptions(), wire_options, takes_edits=True)
 
 
 def describe_http(config: HttpConfig, outlook: Outlook) -> Description:
-    """Describe the load balancers of this proxy, and report routes to unknown backends."""
-    from kubevip_dataplane.description import describe, find_unknown_backends
+    """Describe the load balancers of this proxy; report routes to unknown backends, and files that cannot be used."""
+    from kubevip_dataplane.description import describe, find_broken_files, find_unknown_backends
 
     described = describe(config.workers, outlook, uses_paths=True)
-    unknown = (
-        problem
-        for balancer in outlook.load_balancers
-        for options in balancer.options.values()
-        if isinstance(options, HttpOptions)
-        for problem in find_unknown_backends(balancer, "http", (route.backends for route in options.routes))
-    )
-    return evolve(described, problems=(*described.problems, *unknown))
+    problems = [*described.problems]
+    for balancer in outlook.load_balancers:
+        if isinstance(options := balancer.options.get(balancer.proxy), HttpOptions):
+            problems += find_unknown_backends(balancer, "http", (route.backends for route in options.routes))
+            problems += find_broken_files(balancer, "http", find_pem_files(options.tls, options.backend_tls), outlook)
+    return evolve(described, problems=tuple(problems))
 
 
 async def examine_http(config: HttpConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -4,6 +4,8 @@ A backend that refused or stayed silent is left out for `RETRY_SECONDS`; after t
 whether it is back. When no other is left, backends that refused are tried all the same, because a refusal costs a
 client nothing and a backend that came back serves at once; a silent one would cost each client the whole timeout.
 
+A backend that has not answered its first check or lookup gets no client. A client that has no other backend waits.
+
 With a limit per backend, a backend at its limit is skipped; when there is no other, the client waits. With a slow
 start, a backend that came up or was added has a small share at first, which grows.
 """
@@ -42,6 +44,7 @@ class Target:
         "is_backup",
         "is_encrypted",
         "is_silent",
+        "is_unchecked",
         "key",
         "name",
         "path",
@@ -72,6 +75,8 @@ class Target:
         self.illness = ""
         """Why the backend failed its health check; empty: it did not, or there is none. An ill backend gets no
         clients."""
+        self.is_unchecked = False
+        """Whether its first check or lookup is under way."""
         self.family = socket.AF_INET6 if ":" in host else socket.AF_INET
         self.weight = weight
         self.reason = ""
@@ -96,7 +101,7 @@ class Target:
         )
         target.illness, target.is_backup = str(wire["illness"]), bool(wire["isBackup"])
         target.path = str(wire.get("path", "")).encode()
-        target.aliases = wire.get("aliases", ())
+        target.aliases, target.is_unchecked = wire.get("aliases", ()), bool(wire.get("isUnchecked"))
         return target
 
     def is_among(self, names: frozenset[str]) -> bool:
@@ -104,7 +109,7 @@ class Target:
         return self.key in names or not names.isdisjoint(self.aliases)
 
 
-#: `Backends.choose` returns this when every backend that could serve the client is at its limit.
+#: `Backends.choose` returns this when every backend that could serve the client is at its limit, or is unchecked.
 BUSY = Target("busy", "", 0)
 #: Counts the bytes of a client while that has no backend.
 NOBODY = Target("nobody", "", 0)
@@ -128,15 +133,15 @@ class Backends:
         slow_seconds: float = 0.0,
         routed: frozenset[str] = frozenset(),
     ) -> None:
-        self._routed = routed
         self._of_routes: dict[frozenset[str], Callable[[str], bool]] = {}
-        self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
         self._growing: dict[int, float | None] = {}  # by index: when its slow start began; None: at the next choice
         self._grow_at = 0.0
         self.keys: frozenset[str] = frozenset()
         """The keys of all backends, including the resting ones."""
         self._targets: tuple[Target, ...] = ()
         self._resting: list[Target] = []
+        self._unchecked: Sequence[Target] = ()
+        self._has_started = False  # the backends of the start begin alike, whichever passes its check first
         self._turns, self._own = RoundRobin(()), Rendezvous((), ())
         self._circle: Iterator[Target] | None = None  # the turns while all are up and of equal weight
         self._all: Sequence[int] = ()
@@ -144,7 +149,15 @@ class Backends:
         self._down = 0
         self.changes = 0
         """Grows whenever a backend goes down, comes up or fails for another reason."""
+        self.configure(is_least_first=is_least_first, most_each=most_each, slow_seconds=slow_seconds, routed=routed)
         self.replace(targets)
+
+    def configure(self, *, is_least_first: bool, most_each: int, slow_seconds: float, routed: frozenset[str]) -> None:
+        """Choose by these settings from the next `replace` on; see the class."""
+        self._is_least_first, self._most_each, self._slow_seconds = is_least_first, most_each, slow_seconds
+        self._routed = routed
+        if not slow_seconds:
+            self._growing = {}
 
     def __len__(self) -> int:
         return len(self._targets)
@@ -152,8 +165,10 @@ class Backends:
     def replace(self, targets: Iterable[Target]) -> None:
         """Use `targets` from now on; targets that stay (same key and address) keep their state.
 
-        Targets of weight 0 rest: no new connection may use them, but their traffic is still counted.
+        Targets of weight 0 rest: no new connection may use them, but their traffic is still counted. So does an
+        address that has left the answer for a name, for as long as it has connections and the name is configured.
         """
+        targets = tuple(targets)
         known = {(it.key, it.address, it.is_encrypted): it for it in (*self._targets, *self._resting)}
         self._resting = []
         grew = {self._targets[index]: since for index, since in self._growing.items()}
@@ -176,9 +191,17 @@ class Backends:
                 old.weight, old.illness, old.is_backup = target.weight, target.illness, target.is_backup
                 old.name, old.aliases, old.path = target.name, target.aliases, target.path
                 target = old
-            elif known:
+            elif known and self._has_started:
                 self._grow_from_now(len(kept))
             kept.append(target)
+        names = frozenset(name for target in targets for name in (target.key, *target.aliases))
+        for old in known.values():
+            if old.connections and old.key not in keys and old.is_among(names):
+                keys.add(old.key)
+                old.weight, old.reason, old.is_silent, old.is_asked = 0, "", False, False
+                self._resting.append(old)
+        self._unchecked = [target for target in targets if target.is_unchecked]
+        self._has_started = self._has_started or bool(targets and not self._unchecked)
         self.keys, self._targets = frozenset(keys), tuple(kept)
         weights = [target.weight for target in kept]
         self._turns, self._own = RoundRobin(weights), Rendezvous([target.key for target in kept], weights)
@@ -187,7 +210,9 @@ class Backends:
         self._all = [index for index in well if not kept[index].is_backup] or self._backups
         self._down = sum(1 for target in kept if target.reason)
         is_even = not self._is_least_first and not self._most_each and len({*weights}) == 1
-        self._circle = cycle([kept[index] for index in self._all]) if is_even and self._all else None
+        self._circle = (
+            cycle([kept[index] for index in self._all]) if is_even and self._all and not self._unchecked else None
+        )
         self._of_routes.clear()
         self.changes += 1
 
@@ -195,10 +220,11 @@ class Backends:
         """Return `among` for a route that names these backends; without names, for the backends that no route names."""
         among = self._of_routes.get(names)
         if among is None:
+            targets = (*self._targets, *self._unchecked)
             if names:
-                keys = {target.key for target in self._targets if target.is_among(names)}
+                keys = {target.key for target in targets if target.is_among(names)}
             else:
-                keys = {target.key for target in self._targets if not target.is_among(self._routed)}
+                keys = {target.key for target in targets if not target.is_among(self._routed)}
             among = self._of_routes[names] = keys.__contains__
         return among
 
@@ -221,6 +247,8 @@ class Backends:
         is_free = not tried and not self._down and among is None and rather is None
         if is_free and self._circle is not None and not client and not self._growing:
             return next(self._circle)
+        if self._unchecked and self._awaits_check(tried, among):
+            return BUSY
         if self._growing and now >= self._grow_at:
             self._grow(now)
         if is_free and not self._most_each:
@@ -241,6 +269,12 @@ class Backends:
         if target.reason:
             target.is_asked = True
         return target
+
+    def _awaits_check(self, tried: Collection[Target], among: Callable[[str], bool] | None) -> bool:
+        """Return whether an unchecked backend may turn out better than all that have passed: a backup is no match."""
+        awaited = [it.is_backup for it in self._unchecked if among is None or among(it.key)]
+        passed = [self._targets[index].is_backup for index in self._open((*self._all, *self._backups), tried, among)]
+        return bool(awaited) and (not passed or min(awaited) < min(passed))
 
     def _usable(self, now: float, tried: Collection[Target], among: Callable[[str], bool] | None) -> list[int]:
         """Return the backends that are up; else the backups; else the backends that refused."""

@@ -63,7 +63,7 @@ class HealthTeller:
     """
 
     def __init__(self, name: str, report: Callable[[ListenerHealth], None], *, needs_backends: bool = True) -> None:
-        self._name, self._report, self._needs_backends = name, report, needs_backends
+        self.name, self._report, self.needs_backends = name, report, needs_backends
         self._reported: ListenerHealth | None = None
         self._down_since: dict[str, float] = {}
 
@@ -80,6 +80,7 @@ class HealthTeller:
         traffic: Mapping[str, Traffic] = _NOT_COUNTED,
         requests: Mapping[str, RequestCounts] | None = None,
         is_broken: bool = False,
+        warning: str = "",
     ) -> ListenerHealth | None:
         """Report on `backends`; return the report, or None if nothing changed.
 
@@ -90,6 +91,7 @@ class HealthTeller:
         :param requests: the requests that each backend answered, likewise; requests under other keys count for the
             listener alone. None: requests are not counted.
         :param problem: why the listener cannot serve, if that is known better than from `backends`.
+        :param warning: a lesser problem, which is reported while the listener has no other.
         """
         now = time()
         used = {str(backend) for backend in backends if backend.weight}
@@ -98,14 +100,14 @@ class HealthTeller:
         known = tuple(self._backend(backend, down, traffic, requests) for backend in backends)
         if used and len(down) == len(used):
             problem = problem or f"none of its {len(used)} backends answers"
-        elif not used and self._needs_backends:
+        elif not used and self.needs_backends:
             lack = f"all of its {len(known)} backends are drained" if known else "it has no backends"
             problem = problem or f"{lack}: clients are turned away"
         health = ListenerHealth(
             connections=connections,
             waiting=waiting,
             backends=known,
-            problem=problem,
+            problem=problem or warning,
             accepted=accepted,
             connect_errors=connect_errors,
             is_broken=is_broken,
@@ -143,6 +145,6 @@ class HealthTeller:
         for one in health.backends:
             was_up = one.backend not in before or before[one.backend].is_up
             if was_up and not one.is_up:
-                logger.warning("backend down listener=%r backend=%s reason=%r", self._name, one.backend, one.reason)
+                logger.warning("backend down listener=%r backend=%s reason=%r", self.name, one.backend, one.reason)
             elif one.is_up and not was_up and one.backend.weight:
-                logger.info("backend up listener=%r backend=%s", self._name, one.backend)
+                logger.info("backend up listener=%r backend=%s", self.name, one.backend)

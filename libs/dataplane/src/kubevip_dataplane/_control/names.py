@@ -8,6 +8,7 @@ the time that it is given. It does not wait for a daemon thread.
 from __future__ import annotations
 
 import errno
+import logging
 import socket
 from functools import lru_cache
 from ipaddress import ip_address
@@ -17,14 +18,31 @@ from typing import TYPE_CHECKING, NamedTuple
 from anyio import CapacityLimiter, Event, create_task_group, current_time, move_on_after, sleep, wait_readable
 from attrs import evolve
 
+from kubevip_dataplane._control.saved_answers import SavedAnswers
+
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping, Sequence
+    from pathlib import Path
 
     from kubevip import Backend
+
+logger = logging.getLogger("kubevip.dataplane")
 
 #: How long an answer is used before the name is looked up again, and how soon a failed lookup is repeated.
 REFRESH_SECONDS = 10.0
 RETRY_SECONDS = 2.0
+
+#: How long the last answer stays in use after the resolver has begun to say that the name does not exist.
+GONE_SECONDS = 30.0
+
+#: How long the first lookup of a name may take, before the answer that an earlier process saved is used.
+PATIENCE_SECONDS = 0.5
+
+#: The reason of a backend whose first lookup is under way.
+BEING_LOOKED_UP = "its address is being looked up"
+
+#: The errors by which a resolver that works says that a name has no address (NXDOMAIN and NODATA, RFC 2308).
+_NO_SUCH_NAME = (socket.EAI_NONAME, socket.EAI_NODATA)
 
 #: Lookups at a time. Each takes a thread until the resolver answers or gives up.
 MOST_LOOKUPS = 32
@@ -58,9 +76,16 @@ class Resolved(NamedTuple):
 
 
 class Names:
-    """The addresses of names, kept fresh while a listener follows them. When a lookup fails, the last answer stays."""
+    """The addresses of names, kept fresh while a listener follows them.
 
-    def __init__(self) -> None:
+    While the resolver is away, the last answer stays. A name that no longer exists loses it after `GONE_SECONDS`.
+
+    :param state_dir: keeps the answers for the next process; None: they end with this one.
+    """
+
+    def __init__(self, state_dir: Path | None = None) -> None:
+        self._saved = SavedAnswers(None if state_dir is None else state_dir / "names")
+        self._gone_since: dict[str, float] = {}
         self._followers: dict[object, tuple[frozenset[str], Callable[[], None]]] = {}
         self._addresses: dict[str, Sequence[str]] = {}
         self._problems: dict[str, str] = {}
@@ -98,21 +123,29 @@ class Names:
             for backend in each:
                 aliases.setdefault(str(backend), []).append(str(written))
             if not each and not is_literal(written.address):
-                unknown[str(written)] = self._problems.get(written.address, "its address is being looked up")
+                unknown[str(written)] = self._problems.get(written.address, BEING_LOOKED_UP)
             for backend in each or (written,):
                 if (key := str(backend)) not in found or backend.weight > found[key].weight:
                     found[key] = backend
         return Resolved(tuple(found.values()), unknown, aliases)
 
+    def find_problem(self, backends: Iterable[Backend]) -> str:
+        """Name the first of `backends` whose name no longer exists; "" if there is none."""
+        name = next((it.address for it in backends if it.address in self._gone_since), "") if self._gone_since else ""
+        if name in self._addresses:
+            return f"the name {name} no longer exists: its last addresses are dropped after {GONE_SECONDS:g} s"
+        return name and f"the name {name} does not exist: mend or remove that backend"
+
     async def run(self) -> None:
         """Look names up until cancelled."""
         limiter = CapacityLimiter(MOST_LOOKUPS)
         async with create_task_group() as tg:
+            tg.start_soon(self._saved.remove_old)
             while True:
                 self._wake = Event()
                 has_reported = self._report_changes()
                 wanted = {name for names, _ in self._followers.values() for name in names}
-                for known in (self._addresses, self._problems, self._due):
+                for known in (self._addresses, self._problems, self._due, self._gone_since):
                     for name in known.keys() - wanted:
                         del known[name]
                 now = current_time()
@@ -134,19 +167,56 @@ class Names:
                     callback()
         return bool(changed)
 
+    def _state_of(self, name: str) -> object:
+        return self._addresses.get(name) or self._problems.get(name), name in self._gone_since
+
     async def _ask(self, name: str, limiter: CapacityLimiter) -> None:
-        before = self._addresses.get(name) or self._problems.get(name)
-        try:
-            async with limiter:
-                self._addresses[name] = await Lookup(name).answer()
-            self._due[name] = current_time() + REFRESH_SECONDS
-        except OSError as error:
-            self._problems[name] = f"its name is not known: {error.strerror or error}"
-            self._due[name] = current_time() + RETRY_SECONDS
+        is_first = name not in self._due
+        async with create_task_group() as tg:
+            if is_first:
+                tg.start_soon(self._use_saved, name, PATIENCE_SECONDS)
+            answer = await _look_up(name, limiter)
+            tg.cancel_scope.cancel()
+        if is_first and isinstance(answer, OSError) and answer.errno not in _NO_SUCH_NAME:
+            await self._use_saved(name, 0.0)
+        before = self._state_of(name)
+        self._record(name, answer)
         self._asked.discard(name)
-        if before != (self._addresses.get(name) or self._problems.get(name)):
+        if before != self._state_of(name):
             self._changed.add(name)
         self._wake.set()
+        if not isinstance(answer, OSError):
+            await self._saved.save(name, answer)
+        elif name in self._gone_since and name not in self._addresses:
+            await self._saved.save(name, ())
+
+    def _record(self, name: str, answer: Sequence[str] | OSError) -> None:
+        now = current_time()
+        if not isinstance(answer, OSError):
+            self._addresses[name], self._due[name] = answer, now + REFRESH_SECONDS
+            self._gone_since.pop(name, None)
+            return
+        self._problems[name] = f"its name is not known: {answer.strerror or answer}"
+        self._due[name] = now + RETRY_SECONDS
+        if answer.errno in _NO_SUCH_NAME and now - self._gone_since.setdefault(name, now) >= GONE_SECONDS:
+            self._addresses.pop(name, None)
+
+    async def _use_saved(self, name: str, after_seconds: float) -> None:
+        """Use the answer that an earlier process got, because the resolver gives none."""
+        await sleep(after_seconds)
+        if (addresses := await self._saved.load(name)) and name not in self._addresses:
+            logger.info("the resolver is away: using the saved addresses name=%s", name)
+            self._addresses[name] = addresses
+            self._changed.add(name)
+            self._wake.set()
+
+
+async def _look_up(name: str, limiter: CapacityLimiter) -> Sequence[str] | OSError:
+    try:
+        async with limiter:
+            return await Lookup(name).answer()
+    except OSError as error:
+        return error
 
 
 class Lookup:

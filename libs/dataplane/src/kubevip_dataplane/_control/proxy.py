@@ -25,22 +25,31 @@ class WorkerProxy(Generic[OptionsT]):
 
     :param options: the default options of a listener; all other options are of the same class.
     :param wire_options: encodes a listener's options for each of a number of workers.
+    :param takes_edits: whether the listeners in the workers have the method `edit`.
     """
 
-    def __init__(self, pool: WorkerPool, options: OptionsT, wire_options: Callable[[OptionsT, int], Message]) -> None:
+    def __init__(
+        self,
+        pool: WorkerPool,
+        options: OptionsT,
+        wire_options: Callable[[OptionsT, int], Message],
+        *,
+        takes_edits: bool = False,
+    ) -> None:
         self._pool, self._options, self._wire_options = pool, options, wire_options
+        self._encode = self._options_of if takes_edits else None
 
     def serve(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AbstractAsyncContextManager[Serving]:
         """Listen and relay while the body runs; see `kubevip.abc.Proxy`."""
-        return serve(self._pool, listener, self._options_of(listener), report)
+        return serve(self._pool, listener, self._options_of(listener), report, encode=self._encode)
 
     def stand_by(
         self, listener: Listener, report: Callable[[ListenerHealth], None]
     ) -> AbstractAsyncContextManager[Standby]:
         """Be ready to listen and relay while the body runs; see `kubevip.abc.SupportsStandby`."""
-        return stand_by(self._pool, listener, self._options_of(listener), report)
+        return stand_by(self._pool, listener, self._options_of(listener), report, encode=self._encode)
 
     @asynccontextmanager
     async def hand_over(self, seconds: float) -> AsyncGenerator[Callable[[], Handover]]:

@@ -13,14 +13,13 @@ from attrs import field, frozen
 from kubevip import RequestCounts, Serving
 from kubevip_dataplane._backends.health import HealthTeller, add_requests, add_traffic, read_requests
 from kubevip_dataplane._control.listening import close_sockets, listen, open_sockets, show_place, stop_listening
-from kubevip_dataplane._control.names import Resolved
-from kubevip_dataplane.options import path_of
+from kubevip_dataplane._control.setup import Setup
 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncGenerator, Callable
 
-    from kubevip import Backend, BackendCheck, Listener, ListenerHealth
+    from kubevip import Backend, Listener, ListenerHealth
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
 
@@ -28,9 +27,6 @@ logger = logging.getLogger("kubevip.dataplane")
 
 #: How long a worker may take to carry out an order, before it is killed: that ends its connections as well.
 OBEY_SECONDS = 0.5
-
-#: The options that say how clients' traffic reaches a backend; its checks go the same way.
-_SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
 
 
 @frozen(kw_only=True)
@@ -55,33 +51,37 @@ class ServedListener:
     def __init__(
         self,
         pool: WorkerPool,
-        listener: Listener,
-        options: Message,
+        setup: Setup,
         sockets: Sequence[socket.socket],
         report: Callable[[ListenerHealth], None],
+        *,
+        is_bound: bool,
     ) -> None:
         self.name = pool.new_name()
-        self._pool, self._listener, self._options, self._sockets = pool, listener, options, tuple(sockets)
-        self._health = HealthTeller(listener.name, report, needs_backends=options.get("needsBackends", True))
-        self._written: Sequence[Backend] = listener.backends
-        self._resolved = Resolved((), {}, {})
-        self._drain_seconds = 0.0 if listener.is_bound else listener.drain_seconds
+        self._pool, self._setup, self._sockets, self._is_bound = pool, setup, tuple(sockets), is_bound
+        self._health = HealthTeller(setup.listener.name, report)
+        self._drain_seconds = 0.0 if is_bound else None  # None: the listener's `drain`
         self._reports: dict[int, _Report] = {}
         self._open_in: set[int] = set()
-        self._ill: Mapping[str, str] = {}
-        self._check_problem = ""
         self._is_leaving = False
         self._log_level = logging.INFO
+        self._logged_as = ""
         self._all_closed = Event()
         self._timeout = CancelScope(shield=True)
 
+    @property
+    def _listener(self) -> Listener:
+        return self._setup.listener
+
     # Calls from the core
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        return self._setup.edit(listener)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections; connections to removed ones drain."""
-        self._written = tuple(backends)
-        self._pool.names.follow(self, backends, self._resolve)
-        self._resolve()
+        self._setup.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
         """Let open connections go on for `seconds` once the listener is left, or from now on if it is leaving."""
@@ -92,16 +92,12 @@ class ServedListener:
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message, socket.socket] | None:
-        """Return the message and the socket that open this listener in worker `index`; None while it is leaving."""
-        if self._is_leaving:
+        """Return the message and the socket that open this listener in worker `index`; None: not yet, or no more."""
+        if self._is_leaving or not self._setup.is_ready:
             return None
         self._open_in.add(index)
-        backends = wire_backends(self._resolved, self._ill)
-        message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._options}
-        if (check := self._listener.health_check) is not None:
-            message["options"] = {**self._options, "closeConnections": check.close_connections}
-            if index == 0:
-                message["check"] = wire_check(check) | {key: self._options.get(key) for key in _SHARED_WITH_CHECKS}
+        backends = self._setup.watch.wire_backends()
+        message: Message = {"do": "open", "id": self.name, "backends": backends, "options": self._setup.options}
         return message, self._sockets[index]
 
     def handle_message(self, index: int, message: Message) -> None:
@@ -124,11 +120,6 @@ class ServedListener:
                     requests={key: read_requests(*counts) for key, counts in message.get("requests", {}).items()},
                 )
                 self._report()
-            case "checked":
-                self._ill = {str(key): str(reason) for key, reason in message["down"].items()}
-                self._check_problem = str(message["problem"])
-                self._send_backends()
-                self._report()
             case other:
                 logger.debug("unknown message %r from worker index=%d", other, index)
 
@@ -147,24 +138,33 @@ class ServedListener:
             "id": self.name,
             "address": None if address is None else str(address),
             "port": self._listener.port,
-            "drain": self._listener.drain_seconds,
+            "drain": self._seconds_to_drain if self._is_leaving else self._listener.upgrade_drain_seconds,
             "sockets": [] if self._is_leaving else [opened.fileno() for opened in self._sockets],
             "workers": sorted(self._open_in),
         }
 
-    # Backends
+    # Calls from the setup
 
-    def _resolve(self) -> None:
-        """Use the addresses that are known now."""
-        self._resolved = self._pool.names.resolve(self._written)
-        self._send_backends()
-        self._report()
+    def send_options(self) -> None:
+        """Give the workers the new options, together with the backends."""
+        if self._open_in:
+            self._send({"do": "edit", "options": self._setup.options})
+        else:  # the listener has waited for its files, or has no worker at the moment
+            self._pool.admit(self)
+            self._report()
 
-    def _send_backends(self) -> None:
-        backends = wire_backends(self._resolved, self._ill)
-        message = {"do": "backends", "id": self.name, "drain": self._listener.drain_seconds, "backends": backends}
+    def send_backends(self) -> None:
+        """Give the workers the backends, and their states."""
+        self._send({"do": "backends"})
+
+    def _send(self, order: Message) -> None:
+        watch = self._setup.watch
+        backends: Message = {"drain": self._listener.drain_seconds, "backends": watch.wire_backends()}
         for index in self._open_in:
-            self._pool.workers[index].send(message)
+            self._pool.workers[index].send({**order, "id": self.name, **backends})
+        if not watch.unchecked():  # until then the old workers know more
+            self._pool.predecessors.send_backends(self._listener, backends)
+        self._report()
 
     # Health
 
@@ -172,23 +172,30 @@ class ServedListener:
         """Report the listener's health to the core, if it has changed."""
         if self._is_leaving:
             return
-        down = {key: reason for report in self._reports.values() for key, reason in report.down.items()}
-        down |= {**self._ill, **self._resolved.unknown}
-        problems = (report.problem for report in self._reports.values() if report.problem)
+        setup, reports = self._setup, self._reports.values()
+        backends = setup.watch.backends
+        down = {key: reason for report in reports for key, reason in report.down.items()} | setup.watch.down()
+        problems = (report.problem for report in reports if report.problem)
+        inherited = self._pool.predecessors.reports(self._listener)
+        self._health.name, self._health.needs_backends = self._listener.name, setup.options.get("needsBackends", True)
         health = self._health.tell(
-            self._resolved.backends,
+            backends,
             down,
-            connections=sum(report.connections for report in self._reports.values()),
-            waiting=sum(report.waiting for report in self._reports.values()),
-            problem=self._pool.failure or next(problems, self._check_problem),
+            connections=sum(report.connections for report in reports) + sum(it.connections for it in inherited),
+            waiting=sum(report.waiting for report in reports),
+            problem=self._pool.failure or next(problems, setup.watch.problem),
+            warning=setup.find_warning(),
             is_broken=bool(self._pool.failure),
-            requests=self._requests() if "latencyBounds" in self._options else None,
-            accepted=sum(report.accepted for report in self._reports.values()),
-            connect_errors=sum(report.connect_errors for report in self._reports.values()),
-            traffic=add_traffic(self._resolved.backends, [report.traffic for report in self._reports.values()]),
+            requests=self._requests() if "latencyBounds" in setup.options else None,
+            accepted=sum(report.accepted for report in reports),
+            connect_errors=sum(report.connect_errors for report in reports),
+            traffic=add_traffic(backends, [it.traffic for it in reports] + [it.traffic for it in inherited]),
         )
-        if health is not None and not any(report.has_ended for report in self._reports.values()):
-            self._pool.troubles.follow(self._title, health.problem)
+        if health is not None and not any(report.has_ended for report in reports):
+            if self._logged_as != (title := f"{self._listener.name} on {self._place}"):
+                self._pool.troubles.forget(self._logged_as)
+                self._logged_as = title
+            self._pool.troubles.follow(title, health.problem)
 
     def _requests(self) -> dict[str, RequestCounts]:
         """Return the sums of the workers' request counts, by backend."""
@@ -202,12 +209,11 @@ class ServedListener:
 
     def enter(self) -> None:
         """Pass the listener to the workers."""
-        if self._listener.is_bound and self._pool.has_many_listeners:
+        if self._is_bound and self._pool.has_many_listeners:
             self._log_level = logging.DEBUG
-        self._resolved = self._pool.names.resolve(self._written)
+        self._setup.user = self
         self._pool.admit(self)
-        self._pool.on_failure[self] = self._report
-        self._pool.names.follow(self, self._written, self._resolve)
+        self._pool.on_failure[self] = self._pool.predecessors.on_report[self] = self._report
         self._report()
         logger.log(
             self._log_level,
@@ -225,6 +231,8 @@ class ServedListener:
         """
         stop_listening(self._sockets)
         self._is_leaving = True
+        if self._setup.user is self:
+            self._setup.user = None
         try:
             self._send_close()
             if self._open_in:
@@ -237,28 +245,28 @@ class ServedListener:
                     await self._all_closed.wait()
                 await self._pool.predecessors.wait_until_closed(self._listener, OBEY_SECONDS)
         finally:
-            self._pool.names.forget(self)
+            self._pool.predecessors.on_report.pop(self, None)
             self._pool.on_failure.pop(self, None)
-            self._pool.troubles.forget(self._title)
+            self._pool.troubles.forget(self._logged_as)
             self._pool.forget(self)
             logger.log(self._log_level, "closed listener=%r on=%s", self._listener.name, self._place)
 
     @property
-    def _title(self) -> str:
-        return f"{self._listener.name} on {self._place}"
+    def _seconds_to_drain(self) -> float:
+        return self._listener.drain_seconds if self._drain_seconds is None else self._drain_seconds
 
     @property
     def _place(self) -> str:
         return show_place(self._listener.address, self._listener.port)
 
     def _send_close(self) -> None:
-        self._timeout.deadline = current_time() + self._drain_seconds + OBEY_SECONDS
-        self._pool.predecessors.close(self._listener, self._drain_seconds)
+        self._timeout.deadline = current_time() + self._seconds_to_drain + OBEY_SECONDS
+        self._pool.predecessors.close(self._listener, self._seconds_to_drain)
         for index in tuple(self._open_in):
             worker = self._pool.workers[index]
             if worker.pid is None:
                 self._closed_in(index)  # there is no process, hence no connection
-            worker.send({"do": "close", "id": self.name, "drain": self._drain_seconds})
+            worker.send({"do": "close", "id": self.name, "drain": self._seconds_to_drain})
 
     def _closed_in(self, index: int) -> None:
         self._open_in.discard(index)
@@ -266,65 +274,37 @@ class ServedListener:
             self._all_closed.set()
 
 
-def wire_backends(resolved: Resolved, ill: Mapping[str, str]) -> list[Message]:
-    """Encode, for a worker, the backends whose addresses are known; `ill`: why some fail their checks."""
-    return [
-        {
-            "key": key,
-            "host": backend.address,
-            "port": backend.port,
-            "weight": backend.weight,
-            "name": backend.host or backend.address,
-            "aliases": resolved.aliases.get(key, ()),
-            "path": path_of(backend),
-            "isBackup": backend.is_backup,
-            "illness": ill.get(key, ""),
-            "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
-        }
-        for backend in resolved.backends
-        if (key := str(backend)) not in resolved.unknown
-    ]
-
-
-def wire_check(check: BackendCheck) -> Message:
-    """Encode `check` for a worker."""
-    return {
-        "type": check.type,
-        "port": check.port,
-        "host": check.host,
-        "path": check.path,
-        "sendHex": check.sent_bytes.hex(),
-        "expectHex": check.expected_bytes.hex(),
-        "status": check.status,
-        "caFile": None if check.ca_file is None else str(check.ca_file),
-        "intervalSeconds": check.interval,
-        "timeoutSeconds": check.timeout,
-        "rise": check.rise,
-        "fall": check.fall,
-    }
-
-
 @asynccontextmanager
 async def serve(
-    pool: WorkerPool, listener: Listener, options: Message, report: Callable[[ListenerHealth], None]
+    pool: WorkerPool,
+    listener: Listener,
+    options: Message,
+    report: Callable[[ListenerHealth], None],
+    *,
+    encode: Callable[[Listener], Message] | None = None,
 ) -> AsyncGenerator[Serving]:
     """Serve `listener` in the workers of `pool`; see `kubevip.abc.Proxy.serve`.
 
     Entered when the sockets listen; no worker is waited for, because clients wait in the socket's queue until one
     accepts.
 
-    :param options: the options for the relay in the worker; JSON-compatible.
+    :param options: the options for the relay in the worker; JSON-compatible. Their `pemFiles`, if any, lists files of
+        TLS as `kubevip_dataplane.pem.PemFiles`; the relay finds their content in `pem`, and needs `encode` for that.
+    :param encode: returns the options for an edited listener. With it the relay's listeners need the method `edit`.
     :raises ProxyError: when a socket cannot be opened.
     """
     count = len(pool.workers)
     sockets = pool.predecessors.adopt_sockets(listener, count) or await open_sockets(listener, count)
     try:
         await listen(listener, sockets)
-        served = ServedListener(pool, listener, options, sockets, report)
+        setup = Setup(pool, listener, options, encode)
+        served = ServedListener(pool, setup, sockets, report, is_bound=listener.is_bound)
         try:
+            setup.enter()
             served.enter()
             yield served
         finally:
+            setup.leave()
             close_sockets(sockets)  # the port is free for a successor while connections drain
             await served.leave()
     finally:

@@ -17,6 +17,7 @@ from kubevip_dataplane._control.listening import (
     stop_listening,
 )
 from kubevip_dataplane._control.serving import ServedListener
+from kubevip_dataplane._control.setup import Setup
 
 if TYPE_CHECKING:
     import socket
@@ -28,28 +29,32 @@ if TYPE_CHECKING:
 
 
 class StandbyListener:
-    """A bound listener whose sockets are open and only have to listen. A `kubevip.Standby`."""
+    """A bound listener whose sockets are open and only have to listen. A `kubevip.Standby`.
+
+    Its setup reads files, looks up names and checks backends all the time, so a takeover waits for none of that.
+    """
 
     def __init__(
         self,
         pool: WorkerPool,
-        listener: Listener,
-        options: Message,
+        setup: Setup,
         sockets: Sequence[socket.socket],
         report: Callable[[ListenerHealth], None],
     ) -> None:
-        self._pool, self._listener, self._options, self._report = pool, listener, options, report
+        self._pool, self._setup, self._report = pool, setup, report
         self._sockets = tuple(sockets)
         self._served: ServedListener | None = None
         self._leaving: list[ServedListener] = []
         self._drain_seconds = 0.0
+        self._reported = ListenerHealth()
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        return self._setup.edit(listener)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Use `backends` for new connections."""
-        self._listener = evolve(self._listener, backends=tuple(backends))
-        self._pool.names.follow(self, backends, _keep)
-        if self._served is not None:
-            self._served.set_backends(backends)
+        self._setup.set_backends(backends)
 
     def set_drain(self, seconds: float) -> None:
         """Let open connections go on for `seconds` once the listener is closed, or from now on if it is closing."""
@@ -63,7 +68,7 @@ class StandbyListener:
 
         :raises ProxyError: when the machine refuses, or the tenure is over.
         """
-        listener = evolve(self._listener, tenure=tenure)
+        listener = evolve(self._setup.listener, tenure=tenure)
         try:
             listen_now(listener, self._sockets)
         except OSError as error:
@@ -72,7 +77,7 @@ class StandbyListener:
             raise ProxyError(
                 f"load balancer {listener.name!r} cannot listen on {place}/tcp: {(error.strerror or '').lower()}"
             ) from error
-        self._served = ServedListener(self._pool, listener, self._options, self._sockets, self._report)
+        self._served = ServedListener(self._pool, self._setup, self._sockets, self._report, is_bound=True)
         self._served.set_drain(self._drain_seconds)
 
     def relay(self) -> None:
@@ -90,39 +95,43 @@ class StandbyListener:
             await served.leave()
         finally:
             self._leaving.remove(served)
-            if self._pool.failure:
-                self.report_failure()
+            self._reported = ListenerHealth()
+            self.report_failure()
 
     def report_failure(self) -> None:
-        """Report, while not listening, whether the workers keep ending: then this node should not take the address."""
-        if self._served is None:
-            self._report(ListenerHealth(problem=self._pool.failure, is_broken=bool(self._pool.failure)))
-
-
-def _keep() -> None:
-    """Do nothing: a standby follows its names only so that a takeover need not wait for the resolver."""
+        """Report, while not listening, why this node would serve badly: workers that keep ending, a broken file."""
+        failure = self._pool.failure
+        health = ListenerHealth(problem=failure or self._setup.find_warning(), is_broken=bool(failure))
+        if self._served is None and health != self._reported:
+            self._reported = health
+            self._report(health)
 
 
 @asynccontextmanager
 async def stand_by(
-    pool: WorkerPool, listener: Listener, options: Message, report: Callable[[ListenerHealth], None]
+    pool: WorkerPool,
+    listener: Listener,
+    options: Message,
+    report: Callable[[ListenerHealth], None],
+    *,
+    encode: Callable[[Listener], Message] | None = None,
 ) -> AsyncGenerator[Standby]:
     """Be ready to serve a bound `listener` in the workers of `pool`; see `kubevip.abc.SupportsStandby`.
 
-    :param options: as for `serve`.
+    :param options: as for `serve`, and so is `encode`.
     :raises ProxyError: when a socket cannot be opened, or could not listen.
     """
     count = len(pool.workers)
     sockets = pool.predecessors.adopt_sockets(listener, count) or await reserve_port(listener, count)
-    standby = StandbyListener(pool, listener, options, sockets, report)
-    pool.on_failure[standby] = standby.report_failure
-    pool.names.follow(standby, listener.backends, _keep)
+    setup = Setup(pool, listener, options, encode)
+    standby = StandbyListener(pool, setup, sockets, report)
+    pool.on_failure[standby] = setup.on_unused_change = standby.report_failure
     try:
-        if pool.failure:
-            standby.report_failure()
+        setup.enter()
+        standby.report_failure()
         yield standby
     finally:
         del pool.on_failure[standby]
-        pool.names.forget(standby)
+        setup.leave()
         close_sockets(sockets)
         await standby.close()

@@ -1,25 +1,39 @@
-"""Resolves and checks the backends of one listener, for proxies that relay outside of the workers."""
+"""Resolves and checks the backends of one listener, also while the listener only stands by.
+
+A backend that has a check is in one of three states: passed, ill, or unchecked. Only the first gets clients. This
+process keeps the states, so they outlive an edit, a tenure, a worker and an upgrade; worker 0 makes the probes.
+"""
 
 from __future__ import annotations
 
+import json
+from hashlib import sha256
 from typing import TYPE_CHECKING
 
-from kubevip_dataplane._control.names import is_literal
-from kubevip_dataplane._control.serving import wire_backends, wire_check
+from kubevip_dataplane._control.names import BEING_LOOKED_UP, is_literal
+from kubevip_dataplane.options import path_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 
     from kubevip import Backend, BackendCheck
     from kubevip_dataplane._control.workers.pool import WorkerPool
     from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import PemFiles
+
+#: The options that say how clients' traffic reaches a backend; its checks go the same way.
+_SHARED_WITH_CHECKS = ("proxyProtocol", "backendTls")
+
+#: The settings that say when a backend is asked. A backend that passed before they changed has still passed.
+_SCHEDULE = ("intervalSeconds", "timeoutSeconds", "rise", "fall")
 
 
 class BackendWatch:
     """Looks up the names of `backends`, and lets a worker run `check` on them, between `enter` and `leave`.
 
     :param check: None: no backend is checked, and only backends with unknown names are down.
-    :param changed: called when the result of `down` or `backends` changes.
+    :param changed: called when `backends`, `down`, `unchecked` or a problem changes by itself.
+    :param options: the listener's options for its workers, if it has any.
     """
 
     def __init__(
@@ -28,35 +42,58 @@ class BackendWatch:
         backends: Sequence[Backend],
         check: BackendCheck | None,
         changed: Callable[[], None],
+        *,
+        options: Message | None = None,
     ) -> None:
         self.name = pool.new_name()
-        self._pool, self._written, self._check, self._changed = pool, tuple(backends), check, changed
-        self._resolved = pool.names.resolve(backends)
-        self._ill: Mapping[str, str] = {}
+        self._pool, self._changed = pool, changed
+        self._written, self._resolved = tuple(backends), pool.names.resolve(backends)
+        self._check = _wire_check(check, options)
+        self._question = _question_of(self._check)
+        self._running: Message | None = None  # the check that the worker has, with the content of its files
+        self._ill: dict[str, str] = {}
+        self._answered: set[str] = set()  # the backends that have answered this question, well or badly
+        self._checked: set[str] = set()  # the backends that are to be checked
+        self._is_entered = False
         self.problem = ""
-        """Why no backend is checked; "" if the checks run."""
+        """Why no backend can be checked; "" if the checks run."""
 
     # Calls from its owner
 
     def enter(self) -> None:
         """Begin the lookups and the checks."""
-        self._pool.names.follow(self, self._written, self.names_changed)
-        if self._check is not None:
-            self._pool.admit(self)
+        self._is_entered = True
+        self.set_backends(self._written)
+        self._follow_files()
 
     def leave(self) -> None:
         """End the lookups and the checks; `changed` is not called any more."""
-        self._changed = lambda: None
+        self._changed, self._is_entered = lambda: None, False
         self._pool.names.forget(self)
-        self._pool.forget(self)
-        if self._check is not None:
-            self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
+        self._pool.files.forget(self)
+        self._stop_checks()
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Watch `backends` from now on; backends that stay keep their state."""
         self._written = tuple(backends)
-        self._pool.names.follow(self, backends, self.names_changed)
+        if self._is_entered:
+            self._pool.names.follow(self, backends, self.names_changed)
         self._resolve()
+
+    def set_check(self, check: BackendCheck | None, options: Message | None = None) -> None:
+        """Run `check` from now on. If it asks something else, the backends that passed are unchecked until they answer.
+
+        Backends that are down stay down until they pass.
+        """
+        if (wire := _wire_check(check, options)) == self._check:
+            return
+        self._stop_checks()
+        self._check, asked, self._question = wire, self._question, _question_of(wire)
+        if asked != self._question:
+            self._answered.clear()
+        self._track()
+        if self._is_entered:
+            self._follow_files()
 
     @property
     def backends(self) -> Sequence[Backend]:
@@ -71,19 +108,45 @@ class BackendWatch:
         """Return why backends are down, by `str(backend)`."""
         return {**self._ill, **self._resolved.unknown}
 
+    def unchecked(self) -> Collection[str]:
+        """Return the backends whose first check or first lookup is under way, as `str(backend)`. They get no client."""
+        asked = {key for key, reason in self._resolved.unknown.items() if reason == BEING_LOOKED_UP}
+        return asked | (self._checked - self._answered - self._ill.keys())
+
+    def is_still_named(self, backend: Backend) -> bool:
+        """Return whether a former one of `backends` has only left the answer for a name that is still configured.
+
+        Its connections go on, while those of a removed backend end after the drain.
+        """
+        return any(it.address == backend.host and it.port == backend.port for it in self._written)
+
+    def find_warning(self) -> str:
+        """Return a fault that takes no backend out at once: a name that is gone, or a broken file of the check."""
+        return self._pool.files.find_problem(self._files()) or self._pool.names.find_problem(self._written)
+
+    def wire_backends(self) -> list[Message]:
+        """Encode the backends for a listener in a worker. One that may get no clients yet has the weight 0."""
+        unchecked, unknown = self.unchecked(), self._resolved.unknown
+        wired = [self._wire(backend) for backend in self.backends]
+        for wire in wired:
+            if wire["weight"] and wire["key"] in unchecked:
+                wire |= {"weight": 0, "isUnchecked": True}
+            elif wire["key"] in unknown:
+                wire["weight"] = 0
+        return wired
+
     # Calls from the pool
 
     def opening(self, index: int) -> tuple[Message] | None:
         """Return the message that starts the checks in worker 0."""
-        if index or self._check is None:
+        if index or self._running is None:
             return None
-        backends, check = wire_backends(self._resolved, self._ill), wire_check(self._check)
-        return ({"do": "watch", "id": self.name, "backends": backends, "check": check},)
+        return ({"do": "watch", "id": self.name, "backends": self._wire_checked(), "check": self._running},)
 
     def handle_message(self, index: int, message: Message) -> None:
         """Handle a message from the worker."""
         if message["do"] == "checked":
-            self._ill = {str(key): str(reason) for key, reason in message["down"].items()}
+            self._record(message["found"])
             self.problem = str(message["problem"])
             self._changed()
 
@@ -91,8 +154,10 @@ class BackendWatch:
         """Keep the last results: another worker is about to run the checks."""
 
     def describe(self) -> Message | None:
-        """Return nothing: the next version checks the backends anew."""
-        return None
+        """Return the results for the next version, as a listener without a port: it has only to be closed."""
+        found = {key: self._ill.get(key, "") for key in self._answered}
+        closed: Message = {"id": self.name, "address": None, "port": None, "drain": 0.0, "sockets": [], "workers": [0]}
+        return closed | {"question": self._question, "found": found}
 
     def names(self) -> Iterator[str]:
         """Return the host names whose addresses are needed."""
@@ -103,8 +168,107 @@ class BackendWatch:
         self._resolve()
         self._changed()
 
+    # The checks
+
     def _resolve(self) -> None:
         self._resolved = self._pool.names.resolve(self._written)
-        if self._check is not None:
-            backends = wire_backends(self._resolved, self._ill)
-            self._pool.workers[0].send({"do": "backends", "id": self.name, "drain": 0.0, "backends": backends})
+        self._track()
+        if self._running is not None:
+            message = {"do": "backends", "id": self.name, "drain": 0.0, "backends": self._wire_checked()}
+            self._pool.workers[0].send(message)
+
+    def _track(self) -> None:
+        """Forget the results of backends that are no longer checked, and inherit those of the previous version."""
+        before, unknown = self._checked, self._resolved.unknown
+        used = () if self._check is None else (str(it) for it in self.backends if it.weight)
+        self._checked = {key for key in used if key not in unknown}
+        self._answered &= self._checked
+        self._ill = {key: reason for key, reason in self._ill.items() if key in self._checked}
+        inherited = self._pool.predecessors.results(self._question)
+        self._record({key: reason for key, reason in inherited.items() if key not in before})
+
+    def _record(self, found: Mapping[str, str]) -> None:
+        for key in found.keys() & self._checked:
+            self._answered.add(key)
+            if found[key]:
+                self._ill[key] = str(found[key])
+            else:
+                self._ill.pop(key, None)
+
+    def _files(self) -> list[PemFiles]:
+        check: Message = self._check or {}
+        tls: Message = check.get("backendTls") or {}
+        named = ([check["caFile"]] if check.get("caFile") else None, tls.get("certificate"))
+        return [tuple(files) for files in named if files]
+
+    def _follow_files(self) -> None:
+        self._pool.files.follow(self, self._files(), self._on_files)
+        self._start_checks()
+
+    def _on_files(self) -> None:
+        self._start_checks()
+        self._changed()
+
+    def _start_checks(self) -> None:
+        """Give the worker the check as soon as its files are read, and again when they have changed."""
+        if self._check is None or not self._pool.files.has_read(self._files()):
+            return
+        if (check := self._check | {"pem": self._pool.files.contents(self._files())}) != self._running:
+            self._stop_checks()
+            self.name, self._running = self._pool.new_name(), check  # so late results of the old check are ignored
+            self._pool.admit(self)
+
+    def _stop_checks(self) -> None:
+        if self._running is not None:
+            self._running, self.problem = None, ""
+            self._pool.forget(self)
+            self._pool.workers[0].send({"do": "close", "id": self.name, "drain": 0.0})
+
+    def _wire_checked(self) -> list[Message]:
+        checked = (self._wire(backend) for backend in self.backends if str(backend) in self._checked)
+        return [wire | {"isUnchecked": wire["key"] not in self._answered} for wire in checked]
+
+    def _wire(self, backend: Backend) -> Message:
+        key = str(backend)
+        return {
+            "key": key,
+            "host": backend.address,
+            "port": backend.port,
+            "weight": backend.weight,
+            "name": backend.host or backend.address,
+            "aliases": self._resolved.aliases.get(key, ()),
+            "path": path_of(backend),
+            "isBackup": backend.is_backup,
+            "illness": self._ill.get(key, ""),
+            "isEncrypted": backend.url is not None and backend.url.lower().startswith("https://"),
+        }
+
+
+def wire_check(check: BackendCheck) -> Message:
+    """Encode `check` for a worker."""
+    return {
+        "type": check.type,
+        "port": check.port,
+        "host": check.host,
+        "path": check.path,
+        "sendHex": check.sent_bytes.hex(),
+        "expectHex": check.expected_bytes.hex(),
+        "status": check.status,
+        "caFile": None if check.ca_file is None else str(check.ca_file),
+        "intervalSeconds": check.interval,
+        "timeoutSeconds": check.timeout,
+        "rise": check.rise,
+        "fall": check.fall,
+    }
+
+
+def _wire_check(check: BackendCheck | None, options: Message | None) -> Message | None:
+    return None if check is None else wire_check(check) | {key: (options or {}).get(key) for key in _SHARED_WITH_CHECKS}
+
+
+def _question_of(check: Message | None) -> str:
+    """Name the question of a check, without giving away the password that it may send."""
+    if check is None:
+        return ""
+    asked = {key: value for key, value in check.items() if key not in _SCHEDULE and value is not None}
+    return sha256(json.dumps(asked, sort_keys=True).encode()).hexdigest()[:16]

@@ -115,8 +115,8 @@ class RoutedConnection(Connection):
         hello, self._hello = self._hello, None
         if hello is not None and not self.is_over:
             routes = self._listener.options.routes
-            assert routes is not None
-            self._first, self._route = bytes(hello.received), routes.find_backends(name)
+            self._first = bytes(hello.received)
+            self._route = frozenset[str]() if routes is None else routes.find_backends(name)  # an edit may remove them
             self._listener.find_backend(self)
 
     @property

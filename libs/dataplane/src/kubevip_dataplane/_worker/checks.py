@@ -21,6 +21,10 @@ if TYPE_CHECKING:
 #: some 80 µs, so checking never takes a tenth of a processor.
 PROBES_PER_SECOND = 1000
 
+#: The least time between two reports of one listener's results, and for each of its backends. Every report makes the
+#: control process send all backends anew, so a thousand first answers must not become a thousand reports.
+REPORT_SECONDS, REPORT_SECONDS_PER_BACKEND = 0.002, 0.0002
+
 #: A late loop catches up on at most this much time at once.
 _CATCH_UP_SECONDS = 0.02
 
@@ -32,19 +36,20 @@ class Verdict:
     be up again.
 
     :param reason: why the backend is known to be down already; "" when nothing is known.
+    :param is_known: whether the backend has answered this check before; None: if it is known to be down.
     """
 
     __slots__ = ("_against", "_fall", "_is_known", "_rise", "reason")
 
-    def __init__(self, *, rise: int, fall: int, reason: str = "") -> None:
+    def __init__(self, *, rise: int, fall: int, reason: str = "", is_known: bool | None = None) -> None:
         self._rise, self._fall = rise, fall
-        self._is_known = bool(reason)
+        self._is_known = bool(reason) if is_known is None else is_known
         self._against = 0
         self.reason = reason
         """Why the backend is down; "": it is up."""
 
     def record_answer(self, reason: str) -> bool:
-        """Record an answer, "" for a good one, else its fault; return whether `reason` changed."""
+        """Record an answer, "" for a good one, else its fault; return whether it was the first, or changed `reason`."""
         if bool(reason) == bool(self.reason) and self._is_known:
             self._against = 0
             changed = reason != self.reason
@@ -53,9 +58,8 @@ class Verdict:
         self._against += 1
         if self._is_known and self._against < (self._fall if reason else self._rise):
             return False
-        changed = reason != self.reason
         self._is_known, self._against, self.reason = True, 0, reason
-        return changed
+        return True
 
 
 class CheckSettings(ProbeSettings):
@@ -93,7 +97,7 @@ class Pace:
 
 
 class Checker:
-    """Checks `targets` until it is stopped, and calls `changed` whenever the result of `down` changes.
+    """Checks `targets` until it is stopped, and calls `changed` when `take_news` has something to tell.
 
     :param pace: shared by all checkers of this worker.
     :param wire: the settings of the check, as `kubevip_dataplane.pool` sends them.
@@ -103,7 +107,9 @@ class Checker:
         self._loop, self._pace, self._changed = loop, pace, changed
         self._asked: dict[str, _CheckedBackend] = {}
         self.problem = ""
-        """Why no backend is checked; "" if the checks run."""
+        """Why no backend can be checked; "" if the checks run."""
+        self._news: dict[str, str] = {}
+        self._is_report_due, self._reported_at = False, float("-inf")
         self._settings = CheckSettings(wire)
         self._files = (wire.get("caFile"), *(self._settings.certificate or ()))
 
@@ -113,16 +119,15 @@ class Checker:
         self._load_files(wanted.values())
         for key in self._asked.keys() - wanted.keys():
             self._asked.pop(key).stop()
+            self._news.pop(key, None)
         pause, step = 0.0, self._settings.interval_seconds / max(len(wanted), 1)
         for key, target in wanted.items():
             if (known := self._asked.get(key)) is not None:
                 known.target = target
             else:
-                asked = self._asked[key] = _CheckedBackend(
-                    self._loop, self._pace, self._settings, target, self._changed
-                )
+                asked = self._asked[key] = _CheckedBackend(self._loop, self._pace, self._settings, target, self._note)
                 asked.offset_seconds = pause
-                self._loop.call_soon(asked.await_turn)  # at once: until it has answered, it counts as up
+                self._loop.call_soon(asked.await_turn)  # at once: it gets no clients until it has answered
                 pause += step
 
     def _load_files(self, targets: Iterable[Target]) -> None:
@@ -133,9 +138,25 @@ class Checker:
                 self._settings.context_for(target)
         except OSError as error:
             files, reason = " or ".join(dict.fromkeys(filter(None, self._files))), error.strerror or str(error)
-            self.problem = f"healthCheck: {files} cannot be used ({reason}): no backend is asked how it is"
+            self.problem = f"healthCheck: {files} cannot be used ({reason}): no backend can pass"
         if self.problem != before:
             self._loop.call_soon(self._changed)
+
+    def _note(self, key: str, reason: str) -> None:
+        self._news[key] = reason
+        if not self._is_report_due:
+            self._is_report_due = True
+            pause = REPORT_SECONDS + REPORT_SECONDS_PER_BACKEND * len(self._asked)
+            self._loop.call_at(max(self._loop.now, self._reported_at + pause), self._report)
+
+    def _report(self) -> None:
+        self._is_report_due, self._reported_at = False, self._loop.now
+        self._changed()
+
+    def take_news(self) -> dict[str, str]:
+        """Return, once, the results that are new: why each backend is down, "" if it passed."""
+        news, self._news = self._news, {}
+        return news
 
     def down(self) -> dict[str, str]:
         """Return the reason of each backend that is down, by key."""
@@ -152,11 +173,13 @@ class _CheckedBackend:
     """One backend that is checked again and again."""
 
     def __init__(
-        self, loop: Loop, pace: Pace, settings: CheckSettings, target: Target, changed: Callable[[], None]
+        self, loop: Loop, pace: Pace, settings: CheckSettings, target: Target, changed: Callable[[str, str], None]
     ) -> None:
         self._loop, self._pace, self._settings, self._changed = loop, pace, settings, changed
         self.target = target
-        self.verdict = Verdict(rise=settings.rise, fall=settings.fall, reason=target.illness)
+        self.verdict = Verdict(
+            rise=settings.rise, fall=settings.fall, reason=target.illness, is_known=not target.is_unchecked
+        )
         self.offset_seconds = 0.0
         """How much sooner the second check comes, so that the backends' later checks are spread."""
         self._probe: Probe | None = None
@@ -179,7 +202,7 @@ class _CheckedBackend:
     def _record_answer(self, reason: str | None) -> None:
         self._probe = None
         if reason is not None and not self._is_stopped and self.verdict.record_answer(reason):
-            self._changed()
+            self._changed(self.target.key, reason)
 
     def stop(self) -> None:
         self._is_stopped = True

@@ -6,9 +6,11 @@ Each proxy derives its own listener from `BalancedListener`, with its own kind o
 from __future__ import annotations
 
 import errno
+import math
 import os
 import select
 import socket
+from functools import partial
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from kubevip_dataplane._backends.backends import Backends
@@ -43,6 +45,9 @@ PAUSE_SECONDS = 0.25
 SWEEPS_PER_TIMEOUT = 4
 SWEEP_SECONDS = 30.0
 
+#: Without a `backendLimit`: how many clients may wait for the first check or lookup of a backend, and how long.
+_FIRST_CHECK_QUEUE = {"waiting": 1_000_000, "seconds": 30.0}
+
 _EXHAUSTED = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
 
 #: Errors of connect(2) that are this machine's own: they say nothing about the backend.
@@ -71,15 +76,8 @@ class BalancedListener(Generic[SettingsT]):
     ) -> None:
         self.resources = self.shop = shop  # `shop` is the released name
         self.options = settings
-        limit = settings.backend_limit
-        self.backends = Backends(
-            targets,
-            is_least_first=settings.is_least_first,
-            most_each=0 if limit is None else int(limit["connections"]),
-            slow_seconds=settings.slow_start_seconds,
-            routed=settings.routed,
-        )
-        self._queue = None if limit is None else BackendQueue(shop.loop, limit, notices.changed)
+        self.backends = Backends()
+        self._queue: BackendQueue | None = None  # only while there is a limit, or a client waits: it costs time
         self.connecting: dict[Attempt, None] = {}
         """The attempts that wait for a backend, ordered by how long each has waited for its own, longest first."""
         self._loop, self._notices = shop.loop, notices
@@ -95,16 +93,34 @@ class BalancedListener(Generic[SettingsT]):
         self.is_closing = False
         """Whether the listener accepts no more clients, and ends with its last connection."""
         self._close_at = 0.0
-        # Accepted sockets inherit these options.
-        set_keepalive(listening, settings.keepalive_seconds, is_on=self.has_lasting_clients)
-        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._sweep_at = math.inf
+        listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)  # accepted sockets inherit their options
         listening.setblocking(False)
         self._accept = acceptor(listening)
         self._loop.add(listening.fileno(), self, select.EPOLLIN)
-        most_seconds = min(SWEEP_SECONDS, settings.keepalive_seconds)
-        self._sweep_seconds = min(self._shortest_timeout() / SWEEPS_PER_TIMEOUT, most_seconds)
-        self._loop.call_at(self._loop.now + self._sweep_seconds, self._sweep)
+        self.set_options(settings)
+        self.backends.replace(targets)
         notices.changed()
+
+    def set_options(self, settings: SettingsT) -> None:
+        """Use `settings` from now on; open connections go on. `set_backends` has to follow."""
+        self.options, limit = settings, settings.backend_limit
+        self.backends.configure(
+            is_least_first=settings.is_least_first,
+            most_each=0 if limit is None else int(limit["connections"]),
+            slow_seconds=settings.slow_start_seconds,
+            routed=settings.routed,
+        )
+        if self._queue is not None:
+            self._queue.set_limits(limit or _FIRST_CHECK_QUEUE)
+        elif limit is not None:
+            self._queue = BackendQueue(self._loop, limit, self._notices.changed)
+        self._admission.set_ranges(settings.source_ranges, settings.greeted_by)
+        if self._listening is not None:
+            set_keepalive(self._listening, settings.keepalive_seconds, is_on=self.has_lasting_clients)
+        if not self._is_resuming:
+            self._resume()  # `maxConnections` may have grown
+        self._sweep_later()
 
     @property
     def now(self) -> float:
@@ -176,9 +192,10 @@ class BalancedListener(Generic[SettingsT]):
     def find_backend(self, seeker: Seeker) -> None:
         """Let `seeker` begin with a backend, as soon as one has room."""
         if self._queue is None:
-            seeker.seek()
-        else:
-            self._queue.admit(seeker)
+            if seeker.seek():
+                return
+            self._queue = BackendQueue(self._loop, _FIRST_CHECK_QUEUE, self._notices.changed)
+        self._queue.admit(seeker)
 
     def leave(self, target: Target) -> None:
         """Note that `target` serves one client less."""
@@ -310,16 +327,26 @@ class BalancedListener(Generic[SettingsT]):
         if self._is_ticking:
             self._loop.call_at(now + self._tick_seconds, self._tick)
 
-    def _sweep(self) -> None:
+    def _sweep_later(self) -> None:
+        """Plan the next sweep. An edit may bring it forward, and never puts it off: edits may come without a pause."""
+        seconds = min(self._shortest_timeout() / SWEEPS_PER_TIMEOUT, SWEEP_SECONDS, self.options.keepalive_seconds)
+        if self.now + seconds < self._sweep_at:
+            self._sweep_at = self.now + seconds
+            self._loop.call_at(self._sweep_at, partial(self._sweep, self._sweep_at))
+
+    def _sweep(self, planned_at: float) -> None:
         """End the connections that took too long."""
-        if self._is_closed:
+        if self._is_closed or planned_at != self._sweep_at:
             return
+        if self.options.backend_limit is None and not self._queue:
+            self._queue = None
         for connection in tuple(self._connections):
             connection.check_time(self.now)
         if self._connections:
             self._notices.changed()  # they may have moved bytes
         self.tidy(self.now)
-        self._loop.call_at(self.now + self._sweep_seconds, self._sweep)
+        self._sweep_at = math.inf
+        self._sweep_later()
 
     # Orders from the control process
 
@@ -331,7 +358,8 @@ class BalancedListener(Generic[SettingsT]):
             self._leaving.pop(key, None)
         for key in before - self.backends.keys:
             self._leaving[key] = now + drain_seconds
-        self._loop.call_at(now + drain_seconds, self._reset_removed)
+        if self._leaving:
+            self._loop.call_at(now + drain_seconds, self._reset_removed)
         if self.options.closes_when_down and (ill := {target.key for target in targets if target.illness}):
             self._reset_connections_to(ill)
         if self._queue is not None:
@@ -355,6 +383,12 @@ class BalancedListener(Generic[SettingsT]):
 
     def close(self, drain_seconds: float) -> None:
         """Stop listening at once; reset the connections after `drain_seconds`, and report when all are over."""
+        self.retire(drain_seconds)
+        if not self._is_closed:
+            self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._wind_up)
+
+    def retire(self, drain_seconds: float) -> None:
+        """Close, but keep idle connections: their clients may be sending a request in this moment."""
         if self._is_closed:
             return
         self._stop_listening()
@@ -365,7 +399,6 @@ class BalancedListener(Generic[SettingsT]):
         elif drain_seconds <= 0:
             self._expire()
         else:
-            self._loop.call_at(self.now + min(GRACE_SECONDS, drain_seconds / 2), self._wind_up)
             self._loop.call_at(self._close_at, self._expire)
 
     def _wind_up(self) -> None:

@@ -119,8 +119,10 @@ class ProbeSettings:
         if self._context is None:
             from kubevip_dataplane.tls import client_context
 
-            ca_file = self._wire.get("caFile")
-            self._context = client_context(ca_file=ca_file, verify=ca_file is not None, certificate=self.certificate)
+            ca_file, contents = self._wire.get("caFile"), self._wire.get("pem")
+            self._context = client_context(
+                ca_file=ca_file, verify=ca_file is not None, certificate=self.certificate, contents=contents
+            )
         return self._context
 
     def server_name_of(self, target: Target) -> str:
@@ -157,6 +159,10 @@ class Probe:
         """Begin to connect."""
         try:
             self._context = self._settings.context_for(self._target)
+        except OSError:
+            self.end("the files for TLS with it cannot be used")
+            return
+        try:
             sock = new_socket(self._target.family)
         except OSError:
             self.end(None)  # this machine lacks a resource, which says nothing about the backend

@@ -5,7 +5,7 @@ from __future__ import annotations
 import select
 import socket
 from collections import deque
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, cast
 
 from kubevip_dataplane._backends.backends import Target
 from kubevip_dataplane._messages import Decoder, encode
@@ -39,6 +39,13 @@ class RelayListener(Protocol):
     def health(self) -> Message:
         """Return the fields of the message `health`, except `id`."""
         raise NotImplementedError
+
+
+class EditableListener(RelayListener, Protocol):
+    """The listener of a proxy that `takes_edits`."""
+
+    def edit(self, options: Message) -> None:
+        """Use `options` for new connections and requests; no connection ends. `set_backends` follows at once."""
 
 
 class Notices(Protocol):
@@ -107,30 +114,33 @@ class Session:
             return
         name = str(message["id"])
         match message["do"]:
-            case "open" | "watch":  # a watch is for backends whose clients are served elsewhere
+            case "open":
                 entry = self._listeners[name] = _Entry(self, name)
-                targets = [Target.parse(wire) for wire in message["backends"]]
-                if "check" in message:
-                    entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
-                    entry.checker.set_targets(targets)
-                if message["do"] == "open":
-                    listening = socket.socket(fileno=self._sockets.popleft())
-                    entry.listener = self._relay.open_listener(listening, targets, message["options"], entry)
-            case "backends":
-                if (known := self._listeners.get(name)) is not None:
-                    targets = [Target.parse(wire) for wire in message["backends"]]
-                    if known.listener is not None:
-                        known.listener.set_backends(targets, float(message["drain"]))
-                    if known.checker is not None:
-                        known.checker.set_targets(targets)
+                listening = socket.socket(fileno=self._sockets.popleft())
+                entry.listener = self._relay.open_listener(listening, _targets(message), message["options"], entry)
+            case "watch":
+                entry = self._listeners[name] = _Entry(self, name)
+                entry.checker = Checker(self._loop, self._pace, message["check"], entry.report_checks)
+                entry.checker.set_targets(_targets(message))
+            case "backends" | "edit" | "close" if name not in self._listeners:
+                pass  # it has closed meanwhile
+            case "backends" | "edit":
+                known = self._listeners[name]
+                if known.checker is not None:
+                    known.checker.set_targets(_targets(message))
+                elif known.listener is not None:
+                    if message["do"] == "edit":
+                        cast("EditableListener", known.listener).edit(message["options"])
+                    known.listener.set_backends(_targets(message), float(message["drain"]))
             case "close":
-                if (known := self._listeners.get(name)) is not None:
-                    if known.checker is not None:
-                        known.checker.stop()
-                    if known.listener is not None:
-                        known.listener.close(float(message["drain"]))
-                    else:
-                        self.forget(name)
+                known = self._listeners[name]
+                if known.checker is not None:
+                    known.checker.stop()
+                    self.forget(name)
+                elif known.listener is not None:
+                    # Only `BalancedListener` knows the gentler way.
+                    retire = getattr(known.listener, "retire", None) if message.get("keepsIdle") else None
+                    (retire or known.listener.close)(float(message["drain"]))
             case other:
                 raise ValueError(f"unknown message {other!r}")
 
@@ -173,6 +183,10 @@ class Session:
             self._loop.modify(self._channel.fileno(), select.EPOLLIN)
 
 
+def _targets(message: Message) -> list[Target]:
+    return [Target.parse(wire) for wire in message["backends"]]
+
+
 class _Entry:
     """One listener of the session; reports to the control process at a bounded rate."""
 
@@ -196,7 +210,7 @@ class _Entry:
 
     def report_checks(self) -> None:
         if (checker := self.checker) is not None and self._session._listeners.get(self._name) is self:
-            message = {"do": "checked", "id": self._name, "down": checker.down(), "problem": checker.problem}
+            message = {"do": "checked", "id": self._name, "found": checker.take_news(), "problem": checker.problem}
             self._session.send(message)
 
     def _report(self) -> None:

@@ -7,7 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any
 
-from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, span, typed
+from kubevip_proxy_envoy._resources.names import MOST_FIELDS, Resource, extension, inline, typed
+from kubevip_proxy_envoy._resources.routes import OWN_CONNECTIONS, find_routes, mark_requests
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -19,33 +20,15 @@ if TYPE_CHECKING:
 #: Protocols that a client may change to: the ones that browsers and kubectl ask for.
 _UPGRADES = ("websocket", "SPDY/3.1")
 
-#: How long clients may remember that there is HTTP/3.
-_KNOWN_SECONDS = 86_400
-
-#: Requests that are tried elsewhere: no backend has seen them.
-_RETRY_ON = "connect-failure,refused-stream,reset-before-request"
-
-#: The fields that give backends the client's address and host. They replace the client's own, unless it is a trusted
-#: proxy.
-_HOP = {
-    "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
-    "x-forwarded-host": "%REQ(:AUTHORITY)%",
-}
-_FORGED = ["forwarded", "x-forwarded-port", *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto"))]
-
-#: Credentials that count for a whole connection: NTLM and Negotiate (RFC 4559 6).
-_SIGNS_IN = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
-
 #: A line for each response, which `RequestLog` counts. Durations are in whole milliseconds.
 _LOG_LINE = "%UPSTREAM_HOST% %RESPONSE_CODE% %RESPONSE_DURATION% %DURATION%"
 
 
-def listener(name: str, port: int, options: EnvoyOptions, files: Mapping[Path, bytes], log: Path) -> Resource:
+def listener(name: str, options: EnvoyOptions, files: Mapping[Path, bytes], log: Path) -> Resource:
     """Return the listener `name`, whose requests go to the cluster of the same name. Envoy chooses its port.
 
-    :param port: the port that clients connect to.
     :param files: the content of the files that `options.tls` names.
-    :param log: gets a line for each response.
+    :param log: gets a line for each response; the file with the routes is beside it.
     """
 
     def chain(*, is_trusted: bool) -> Resource:
@@ -56,13 +39,10 @@ def listener(name: str, port: int, options: EnvoyOptions, files: Mapping[Path, b
             "allow_custom_methods": True,
             "enable_trailers": True,
         }
-        manager = _connection_manager(name, options, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
+        manager = _connection_manager(name, log, is_trusted, codec_type="AUTO", http_protocol_options=version)
         made: Resource = {"filters": [manager]}
         if options.tls is not None:
             made["transport_socket"] = {"name": "tls", "typed_config": _context(options.tls, files, "h2", "http/1.1")}
-        if options.http3:
-            alt_svc = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_KNOWN_SECONDS}'}}
-            manager["typed_config"]["route_config"]["response_headers_to_add"] = [alt_svc]
         return made
 
     chains = [chain(is_trusted=False)]
@@ -93,7 +73,7 @@ def quic_listener(
         "transport_sockets.quic.v3.QuicDownstreamTransport",
         downstream_tls_context=_context(options.tls, files, "h3"),
     )
-    manager = _connection_manager(cluster, options, log, False, codec_type="HTTP3", http3_protocol_options={})
+    manager = _connection_manager(cluster, log, False, codec_type="HTTP3", http3_protocol_options={})
     return typed(
         "config.listener.v3.Listener",
         name=name,
@@ -104,14 +84,7 @@ def quic_listener(
     )
 
 
-def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted: bool, **fields: Any) -> Resource:
-    host: Resource = {"name": name, "domains": ["*"], "routes": _routes(name, options)}
-    if not is_trusted:
-        host["request_headers_to_remove"] = _FORGED
-        host["request_headers_to_add"] = [
-            {"header": {"key": key, "value": value}, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}
-            for key, value in _HOP.items()
-        ]
+def _connection_manager(name: str, log: Path, is_trusted: bool, **fields: Any) -> Resource:
     line = {"text_format_source": {"inline_string": f"{name} {_LOG_LINE}\n"}}
     return extension(
         "http",
@@ -120,38 +93,15 @@ def _connection_manager(name: str, options: EnvoyOptions, log: Path, is_trusted:
         use_remote_address=True,
         xff_num_trusted_hops=int(is_trusted),  # with 1 it keeps the proxy's X-Forwarded-Proto
         normalize_path=False,
-        stream_idle_timeout=span(options.idle_timeout),
         request_headers_timeout="10s",
         common_http_protocol_options={"idle_timeout": "60s", "max_headers_count": MOST_FIELDS},
         upgrade_configs=[{"upgrade_type": protocol} for protocol in _UPGRADES],
-        route_config={
-            "name": name,
-            "validate_clusters": False,  # Envoy may read the listener before its cluster, and would refuse it for good
-            "virtual_hosts": [host],
-        },
+        early_header_mutation_extensions=[mark_requests(name, is_trusted=is_trusted)],
+        rds=find_routes(log.parent),
         http_filters=[_own_connections(), extension("router", "filters.http.router.v3.Router")],
         access_log=[extension("log", "access_loggers.file.v3.FileAccessLog", path=str(log), log_format=line)],
         **fields,
     )
-
-
-def _routes(cluster: str, options: EnvoyOptions) -> list[Resource]:
-    action: Resource = {"cluster": cluster, "timeout": "0s"}  # no limit for a stream that goes on
-    if options.tries > 1:
-        backups = "retry.priority.previous_priorities.v3.PreviousPrioritiesConfig"
-        action["retry_policy"] = {
-            "retry_on": _RETRY_ON,
-            "num_retries": options.tries - 1,
-            "retry_host_predicate": [extension("previous", "retry.host.previous_hosts.v3.PreviousHostsPredicate")],
-            "host_selection_retry_max_attempts": 16,
-            "retry_priority": extension("backups", backups, update_frequency=options.tries - 1),  # for the last try
-        }
-    routes: list[Resource] = [{"match": {"prefix": "/"}, "route": action}]
-    if not options.http2:
-        enabled = {"own-connections": typed("config.route.v3.FilterConfig", config={})}
-        match = {"prefix": "/", "headers": [_SIGNS_IN]}
-        routes.insert(0, {"match": match, "route": action, "typed_per_filter_config": enabled})
-    return routes
 
 
 def _own_connections() -> Resource:
@@ -163,7 +113,7 @@ def _own_connections() -> Resource:
         "object_key": "envoy.network.application_protocols",
         "format_string": {"text_format_source": {"inline_string": "http/1.1,client-%CONNECTION_ID%"}},
     }
-    made = extension("own-connections", "filters.http.set_filter_state.v3.Config", on_request_headers=[protocols])
+    made = extension(OWN_CONNECTIONS, "filters.http.set_filter_state.v3.Config", on_request_headers=[protocols])
     return {**made, "disabled": True}
 
 

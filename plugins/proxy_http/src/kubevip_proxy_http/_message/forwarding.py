@@ -72,9 +72,7 @@ class Forwarding:
         has_ids: bool = False,
         edits: FieldEdits | None = None,
     ) -> None:
-        self._address, self._scheme, self._has_ids, self._edits = host, scheme, has_ids, edits
-        self._trusts = trusts
-        self._is_trusted = trusts is not None and trusts(host)
+        self._address, self._scheme = host, scheme
         self.fields: Fields | None = None
         """The fields of the last request: most clients send the same ones again and again."""
         self._passed = b""  # their forwarded form
@@ -84,10 +82,17 @@ class Forwarding:
         """Where the last request came from, which is not the client's address if that is a trusted proxy."""
         self.request_id = b""
         """The id of the last request; empty: it has none."""
+        self.configure(trusts, has_ids, edits)
+
+    def configure(self, trusts: Callable[[str], bool] | None, has_ids: bool, edits: FieldEdits | None) -> None:
+        """Forward the next request by these settings; see the class."""
+        self._trusts, self._has_ids, self._edits = trusts, has_ids, edits
+        self._is_trusted = trusts is not None and trusts(self._address)
+        self.fields = None  # so `set_fields` is called again
 
     def set_fields(self, fields: Fields, host: bytes) -> None:
         """Prepare to pass on requests that have `fields` and are for `host`."""
-        self.fields, self.host = fields, host
+        self.fields, self.host, self.source, self.request_id = fields, host, self._address, b""
         lines = _request_id.sub(b"", fields.text) if self._has_ids else fields.text
         if fields.host is None:  # HTTP/1.0 needs none, but it goes on as HTTP/1.1
             lines = b"\r\nHost: " + host + lines

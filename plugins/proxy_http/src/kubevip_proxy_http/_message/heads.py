@@ -51,10 +51,10 @@ class Response:
 class RequestReader:
     """Reads the heads of one client's requests; fields that equal the previous request's cost only a comparison."""
 
-    __slots__ = ("_checked", "_fields", "_lines", "_most_bytes", "_request")
+    __slots__ = ("_checked", "_fields", "_lines", "_request", "most_bytes")
 
     def __init__(self, most_bytes: int = MOST_HEAD_BYTES) -> None:
-        self._most_bytes = most_bytes
+        self.most_bytes = most_bytes
         self._checked = 0  # bytes of an incomplete head that were searched already
         self._lines: bytes | None = None
         self._fields = _NO_FIELDS
@@ -68,10 +68,10 @@ class RequestReader:
         :raises Refused: with the status for the client.
         """
         end = data.find(_END, self._checked)
-        if end < 0 or end > self._most_bytes:
+        if end < 0 or end > self.most_bytes:
             if data.startswith(b"\r\n"):
                 return None
-            _check_size(data, end, self._most_bytes)
+            _check_size(data, end, self.most_bytes)
             _check_beginning(data, self._checked)
             self._checked = max(0, len(data) - 3)
             return None

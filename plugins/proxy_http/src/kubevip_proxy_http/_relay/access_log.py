@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import select
 import time
 from typing import TYPE_CHECKING
 
@@ -16,6 +17,19 @@ if TYPE_CHECKING:
 FLUSH_SECONDS = 1.0
 FLUSH_BYTES = 64 << 10
 
+#: The daemon's own output, which a worker inherits. Under systemd it is a socket, which no path can open.
+_STREAMS = {
+    "/dev/stdout": 1,
+    "/dev/fd/1": 1,
+    "/proc/self/fd/1": 1,
+    "/dev/stderr": 2,
+    "/dev/fd/2": 2,
+    "/proc/self/fd/2": 2,
+}
+
+#: The most that waits for the reader of such a stream, and the pause before the next try.
+MOST_UNREAD_BYTES, RETRY_SECONDS = 4 << 20, 0.01
+
 
 class AccessLog:
     """Appends to `file`, which may be moved away at any time: a new one is made within a second.
@@ -25,6 +39,8 @@ class AccessLog:
 
     def __init__(self, loop: Loop, file: str, kind: str) -> None:
         self._loop, self._file, self._is_json = loop, file, kind == "json"
+        self.settings = file, kind
+        self._unread = bytearray()
         self._lines: list[str] = []
         self._size = 0
         self._fd: int | None = None
@@ -56,12 +72,48 @@ class AccessLog:
         data = "".join(self._lines).encode()
         self._lines.clear()
         self._size = 0
+        if self._file in _STREAMS:
+            self._queue(data)
+            return
         try:
             os.write(self._open(), data)
             self.problem = ""
         except OSError as error:
-            reason = (error.strerror or "").lower()
-            self.problem = f"accessLog: {self._file} cannot be written ({reason}): lines are lost"
+            self._note_loss((error.strerror or "").lower())
+
+    def _note_loss(self, reason: str) -> None:
+        self.problem = f"accessLog: {self._file} cannot be written ({reason}): lines are lost"
+
+    def _queue(self, data: bytes) -> None:
+        if len(self._unread) > MOST_UNREAD_BYTES:
+            self._note_loss("its reader is too slow")
+            return
+        is_waiting = bool(self._unread)
+        self._unread += data
+        if not is_waiting:
+            self._write_stream()
+
+    def _write_stream(self) -> None:
+        """Write as much as the stream takes now: a reader that stalls must not stall the clients.
+
+        Other processes share the stream, so it stays blocking. A pipe that polls as writable takes PIPE_BUF bytes at
+        once and in one piece (pipe(7)), so the lines of several workers do not mix.
+        """
+        fd, unread = _STREAMS[self._file], self._unread
+        try:
+            while unread and select.select((), (fd,), (), 0)[1]:
+                size = unread.rfind(b"\n", 0, select.PIPE_BUF) + 1 or select.PIPE_BUF
+                del unread[: os.write(fd, unread[:size])]
+        except BlockingIOError:
+            pass
+        except OSError as error:
+            unread.clear()
+            self._note_loss((error.strerror or "").lower())
+            return
+        if unread:
+            self._loop.call_at(self._loop.now + RETRY_SECONDS, self._write_stream)
+        else:
+            self.problem = ""
 
     def _open(self) -> int:
         if self._fd is not None:

@@ -1,15 +1,17 @@
-"""The server certificates: chooses one for each client, and reloads them when their files have changed."""
+"""The server certificates: chooses one for each client."""
 
 from __future__ import annotations
 
-import os
 import ssl
 from binascii import Error, a2b_base64
 from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from collections.abc import Iterator, Mapping, Sequence
+from kubevip_dataplane.pem import key_of, opened
 
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.worker import Message
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
@@ -23,59 +25,41 @@ _CRITICAL = bytes((0x01, 0x01, 0xFF))
 class Certificates:
     """The server certificates, by the name that a client asks for (SNI); the first one is for all others.
 
-    When a file cannot be used, the previous certificates stay in force, and `problem` names the file.
+    A certificate whose files never were usable is left out. Without the clients' authorities no client is served.
 
     :param wire: `certificates`, each a pair of files, `clientCaFile` and `isClientCertificateNeeded`.
+    :param before: the certificates until now. Unchanged ones keep their contexts, and so their clients' sessions.
     """
 
-    def __init__(self, wire: Message) -> None:
-        self._files: Sequence[tuple[str, str]] = [(str(cert), str(key)) for cert, key in wire["certificates"]]
+    def __init__(self, wire: Message, contents: Contents, before: Certificates | None = None) -> None:
         self._ca_file: str | None = wire["clientCaFile"]
         self._is_needed = bool(wire["isClientCertificateNeeded"])
-        self._stamps: list[tuple[int, int, int]] | None = None
-        self._by_name: Mapping[str, ssl.SSLContext] = {}
+        self._made: dict[object, tuple[ssl.SSLContext, list[str]]] = {}  # by all that they were made of
+        self._by_name: dict[str, ssl.SSLContext] = {}
         self.context: ssl.SSLContext | None = None
         """The TLS context that a handshake begins with; None: there is no usable certificate."""
-        self.problem = ""
-        self.refresh()
+        known = {} if before is None else before._made
+        authorities = None if self._ca_file is None else tuple(contents.get(key_of([self._ca_file]), ()))
+        for files in wire["certificates"]:
+            if (texts := contents.get(key_of(files))) is None or authorities == ():
+                continue
+            basis = (*texts, authorities, self._is_needed)
+            context, names = self._made[basis] = known.get(basis) or (self._load(files, contents), names_in(texts[0]))
+            context.sni_callback = self._choose
+            self.context = self.context or context
+            for name in names:
+                self._by_name.setdefault(name, context)
 
-    def refresh(self) -> bool:
-        """Read the files again if any of them has changed; return whether that changed `problem`."""
-        before = self.problem
-        try:
-            stamps = [_stamp(file) for files in self._files for file in files]
-            if self._ca_file is not None:
-                stamps.append(_stamp(self._ca_file))
-            if stamps == self._stamps:
-                return False
-            self._load()
-            self._stamps, self.problem = stamps, ""
-        except OSError as error:
-            what = error.filename or "a certificate"
-            reason = error.reason if isinstance(error, ssl.SSLError) and error.reason else error.strerror
-            kept = "the one before stays in use" if self.context is not None else "new clients are turned away"
-            self.problem = f"tls: {what} cannot be used ({reason}): {kept}"
-        return self.problem != before
-
-    def _load(self) -> None:
-        by_name: dict[str, ssl.SSLContext] = {}
-        contexts: list[ssl.SSLContext] = []
-        for cert, key in self._files:
-            context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=self._ca_file)
-            try:
-                context.load_cert_chain(cert, key)
-            except ssl.SSLError as error:
-                error.filename = cert
-                raise
-            context.set_alpn_protocols(["http/1.1"])
-            if self._ca_file is not None:
-                context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
-            with open(cert, encoding="ascii", errors="replace") as file:
-                for name in names_in(file.read()):
-                    by_name.setdefault(name, context)
-            contexts.append(context)
-        contexts[0].sni_callback = self._choose
-        self.context, self._by_name = contexts[0], by_name
+    def _load(self, files: Sequence[str], contents: Contents) -> ssl.SSLContext:
+        context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
+        with opened(files, contents) as (cert_file, key_file):
+            context.load_cert_chain(cert_file, key_file)
+        context.set_alpn_protocols(["http/1.1"])
+        if self._ca_file is not None:
+            with opened([self._ca_file], contents) as (authorities,):
+                context.load_verify_locations(authorities)
+            context.verify_mode = ssl.CERT_REQUIRED if self._is_needed else ssl.CERT_OPTIONAL
+        return context
 
     def _choose(self, connection: ssl.SSLObject, name: str | None, _context: ssl.SSLContext) -> None:
         if name:
@@ -83,11 +67,6 @@ class Certificates:
             found = self._by_name.get(name) or self._by_name.get("*." + name.partition(".")[2])
             if found is not None:
                 connection.context = found
-
-
-def _stamp(file: str) -> tuple[int, int, int]:
-    status = os.stat(file)
-    return status.st_ino, status.st_size, status.st_mtime_ns
 
 
 def names_in(pem: str) -> list[str]:

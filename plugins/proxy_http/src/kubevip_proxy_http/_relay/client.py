@@ -408,6 +408,15 @@ class Client(Wire):
         """Whether that backend accepted the connection."""
         return self._tunnel is not None or (self.server is not None and self.server.is_up)
 
+    def follow_options(self) -> None:
+        """Treat the next request by the listener's new options."""
+        options = self._listener.options
+        self._reader.most_bytes = options.most_header_bytes
+        self._forwarding.configure(options.trusts, options.has_ids, options.request_edits)
+        for server in (self.server, *(self.own_servers or {}).values()):
+            if server is not None:
+                server.forget_responses()
+
     def start(self) -> None:
         """Wait for requests; where there are certificates, for a handshake first."""
         certificates = self._listener.certificates

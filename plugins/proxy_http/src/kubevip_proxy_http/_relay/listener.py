@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
+from kubevip_dataplane.pem import key_of
 from kubevip_dataplane.worker import WATCH_ALL, BalancedListener, Probe, ProbeSettings, Tally
 from kubevip_proxy_http._relay.client import Client
 from kubevip_proxy_http._relay.server import Server
@@ -45,22 +46,55 @@ class HttpListener(BalancedListener[HttpSettings]):
         self._idle: dict[Target, list[Server]] = {}
         self.certificates: Certificates | None = None
         """The server certificates; None: clients connect without TLS."""
-        if settings.tls is not None:
-            from kubevip_proxy_http._relay.certificates import Certificates
-
-            self.certificates = Certificates(settings.tls)
         self._context: SSLContext | None = None
+        self.backend_tls: object = None
+        """Stands for the settings and files of TLS with backends; a connection that began under others is not kept."""
         self._probes: dict[Target, Probe] = {}
-        self._probe_settings = ProbeSettings({**_PROBE, "backendTls": settings.backend_tls})
         self.own_tally = Tally(settings.latency_bounds)
         """Counts the proxy's own answers, and those of backends that are gone."""
         self._tallies: dict[str, Tally] = {}
         self.log: AccessLog | None = None
-        if settings.access_log is not None:
+        super().__init__(resources, listening, targets, settings, notices)
+
+    def edit(self, options: Message) -> None:
+        """Use `options` for the next request, also on open connections."""
+        self.set_options(HttpSettings(options))
+
+    def set_options(self, settings: HttpSettings) -> None:
+        """Use `settings` from now on; open connections go on."""
+        if settings.tls is None:
+            self.certificates = None
+        else:
+            from kubevip_proxy_http._relay.certificates import Certificates
+
+            self.certificates = Certificates(settings.tls, settings.pem, self.certificates)
+        self._set_backend_tls(settings)
+        self._set_log(settings.access_log)
+        super().set_options(settings)
+        for client in self._connections:
+            cast("Client", client).follow_options()
+        for idle in self._idle.values():
+            for server in idle:
+                server.forget_responses()
+
+    def _set_backend_tls(self, settings: HttpSettings) -> None:
+        tls = settings.backend_tls
+        named = ([tls["caFile"] or ""], tls["certificate"] or ())
+        if (basis := (tls, [settings.pem.get(key_of(files)) for files in named])) != self.backend_tls:
+            self.backend_tls, self._context = basis, None
+            self._probe_settings = ProbeSettings({**_PROBE, "backendTls": tls, "pem": settings.pem})
+            for target in [it for it in self._idle if it.is_encrypted]:
+                self.close_idle(target)
+
+    def _set_log(self, wanted: Sequence[str] | None) -> None:
+        if self.log is not None and (wanted is None or tuple(wanted) != self.log.settings):
+            self.log.flush()
+            self.log.close()
+            self.log = None
+        if self.log is None and wanted is not None:
             from kubevip_proxy_http._relay.access_log import AccessLog
 
-            self.log = AccessLog(resources.loop, *settings.access_log)
-        super().__init__(resources, listening, targets, settings, notices)
+            self.log = AccessLog(self._loop, wanted[0], wanted[1])
 
     def new_connection(self, client: Socket, host: str) -> Client:
         """Return the connection of a client that was accepted."""
@@ -147,7 +181,10 @@ class HttpListener(BalancedListener[HttpSettings]):
         if self._context is None:
             try:
                 self._context = client_context(
-                    ca_file=tls["caFile"], verify=bool(tls["verify"]), certificate=tls["certificate"]
+                    ca_file=tls["caFile"],
+                    verify=bool(tls["verify"]),
+                    certificate=tls["certificate"],
+                    contents=self.options.pem,
                 )
             except OSError as error:
                 server.on_no_encryption(f"backendTls: its files cannot be used ({error.strerror or error})")
@@ -156,6 +193,9 @@ class HttpListener(BalancedListener[HttpSettings]):
 
     def keep(self, server: Server) -> None:
         """Keep a connection for the next request."""
+        if server.tls is not None and server.backend_tls is not self.backend_tls:
+            server.close()
+            return
         idle = self._idle.get(server.target)
         if idle is None:
             if self.is_closing or server.target.key not in self.backends.keys:
@@ -187,9 +227,7 @@ class HttpListener(BalancedListener[HttpSettings]):
                 self.close_idle(target)
 
     def tidy(self, now: float) -> None:
-        """Close the connections that have waited for too long; look for new certificates."""
-        if self.certificates is not None and self.certificates.refresh():
-            self.tell()
+        """Close the connections that have waited for too long."""
         for target, idle in tuple(self._idle.items()):
             for server in [one for one in idle if one.idle_since <= now - IDLE_SECONDS]:
                 server.close()
@@ -202,9 +240,8 @@ class HttpListener(BalancedListener[HttpSettings]):
         """Return this listener's report for the control process."""
         health = super().health()
         health["requests"] = {key: tally.wire() for key, tally in (("", self.own_tally), *self._tallies.items())}
-        for part in (self.certificates, self.log):
-            if part is not None and not health["problem"]:
-                health["problem"] = part.problem
+        if self.log is not None and not health["problem"]:
+            health["problem"] = self.log.problem
         return health
 
     def clear(self) -> None:

@@ -33,6 +33,7 @@ class Server(Wire):
         "_listener",
         "_reader",
         "_takes_no_more",
+        "backend_tls",
         "client",
         "deadline",
         "head_bytes",
@@ -50,7 +51,7 @@ class Server(Wire):
         self._listener = listener
         self.target = self.counted_for = target
         self.tally = listener.tally_of(target)
-        self._reader = ResponseReader()
+        self._reader, self.backend_tls = ResponseReader(), listener.backend_tls
         self.client: Client | None = None
         self.response: Response | None = None
         """The head of the response whose body is coming."""
@@ -81,6 +82,10 @@ class Server(Wire):
         """Send `data`, and keep the bytes that the backend does not take now."""
         if not self._takes_no_more:
             super().send(data)
+
+    def forget_responses(self) -> None:
+        """Drop the cached head of the last response: it was rewritten by the options before an edit."""
+        self._reader = ResponseReader()
 
     def release(self) -> None:
         """Detach the client, without sending it anything."""

@@ -14,6 +14,7 @@ from kubevip_proxy_http._message.routing import Route, Routes
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from kubevip_dataplane.pem import Contents
     from kubevip_dataplane.worker import Message
     from kubevip_proxy_http._message.heads import Request
 
@@ -54,6 +55,7 @@ class HttpSettings(Settings):
         "header_seconds",
         "latency_bounds",
         "most_header_bytes",
+        "pem",
         "request_edits",
         "request_seconds",
         "response_edits",
@@ -84,6 +86,8 @@ class HttpSettings(Settings):
         """The TLS settings for clients; None: without TLS."""
         self.backend_tls: Message = wire["backendTls"]
         """The TLS settings for backends of `https://`."""
+        self.pem: Contents = wire.get("pem", {})
+        """The content of the files that `tls` and `backend_tls` name."""
 
 
 def _members_of(networks: Sequence[str]) -> Callable[[str], bool] | None:

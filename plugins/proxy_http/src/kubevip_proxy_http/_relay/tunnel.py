@@ -23,7 +23,6 @@ class Tunnel:
 
     __slots__ = (
         "_client",
-        "_idle_seconds",
         "_listener",
         "_owner",
         "_server",
@@ -37,7 +36,6 @@ class Tunnel:
         self, listener: HttpListener, client: Client, server: Server, to_client: bytes, to_server: bytes
     ) -> None:
         self._listener, self._owner, self.target = listener, client, server.target
-        self._idle_seconds = listener.options.idle_seconds
         self.active_at = listener.now
         self.is_up, self.is_over = True, False  # both ends are connected from the beginning
         can_splice = client.tls is None and server.tls is None
@@ -56,7 +54,7 @@ class Tunnel:
 
     def check_time(self, now: float) -> None:
         """Reset the tunnel if no byte has moved for too long."""
-        if self.active_at <= now - self._idle_seconds:
+        if self.active_at <= now - self._listener.options.idle_seconds:
             self.reset()
 
     def hang_up(self) -> None:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 _CHUNK_BYTES = 64 << 10
 
 #: The most bytes that may wait to be sent to a worker that does not read.
-MOST_UNSENT_BYTES = 16 << 20
+MOST_UNSENT_BYTES = 32 << 20
 
 
 class LinkError(Exception):

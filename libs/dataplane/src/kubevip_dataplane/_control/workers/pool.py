@@ -11,6 +11,7 @@ from anyio import CancelScope, Event, create_task_group, current_time, move_on_a
 
 from kubevip import Backoff, Handover, Latest
 from kubevip.errors import ProxyError
+from kubevip_dataplane._control.files import Files
 from kubevip_dataplane._control.names import Names
 from kubevip_dataplane._control.troubles import TroubleLog
 from kubevip_dataplane._control.workers.link import Link, LinkError
@@ -20,6 +21,7 @@ from kubevip_dataplane._control.workers.spawn import ASK_SECONDS, REST_SECONDS, 
 if TYPE_CHECKING:
     import socket
     from collections.abc import AsyncGenerator, Callable, Sequence
+    from pathlib import Path
     from random import Random
 
     from anyio.abc import TaskStatus
@@ -198,12 +200,23 @@ class WorkerPool:
 
     :param command: arguments of the interpreter that start a worker.
     :param before: the handover from the previous version of kubevip.
+    :param state_dir: keeps the addresses of names for the next process.
     """
 
-    def __init__(self, command: Sequence[str], count: int, rng: Random, before: Handover | None = None) -> None:
+    def __init__(
+        self,
+        command: Sequence[str],
+        count: int,
+        rng: Random,
+        before: Handover | None = None,
+        *,
+        state_dir: Path | None = None,
+    ) -> None:
         self.command, self.rng = tuple(command), rng
         self.predecessors = Predecessors(before)
-        self.names, self.troubles = Names(), TroubleLog()
+        self.names, self.troubles = Names(state_dir), TroubleLog()
+        inherited: Message = {} if before is None else dict(before.state)
+        self.files = Files(inherited.get("pem"))
         self.workers = tuple(Worker(self, index) for index in range(count))
         self.hosted: dict[str, HostedListener] = {}
         """The served listeners by id, in the order in which they came."""
@@ -269,7 +282,8 @@ class WorkerPool:
         listeners += [described for hosted in self.hosted.values() if (described := hosted.describe()) is not None]
         sockets = [fd for listener in listeners for fd in listener["sockets"]]
         channels = [link.fileno() for _, link in links if link is not None]
-        return Handover(state={"workers": workers, "listeners": listeners}, descriptors=(*channels, *sockets))
+        state = {"workers": workers, "listeners": listeners, "pem": self.files.contents()}
+        return Handover(state=state, descriptors=(*channels, *sockets))
 
     def status(self) -> dict[str, object]:
         """Return the workers' fields for `kubevip status`."""
@@ -282,7 +296,9 @@ def usable_cpus() -> int:
 
 
 @asynccontextmanager
-async def open_pool(module: str, count: int, rng: Random, before: Handover | None = None) -> AsyncGenerator[WorkerPool]:
+async def open_pool(
+    module: str, count: int, rng: Random, before: Handover | None = None, *, state_dir: Path | None = None
+) -> AsyncGenerator[WorkerPool]:
     """Keep `count` workers running inside the block; on leaving, wait until they have ended.
 
     Leave the block only when no listener is served any more. A cancellation from outside ends no worker by itself:
@@ -290,13 +306,15 @@ async def open_pool(module: str, count: int, rng: Random, before: Handover | Non
 
     :param module: the module that a worker runs (`python -m`); it calls `kubevip_dataplane.worker.run`.
     :param before: `Host.handed_over`, of a proxy that hands its workers over.
+    :param state_dir: `Host.state_dir`: there the addresses of names outlive this process.
     :raises ProxyError: after an upgrade, when the new workers do not start.
     """
-    pool = WorkerPool(("-P", "-m", module), count, rng, before)
+    pool = WorkerPool(("-P", "-m", module), count, rng, before, state_dir=state_dir)
     async with create_task_group() as tg:
         for worker in pool.workers:
             await tg.start(worker.run)
         tg.start_soon(pool.names.run)
+        tg.start_soon(pool.files.run)
         tg.start_soon(pool.troubles.run)
         tg.start_soon(pool.predecessors.run)
         try:

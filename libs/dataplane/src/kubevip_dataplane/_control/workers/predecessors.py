@@ -1,8 +1,8 @@
 """The workers of the previous version of kubevip: their listeners are adopted, their connections drain.
 
 Old and new workers accept from the same sockets for a moment, so no client is refused. When a new one is at work, the
-old one stops accepting and lets its connections drain. Its messages are those of `_messages`, of which only `close` and
-`closed` are used: these stay as they are.
+old one stops accepting and lets its connections drain. It still learns of removed and failed backends, and its
+connections still count. So the messages `close`, `closed`, `backends` and `health` of `_messages` may only grow.
 """
 
 from __future__ import annotations
@@ -12,16 +12,17 @@ import os
 import signal
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import define, field
 
+from kubevip import in_turns
 from kubevip_dataplane._control.listening import close_sockets
 from kubevip_dataplane._control.workers.link import Link, LinkError
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator, Mapping, Sequence
 
     from kubevip import Handover, Listener
     from kubevip_dataplane._messages import Message
@@ -32,7 +33,15 @@ logger = logging.getLogger("kubevip.dataplane")
 #: to end.
 ADOPTION_SECONDS, END_SECONDS = 30.0, 1.0
 
-Endpoint = tuple[str | None, int]
+#: Address and port. The checks of a listener's backends count as a listener without a port.
+Endpoint = tuple[str | None, int | None]
+
+
+class OldReport(NamedTuple):
+    """The open connections of a listener in one old worker; `traffic` is as in the message `health`."""
+
+    connections: int
+    traffic: Mapping[str, Sequence[int]]
 
 
 @define(eq=False)
@@ -45,6 +54,7 @@ class _Listener:
     open_in: set[int]
     draining: set[int] = field(factory=set[int])
     drained_at: float = 0.0
+    reports: dict[int, OldReport] = field(factory=dict[int, OldReport])
     closed: Event = field(factory=Event)
 
 
@@ -63,6 +73,10 @@ class Predecessors:
     def __init__(self, before: Handover | None) -> None:
         self._workers: dict[int, _Worker] = {}
         self._listeners: list[tuple[Endpoint, _Listener]] = []
+        self._has_news = False
+        self._results: dict[str, dict[str, str]] = {}
+        self.on_report: dict[object, Callable[[], None]] = {}
+        """The functions to call when the result of `reports` changes, by their owners."""
         if before is None:
             return
         state: Message = dict(before.state)
@@ -77,9 +91,20 @@ class Predecessors:
                 opened.setblocking(False)
             listener = _Listener(it["id"], it["drain"], sockets, {*it["workers"]} & self._workers.keys())
             listener.draining = listener.open_in.intersection(it.get("relieved", ()))
+            listener.drained_at = current_time() + listener.drain_seconds if listener.draining else 0.0
             if not listener.open_in:
                 listener.closed.set()
             self._listeners.append(((it["address"], it["port"]), listener))
+            if "question" in it:
+                self._results.setdefault(it["question"], {}).update(it["found"])
+
+    def results(self, question: str) -> Mapping[str, str]:
+        """Return the previous version's results of the checks that ask `question`, by backend; "": it passed."""
+        return self._results.get(question, {})
+
+    def reports(self, listener: Listener) -> list[OldReport]:
+        """Return the connections of `listener` that the old workers still have."""
+        return [it for old in self._of(listener) for index, it in old.reports.items() if index in old.open_in]
 
     def describe(self, first_index: int) -> tuple[list[tuple[int, Link]], list[Message]]:
         """Return these workers and their listeners for yet another version, numbered from `first_index` on."""
@@ -89,7 +114,7 @@ class Predecessors:
                 "id": old.name,
                 "address": address,
                 "port": port,
-                "drain": old.drain_seconds,
+                "drain": _seconds_left(old) if old.draining else old.drain_seconds,
                 "sockets": [opened.fileno() for opened in old.sockets],
                 "workers": [numbers[index] for index in old.open_in],
                 "relieved": [numbers[index] for index in old.open_in & old.draining],
@@ -110,14 +135,21 @@ class Predecessors:
                 return sockets
             if sockets:
                 close_sockets(sockets)
-                self._close(old, old.drain_seconds)
+                self._close(old, listener.upgrade_drain_seconds, keeps_idle=True)
         return ()
 
     def stop_accepting(self, listener: Listener, index: int) -> None:
         """Let old worker `index` accept no more clients: a new one does. Its connections drain."""
         for old in self._of(listener):
-            if index not in old.draining:
-                self._close(old, old.drain_seconds, index)
+            if index in old.open_in - old.draining:
+                self._close(old, listener.upgrade_drain_seconds, index, keeps_idle=True)
+
+    def send_backends(self, listener: Listener, backends: Message) -> None:
+        """Tell the old workers the backends of `listener`, so that `drain` and `closeConnections` apply there, too."""
+        for old in self._of(listener):
+            for index in old.open_in & old.draining:
+                self._workers[index].link.send({"do": "backends", "id": old.name, **backends})
+                self._close(old, _seconds_left(old), index, keeps_idle=True)  # or an early version would check again
 
     def close(self, listener: Listener, drain_seconds: float) -> None:
         """Let all old workers end the connections of `listener` after so long at most."""
@@ -142,9 +174,12 @@ class Predecessors:
         async with create_task_group() as tg:
             for index, worker in tuple(self._workers.items()):
                 tg.start_soon(self._follow_worker, index, worker)
-            with move_on_after(ADOPTION_SECONDS):
-                while self._listeners:
-                    await sleep(END_SECONDS)
+            tg.start_soon(self._pass_reports_on)
+            for (_, port), old in self._listeners:
+                if port is None:
+                    self._close(old, 0.0)
+            await sleep(ADOPTION_SECONDS)
+            self._results.clear()
             for _, old in self._listeners:
                 for opened in old.sockets:
                     opened.close()
@@ -158,6 +193,8 @@ class Predecessors:
         def handle(message: Message) -> None:
             if message["do"] == "closed":
                 self._note_closed(str(message["id"]), index)
+            elif message["do"] == "health":
+                self._note_health(message, index)
 
         try:
             async with create_task_group() as tg:
@@ -186,19 +223,43 @@ class Predecessors:
         place = (None if listener.address is None else str(listener.address), listener.port)
         return (old for there, old in tuple(self._listeners) if there == place)
 
-    def _close(self, old: _Listener, drain_seconds: float, only: int | None = None) -> None:
+    def _close(
+        self, old: _Listener, drain_seconds: float, only: int | None = None, *, keeps_idle: bool = False
+    ) -> None:
         old.drained_at = current_time() + drain_seconds
         for index in tuple(old.open_in) if only is None else old.open_in & {only}:
             old.draining.add(index)
-            self._workers[index].link.send({"do": "close", "id": old.name, "drain": drain_seconds})
+            self._workers[index].link.send(
+                {"do": "close", "id": old.name, "drain": drain_seconds, "keepsIdle": keeps_idle}
+            )
+
+    def _note_health(self, message: Message, index: int) -> None:
+        traffic = {key: (counts[0], 0, 0) for key, counts in message.get("traffic", {}).items()}  # counters begin anew
+        for _, old in self._listeners:
+            if old.name == message["id"] and index in old.open_in:
+                old.reports[index] = OldReport(int(message["connections"]), traffic)
+                self._has_news = True
+
+    async def _pass_reports_on(self) -> None:
+        """Report the changes of many listeners together, for as long as there are old workers."""
+        while self._workers or self._has_news:
+            await sleep(END_SECONDS / 2)
+            has_news, self._has_news = self._has_news, False
+            async for callback in in_turns(tuple(self.on_report.values()) if has_news else ()):
+                callback()
 
     def _note_closed(self, name: str, index: int) -> None:
         for each in tuple(self._listeners):
             if each[1].name == name:
                 each[1].open_in.discard(index)
+                self._has_news = True
                 if not each[1].open_in:
                     each[1].closed.set()
                     self._listeners.remove(each)
+
+
+def _seconds_left(old: _Listener) -> float:
+    return max(0.0, old.drained_at - current_time())
 
 
 def _has_ended(pid: int) -> bool:

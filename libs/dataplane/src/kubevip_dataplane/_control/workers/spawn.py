@@ -58,7 +58,6 @@ class WorkerProcess:
                 self._process = subprocess.Popen(
                     [sys.executable, *command, str(theirs.fileno()), str(os.getpid())],
                     stdin=subprocess.DEVNULL,
-                    stdout=subprocess.DEVNULL,
                     pass_fds=[theirs.fileno()],
                 )
             except BaseException:

@@ -35,11 +35,16 @@ class Admission:
         proxies: SourceRanges,
         admit: Callable[[Socket, str, Origin | None], None],
     ) -> None:
-        self._loop, self._source_ranges, self._proxies, self._admit = loop, source_ranges, proxies, admit
-        self.is_open = not source_ranges and not proxies
-        """Whether every connection is admitted at once, so that `enter` can be skipped."""
+        self._loop, self._admit = loop, admit
+        self.set_ranges(source_ranges, proxies)
         self.readers: set[HeaderReader] = set()
         """The connections whose header is still to come."""
+
+    def set_ranges(self, source_ranges: SourceRanges, proxies: SourceRanges) -> None:
+        """Judge new connections by these networks."""
+        self._source_ranges, self._proxies = source_ranges, proxies
+        self.is_open = not source_ranges and not proxies
+        """Whether every connection is admitted at once, so that `enter` can be skipped."""
 
     def enter(self, sock: Socket, host: str) -> None:
         """Admit or reset a connection from the address `host`, now or after its header."""

@@ -29,7 +29,7 @@ class Seeker(Protocol):
 
 
 class BackendQueue:
-    """Lets clients wait while all backends that could serve them are at their limit.
+    """Lets clients wait while all backends that could serve them are at their limit, or unchecked.
 
     :param wire: `waiting`, how many may wait, and `seconds`, for how long, as `BackendLimit.wire` has them.
     :param changed: called when the number of waiting clients has changed.
@@ -37,9 +37,13 @@ class BackendQueue:
 
     def __init__(self, loop: Loop, wire: Message, changed: Callable[[], None]) -> None:
         self._loop, self._changed = loop, changed
-        self._most, self._seconds = int(wire["waiting"]), float(wire["seconds"])
+        self.set_limits(wire)
         self._lines: defaultdict[Hashable, OrderedDict[Seeker, float]] = defaultdict(OrderedDict)  # and their deadlines
         self._is_awake = self._is_timed = False
+
+    def set_limits(self, wire: Message) -> None:
+        """Apply other limits to the clients that come from now on."""
+        self._most, self._seconds = int(wire["waiting"]), float(wire["seconds"])
 
     def __len__(self) -> int:
         return sum(map(len, self._lines.values()))

@@ -1,0 +1,108 @@
+"""The part of a listener that outlives its tenures and edits: its keys, its files, and the state of its backends."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+from attrs import evolve
+
+from kubevip_dataplane._control.watching import BackendWatch
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kubevip import Backend, Listener
+    from kubevip_dataplane._control.workers.pool import WorkerPool
+    from kubevip_dataplane._messages import Message
+    from kubevip_dataplane.pem import PemFiles
+
+
+class SetupUser(Protocol):
+    """The listener that passes a setup on to the workers."""
+
+    def send_options(self) -> None:
+        """Pass on new options, together with the backends."""
+
+    def send_backends(self) -> None:
+        """Pass on new backends or states of backends."""
+
+
+class Setup:
+    """The keys in force, between `enter` and `leave`.
+
+    An edit comes into force as a whole, when the files that it names are read. Until then the keys before it apply.
+
+    :param options: the options for the relay in the worker. Their `pemFiles` lists the files that the relay needs.
+    :param encode: returns these options for an edited listener; None: the relay takes no edits.
+    """
+
+    def __init__(
+        self, pool: WorkerPool, listener: Listener, options: Message, encode: Callable[[Listener], Message] | None
+    ) -> None:
+        self._pool, self._encode = pool, encode
+        self._wanted = listener, options
+        self.listener, self.options = listener, options
+        """The listener in force, and its options with the content of their files."""
+        self.is_ready = False
+        """Whether the first files are read, so that a worker can serve the listener."""
+        self.watch = BackendWatch(pool, listener.backends, listener.health_check, self._on_backends, options=options)
+        self.user: SetupUser | None = None
+        self.on_unused_change: Callable[[], None] = lambda: None
+        """Called for a change while there is no user."""
+
+    def enter(self) -> None:
+        """Begin to read the files, to look up the names, and to check the backends."""
+        self.watch.enter()
+        self._apply_wanted()
+
+    def leave(self) -> None:
+        """End all of that."""
+        self.watch.leave()
+        self._pool.files.forget(self)
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`; see `kubevip.abc.SupportsEdits`."""
+        if self._encode is None:
+            return False
+        self._wanted = listener, self._encode(listener)
+        self._apply_wanted()
+        return True
+
+    def set_backends(self, backends: Sequence[Backend]) -> None:
+        """Use `backends` for new connections."""
+        listener, options = self._wanted
+        if tuple(backends) != listener.backends:
+            self._wanted = evolve(listener, backends=tuple(backends)), options
+            self._apply_wanted()
+
+    def find_warning(self) -> str:
+        """Return a fault that turns no client away yet: a broken file, or a name that is gone."""
+        return self._pool.files.find_problem(_files_of(self.options)) or self.watch.find_warning()
+
+    def _apply_wanted(self) -> None:
+        (listener, options), files = self._wanted, self._pool.files
+        needed = _files_of(options)
+        files.follow(self, needed, self._apply_wanted)
+        if not files.has_read(needed):
+            return
+        check = listener.health_check
+        options = options | {"pem": files.contents(needed), "closeConnections": bool(check and check.close_connections)}
+        is_edited, has_other_backends = options != self.options, listener.backends != self.listener.backends
+        self.listener, self.options, self.is_ready = listener, options, True
+        self.watch.set_check(check, options)
+        if has_other_backends:
+            self.watch.set_backends(listener.backends)
+        if self.user is not None and is_edited:
+            self.user.send_options()
+        else:
+            self._on_backends()
+
+    def _on_backends(self) -> None:
+        if self.user is not None:
+            self.user.send_backends()
+        else:
+            self.on_unused_change()
+
+
+def _files_of(options: Message) -> list[PemFiles]:
+    return [tuple(files) for files in options.get("pemFiles", ())]

@@ -1,0 +1,104 @@
+"""Reads and judges the PEM files of TLS, and hands their content to OpenSSL. Standard library only.
+
+The control process reads the files, and the workers get their content. So the last good content outlives a worker, and
+a node that stands by has it before a takeover.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from collections.abc import Generator, Mapping, Sequence
+
+__all__ = ["Contents", "PemError", "PemFiles", "key_of", "opened", "read_pem", "read_text"]
+
+#: Files that are judged together: one with authorities, or a certificate's and its key's, which may be the same.
+PemFiles = tuple[str, ...]
+
+#: The texts of usable files, by `key_of`.
+Contents = dict[str, list[str]]
+
+#: The longest file. All authorities that a distribution trusts take a quarter of this.
+MOST_BYTES = 1 << 20
+
+
+class PemError(OSError):
+    """A file can be read, and has the wrong content. `filename` names it, and `strerror` says what is wrong."""
+
+    def __init__(self, reason: str, file: str) -> None:
+        super().__init__(None, reason, file)
+
+
+def key_of(files: Sequence[str]) -> str:
+    """Return the key of `files` in `Contents`."""
+    return "\0".join(files)
+
+
+def read_text(file: str) -> str:
+    """Return the text of a small file; never waits for the writer of a pipe.
+
+    :raises OSError: naming the file.
+    """
+    with open(file, "rb", opener=lambda path, flags: os.open(path, flags | os.O_NONBLOCK)) as source:
+        if not stat.S_ISREG(os.fstat(source.fileno()).st_mode):
+            raise PemError("it is no regular file", file)
+        data = source.read(MOST_BYTES + 1)
+    if len(data) > MOST_BYTES:
+        raise PemError(f"it is longer than {MOST_BYTES >> 20} MiB", file)
+    return data.decode("ascii", "ignore")  # comments between the blocks may have any encoding
+
+
+def read_pem(files: Sequence[str]) -> list[str]:
+    """Return the texts of `files`, after OpenSSL has accepted them. Blocks.
+
+    :raises OSError: naming the file that cannot be used.
+    """
+    import ssl  # it takes 6 MB, which a node without TLS saves
+
+    def refuse_password() -> bytes:  # without this OpenSSL would ask on the terminal
+        raise PemError("the key is encrypted; store it without a password", files[-1])
+
+    texts = [read_text(file) for file in files]
+    if "CERTIFICATE-----" not in texts[0]:
+        raise PemError("it has no certificate in PEM", files[0])
+    if len(files) > 1 and "PRIVATE KEY-----" not in texts[1]:
+        raise PemError("it has no private key in PEM", files[1])
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    try:
+        with opened(files, {key_of(files): texts}) as copies:
+            if len(copies) == 1:
+                context.load_verify_locations(copies[0])
+            else:
+                context.load_cert_chain(copies[0], copies[1], refuse_password)
+    except ssl.SSLError as error:
+        if error.reason in ("KEY_VALUES_MISMATCH", "NO_CERTIFICATE_ASSIGNED"):
+            raise PemError(f"its key is not that of the certificate in {files[0]}", files[-1]) from error
+        reason = error.reason.lower().replace("_", " ") if error.reason else "its PEM is damaged"
+        raise PemError(reason, " or ".join(dict.fromkeys(files))) from error
+    return texts
+
+
+@contextmanager
+def opened(files: Sequence[str], contents: Mapping[str, Sequence[str]] | None) -> Generator[Sequence[str]]:
+    """Yield paths at which OpenSSL, which reads keys from files only, finds the content of `files`. No disk is written.
+
+    :param contents: None: the caller has none, and `files` themselves are yielded.
+    :raises OSError: when `contents` lacks the files, because they never were usable.
+    """
+    if contents is None:
+        yield files
+        return
+    if (texts := contents.get(key_of(files))) is None:
+        raise PemError(f"{files[0]} cannot be used", files[0])
+    with ExitStack() as stack:
+        paths: list[str] = []
+        for text in texts:
+            copy = stack.enter_context(open(os.memfd_create("pem"), "w", encoding="ascii"))
+            copy.write(text)
+            copy.flush()
+            paths.append(f"/proc/self/fd/{copy.fileno()}")
+        yield paths

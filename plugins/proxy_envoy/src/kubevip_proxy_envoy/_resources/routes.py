@@ -1,0 +1,105 @@
+"""Envoy's routes: the keys that apply to each request. Envoy takes new routes on its open connections, too.
+
+All listeners share one table, because Envoy spends an inotify instance on each file that it watches, and a user has
+128. A listener marks its requests by a field, and the routes of its load balancer match that mark.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kubevip_proxy_envoy._resources.names import Resource, extension, span, typed
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from pathlib import Path
+
+    from kubevip_proxy_envoy._config import EnvoyOptions
+
+ROUTES_FILE = "routes.json"
+
+#: The name of the filter that gives a client backend connections of its own.
+OWN_CONNECTIONS = "own-connections"
+
+_TABLE, _MARK = "kubevip", "x-kubevip-listener"
+
+#: How long clients may remember that there is HTTP/3.
+_KNOWN_SECONDS = 86_400
+
+#: Requests that are tried elsewhere: no backend has seen them.
+_RETRY_ON = "connect-failure,refused-stream,reset-before-request"
+
+#: The fields that give backends the client's address and host. They replace the client's own, unless it is a trusted
+#: proxy.
+_HOP = {
+    "x-forwarded-for": "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%",
+    "x-forwarded-host": "%REQ(:AUTHORITY)%",
+}
+_FORGED = ["forwarded", "x-forwarded-port", *(f"x_forwarded_{name}" for name in ("for", "host", "port", "proto"))]
+
+#: Credentials that count for a whole connection: NTLM and Negotiate (RFC 4559 6).
+_SIGNS_IN = {"name": "authorization", "string_match": {"safe_regex": {"regex": "(?i)(ntlm|nego|kerberos).*"}}}
+
+
+def find_routes(folder: Path) -> Resource:
+    """Return the setting by which a listener follows the table in `folder`."""
+    source = {"path_config_source": {"path": str(folder / ROUTES_FILE)}, "resource_api_version": "V3"}
+    return {"route_config_name": _TABLE, "config_source": source}
+
+
+def mark_requests(name: str, *, is_trusted: bool) -> Resource:
+    """Return the extension that marks the requests of the load balancer `name`; it replaces a client's own mark."""
+    mutation = {"append": _overwrite(_MARK, _mark_of(name, is_trusted))}
+    return extension("mark", "http.early_header_mutation.header_mutation.v3.HeaderMutation", mutations=[mutation])
+
+
+def route_table(of_all: Iterable[Resource]) -> Resource:
+    """Return the table with the routes of all load balancers."""
+    host = {"name": _TABLE, "domains": ["*"], "routes": [*of_all], "request_headers_to_remove": [_MARK]}
+    return typed("config.route.v3.RouteConfiguration", name=_TABLE, virtual_hosts=[host])
+
+
+def routes(name: str, port: int, options: EnvoyOptions) -> list[Resource]:
+    """Return the routes of the load balancer `name` to its cluster; `port` is the one that clients connect to."""
+    made: list[Resource] = []
+    for is_trusted in (False, True):  # both: a connection keeps its mark when `trustedProxies` is removed
+        route: Resource = {"route": _action(name, options)}
+        if not (is_trusted and options.trusted_proxies):
+            route["request_headers_to_remove"] = _FORGED
+            route["request_headers_to_add"] = [_overwrite(key, value) for key, value in _HOP.items()]
+        if options.http3:
+            alt_svc = {"header": {"key": "alt-svc", "value": f'h3=":{port}"; ma={_KNOWN_SECONDS}'}}
+            route["response_headers_to_add"] = [alt_svc]
+        is_marked = {"name": _MARK, "string_match": {"exact": _mark_of(name, is_trusted)}}
+        if not options.http2:
+            enabled = {OWN_CONNECTIONS: typed("config.route.v3.FilterConfig", config={})}
+            match = {"prefix": "/", "headers": [is_marked, _SIGNS_IN]}
+            made.append({**route, "match": match, "typed_per_filter_config": enabled})
+        made.append({**route, "match": {"prefix": "/", "headers": [is_marked]}})
+    return made
+
+
+def _action(cluster: str, options: EnvoyOptions) -> Resource:
+    action: Resource = {
+        "cluster": cluster,
+        "timeout": "0s",  # no limit for a stream that goes on
+        "idle_timeout": span(options.idle_timeout),
+    }
+    if options.tries > 1:
+        backups = "retry.priority.previous_priorities.v3.PreviousPrioritiesConfig"
+        action["retry_policy"] = {
+            "retry_on": _RETRY_ON,
+            "num_retries": options.tries - 1,
+            "retry_host_predicate": [extension("previous", "retry.host.previous_hosts.v3.PreviousHostsPredicate")],
+            "host_selection_retry_max_attempts": 16,
+            "retry_priority": extension("backups", backups, update_frequency=options.tries - 1),  # for the last try
+        }
+    return action
+
+
+def _mark_of(name: str, is_trusted: bool) -> str:
+    return f"{name}-trusted" if is_trusted else name
+
+
+def _overwrite(key: str, value: str) -> Resource:
+    return {"header": {"key": key, "value": value}, "append_action": "OVERWRITE_IF_EXISTS_OR_ADD"}

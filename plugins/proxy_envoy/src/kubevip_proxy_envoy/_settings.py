@@ -1,0 +1,92 @@
+"""All that Envoy's configuration of one load balancer is made of: a value, which a thread may turn into resources."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from attrs import evolve, frozen
+
+from kubevip_dataplane.options import find_pem_files
+from kubevip_dataplane.pem import key_of
+from kubevip_proxy_envoy._resources.clusters import cluster
+from kubevip_proxy_envoy._resources.listeners import listener, quic_listener
+from kubevip_proxy_envoy._resources.routes import routes
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from kubevip import Backend, BackendCheck, IPAddress
+    from kubevip_dataplane.pem import Contents, PemFiles
+    from kubevip_proxy_envoy._config import EnvoyOptions
+    from kubevip_proxy_envoy._resources.names import Resource
+
+
+class Resources(NamedTuple):
+    """One load balancer in Envoy's words."""
+
+    listeners: Sequence[Resource]
+    routes: Sequence[Resource]
+    cluster: Resource
+
+
+@frozen(kw_only=True)
+class Settings:
+    """The keys of a load balancer, the backends whose addresses are known, and the content of its files."""
+
+    address: IPAddress | None
+    port: int
+    options: EnvoyOptions
+    check: BackendCheck
+    backends: Sequence[Backend]
+    contents: Contents
+
+    def without_broken_certificates(self) -> Settings | None:
+        """Leave out the certificates that never were usable; None if none is left, or another file is missing."""
+        options = self.options
+        if options.tls is not None:
+            if not (usable := tuple(it for it in options.tls.certificates if key_of(it.files) in self.contents)):
+                return None
+            options = evolve(options, tls=evolve(options.tls, certificates=usable))
+        is_complete = all(key_of(files) in self.contents for files in files_of(options, self.check))
+        return evolve(self, options=options) if is_complete else None
+
+    def listener_names(self, name: str) -> tuple[str, ...]:
+        """Return the names of the listeners in Envoy: one for the workers, and one for HTTP/3."""
+        return (name, f"{name}-http3") if self.options.http3 else (name,)
+
+    def resources(self, name: str, authorities: str, log: Path) -> Resources:
+        """Return the resources of the load balancer `name`.
+
+        :param authorities: the file of the authorities that this machine trusts.
+        :param log: gets a line for each response.
+        """
+        options = self.options
+        files = {
+            Path(file): text.encode()
+            for some in files_of(options, self.check)
+            for file, text in zip(some, self.contents[key_of(some)], strict=True)
+        }
+        listeners = [listener(name, options, files, log)]
+        if options.http3:
+            place = str(self.address or ("::" if has_ipv6() else "0.0.0.0"))
+            listeners.append(quic_listener(self.listener_names(name)[1], name, place, self.port, options, files, log))
+        made = cluster(name, self.backends, options, self.check, files, authorities)
+        return Resources(listeners, routes(name, self.port, options), made)
+
+
+def files_of(options: EnvoyOptions, check: BackendCheck) -> list[PemFiles]:
+    """Return the files that a load balancer names."""
+    named = [files for _, files in find_pem_files(options.tls, options.backend_tls)]
+    return named if check.ca_file is None else [*named, (str(check.ca_file),)]
+
+
+def has_ipv6() -> bool:
+    """Return whether this machine has IPv6."""
+    try:
+        with socket.socket(socket.AF_INET6, socket.SOCK_DGRAM) as sock:
+            sock.bind(("::", 0))
+    except OSError:
+        return False
+    return True
