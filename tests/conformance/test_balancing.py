@@ -158,7 +158,7 @@ def play(provider, folder, act, *, is_admin=False):
 
 async def until(see, wanted=True):
     with anyio.move_on_after(30):
-        while see() != wanted:
+        while await anyio.to_thread.run_sync(see) != wanted:  # a client may wait for the loop to pass on a check
             await anyio.sleep(0.05)
         return
     assert see() == wanted
@@ -308,7 +308,7 @@ def test_backup_steps_in_before_a_check_has_noticed(provider, tmp_path):
         async with rig.serve(a.backend, evolve(spare.backend, is_backup=True), check=check):
             await until(lambda: bool(a.checks))
             a.close()
-            assert rig.who(3) == {"spare": 3}
+            assert await anyio.to_thread.run_sync(rig.who, 3) == {"spare": 3}
 
     play(provider, tmp_path, act)
 

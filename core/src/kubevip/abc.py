@@ -202,6 +202,18 @@ class SupportsStandby(Protocol):
 
 
 @runtime_checkable
+class SupportsEdits(Protocol):
+    """A `Serving` or `Standby` that takes changed keys while it runs. Any other listener is restarted for them."""
+
+    def edit(self, listener: Listener) -> bool:
+        """Go on as `listener`, which has the same protocol, address and port; return False to be restarted instead.
+
+        Returns at once. No connection ends, none is refused, and the results of checks stay.
+        """
+        ...
+
+
+@runtime_checkable
 class SupportsStatus(Protocol):
     """A service that has a status of its own for `kubevip status`.
 

@@ -6,7 +6,7 @@ The parameter lists of the protocols can never change, so new parameters become 
 from __future__ import annotations
 
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Any, Literal, Protocol, runtime_checkable
+from typing import TYPE_CHECKING, Any, Literal, Protocol
 
 from attrs import field, frozen
 
@@ -89,18 +89,6 @@ class Standby(Serving, Protocol):
 
     async def close(self) -> None:
         """Stop listening, reset the connections or let them drain; returns when that is done, also when cancelled."""
-
-
-@runtime_checkable
-class SupportsEdits(Protocol):
-    """A `Serving` or `Standby` that takes changed keys while it runs. Any other listener is restarted for them."""
-
-    def edit(self, listener: Listener) -> bool:
-        """Go on as `listener`, which has the same protocol, address and port; return False to be restarted instead.
-
-        Returns at once. No connection ends, none is refused, and the results of checks stay.
-        """
-        ...
 
 
 class Will(Protocol):

@@ -31,14 +31,14 @@ from anyio import CancelScope, Event, current_time
 from attrs import evolve
 
 from kubevip._contract.backend_check import BackendCheck
-from kubevip._contract.calls import Listener, SupportsEdits
+from kubevip._contract.calls import Listener
 from kubevip._contract.health import Health, Level, ListenerHealth
 from kubevip._contract.snapshot import ListenerStatus
 from kubevip._contract.toolbox.latest import Latest
 from kubevip._plugins.abilities import supports
 from kubevip._runtime.slot import Slot
 from kubevip._runtime.supervise import describe_error, supervise
-from kubevip.abc import SupportsStandby
+from kubevip.abc import SupportsEdits, SupportsStandby
 from kubevip.errors import ProxyError
 
 if TYPE_CHECKING:
