@@ -159,6 +159,8 @@ class Host:
     `apply` returns at once: True if the instance goes on with that configuration. Otherwise the core closes the
     instance and opens it anew, as it does for every instance that has not called this.
     """
+    note_interruption: Callable[[Sequence[str], str], None] = lambda keys, effect: None
+    """`note_interruption(keys, effect)`: `apply` has taken these keys, and clients notice; `kubevip reload` says so."""
 
 
 @frozen(kw_only=True, eq=False)

@@ -164,7 +164,7 @@ class BoundListeners:
                 self._report(task.name, None)
             if edited is None or not task.edit(edited.balancer):
                 if (successor := edited or by_name.get(bound.balancer.name)) is not None:
-                    self._context.note_restart(bound.balancer, successor.balancer)
+                    self._context.interruptions.note_restart(bound.balancer, successor.balancer)
                 del self._running[socket]
                 self._leaving[task] = Event()
                 task.leave()

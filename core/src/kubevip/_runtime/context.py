@@ -10,13 +10,12 @@ from anyio import sleep_forever
 from attrs import Factory, field, frozen
 
 from kubevip._contract.calls import Event
-from kubevip._runtime.interruptions import describe_interruption
+from kubevip._runtime.interruptions import Interruptions
 from kubevip._runtime.unheld_groups import UnheldGroupsLog
 from kubevip._runtime.work_queue import WorkQueue
 
 if TYPE_CHECKING:
     from kubevip._contract.calls import Handover
-    from kubevip._runtime.interruptions import Item
     from kubevip._runtime.status_store import StatusStore
     from kubevip.abc import Observer, SupportsBatches
 
@@ -65,10 +64,4 @@ class Context:
     """The previous version's handover to each instance, by kind and name, until that instance is open."""
     adopting: list[SupportsBatches] = field(factory=list["SupportsBatches"])
     """The open announcers that took over addresses in an upgrade."""
-    interruptions: list[str] = field(factory=list[str])
-    """A line for each restart that the last edit of the file has cost, until `kubevip reload` has shown it."""
-
-    def note_restart(self, old: Item, new: Item) -> None:
-        """Record that an edit restarts `old` as `new`."""
-        if line := describe_interruption(old, new):
-            self.interruptions.append(line)
+    interruptions: Interruptions = field(factory=Interruptions)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import logging
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from attrs import fields
 
 from kubevip._config.resolved import ResolvedInstance
 from kubevip._config.structuring.conversion import key_of
 from kubevip._contract.desired import Group, Kind, LoadBalancer, VirtualIP
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
 
 logger = logging.getLogger("kubevip.reconcile")
 
@@ -30,18 +33,23 @@ _SPELLINGS |= {"prefixLength": "address", "upgradeDrainSeconds": "drain", "backe
 Item = ResolvedInstance | Group | VirtualIP | LoadBalancer
 
 
-def describe_interruption(old: Item, new: Item) -> str:
-    """Log and return a line for people about the restart of `old` as `new`; "" if it is not worth one."""
-    effect = _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new))
-    if effect is None or not new.places.root.line:  # not of a file: the objects of a cluster change all the time
-        return ""
-    if isinstance(old, ResolvedInstance) and isinstance(new, ResolvedInstance):
-        keys = _changed_keys(old.config, new.config) if old.provider is new.provider else ["type"]
-    else:
-        keys = [_SPELLINGS.get(key, key) for key in _changed_keys(old, new)]
-    line = f"{new.places.root}: the edit of {', '.join(dict.fromkeys(filter(None, keys)))} interrupts: {effect}"
-    logger.warning("%s", line)
-    return line
+class Interruptions(list[str]):
+    """A line for each interruption that the last edit of the file has cost, until `kubevip reload` has shown it."""
+
+    def note(self, item: Item, keys: Sequence[str], effect: str) -> None:
+        """Record that the edit of `keys` has `effect`. The objects of a cluster do not count: they change often."""
+        if item.places.root.line:
+            self.append(f"{item.places.root}: the edit of {', '.join(dict.fromkeys(keys))} interrupts: {effect}")
+            logger.warning("%s", self[-1])
+
+    def note_restart(self, old: Item, new: Item) -> None:
+        """Record that an edit restarts `old` as `new`."""
+        if isinstance(old, ResolvedInstance) and isinstance(new, ResolvedInstance):
+            keys = _changed_keys(old.config, new.config) if old.provider is new.provider else ["type"]
+        else:
+            keys = [spelt for key in _changed_keys(old, new) if (spelt := _SPELLINGS.get(key, key))]
+        if effect := _EFFECTS.get(new.kind if isinstance(new, ResolvedInstance) else type(new)):
+            self.note(new, keys, effect)
 
 
 def _changed_keys(old: Any, new: Any) -> list[str]:  # Any: two values of one attrs class

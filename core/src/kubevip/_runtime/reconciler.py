@@ -193,7 +193,7 @@ class Reconciler:
         todo = plan(wanted, running)
         for key in (*todo.restart, *todo.replace, *renamed):
             if (before := item_of(running[key])) and (after := item_of(wanted[renamed.get(key, key)])):
-                self._context.note_restart(before, after)
+                self.interruptions.note_restart(before, after)
         for key in todo.stop:
             await self._stop(key, gone=True)
         for key in todo.restart:

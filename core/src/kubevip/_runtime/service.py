@@ -56,9 +56,10 @@ class ServiceTask:
         self.settled = Event()
         self.refused: BaseException | None = None
         self.failure = ""
-        self._instance, self._slot, self._host, self._report_failure = instance, slot, host, report_failure
+        self._instance, self._slot, self._report_failure = instance, slot, report_failure
         self._store, self._rng, self._inside = context.store, context.rng, inside
         self._handed_over, self._adopting = context.handed_over, context.adopting
+        self._host = evolve(host, note_interruption=partial(context.interruptions.note, instance))
         self._apply_config: Callable[[object], bool] | None = None  # of the open service
 
     def reconfigure(self, instance: ResolvedInstance) -> bool:
