@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from kubevip._contract.calls import Handover as Handover
     from kubevip._contract.calls import Host as Host
     from kubevip._contract.calls import Listener as Listener
+    from kubevip._contract.calls import Opening as Opening
     from kubevip._contract.calls import Outlook as Outlook
     from kubevip._contract.calls import Serving as Serving
     from kubevip._contract.calls import Socket as Socket
@@ -89,8 +90,8 @@ _HOMES = {
     for module, names in {
         "kubevip._config.structuring.structure": "structure",
         "kubevip._contract.calls": (
-            "CheckResult Description Event Feed Finding Handover Host Listener Outlook Serving Socket Standby Target"
-            " Will"
+            "CheckResult Description Event Feed Finding Handover Host Listener Opening Outlook Serving Socket Standby"
+            " Target Will"
         ),
         "kubevip._contract.backend_check": "BackendCheck",
         "kubevip._contract.scalars": "Duration IPAddress Port",

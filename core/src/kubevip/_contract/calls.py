@@ -287,18 +287,37 @@ class Socket:
 
 
 @frozen(kw_only=True)
+class Opening:
+    """Packets that this machine's firewall has to let in; `kubevip doctor` and `plan` look whether it does.
+
+    `purpose` names who waits for them: "load balancer 'web'". `protocol` is "tcp", "udp", or "vrrp" without a port.
+    Without `sources` they come from anybody, without `destinations` to any address of the machine, without `device`
+    by the device of those addresses. They are `is_translated` if a rule has changed their destination (DNAT).
+    """
+
+    purpose: str
+    protocol: str = "tcp"
+    port: int = 0
+    sources: tuple[IPAddress, ...] = ()
+    destinations: tuple[IPAddress, ...] = ()
+    device: str = ""
+    is_translated: bool = False
+
+
+@frozen(kw_only=True)
 class Description:
     """A provider's account of the actions that it would take.
 
-    `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"). The
-    path of a problem's place is relative to the provider's section. `holds_nothing` is set by an election in which this
-    node only votes.
+    `lines` are for `kubevip plan`; `firewall` lists the ports that must be open ("in 10000/tcp from 192.168.0.70"), and
+    `openings` has the incoming ones as data. The path of a problem's place is relative to the provider's section.
+    `holds_nothing` is set by an election in which this node only votes.
     """
 
     lines: tuple[str, ...] = ()
     firewall: tuple[str, ...] = ()
     problems: tuple[Problem, ...] = ()
     holds_nothing: bool = False
+    openings: tuple[Opening, ...] = ()
 
 
 @frozen(kw_only=True)

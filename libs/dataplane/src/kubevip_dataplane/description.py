@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Literal
 
-from kubevip import BackendCheck, Description, Severity
+from kubevip import BackendCheck, Description, Opening, Severity
 from kubevip_dataplane.options import path_of
 from kubevip_dataplane.pem import read_pem
 
@@ -31,7 +33,23 @@ def describe(workers: int | Literal["auto", "kernel"], outlook: Outlook, *, uses
         lines=tuple(_line(balancer, workers) for balancer in outlook.load_balancers),
         firewall=tuple(f"in {_port(balancer)} to {_to(balancer, outlook)}" for balancer in outlook.load_balancers),
         problems=tuple(problems),
+        openings=tuple(it for each in outlook.load_balancers for it in _openings(each, outlook, workers == "kernel")),
     )
+
+
+def _openings(balancer: LoadBalancer, outlook: Outlook, is_translated: bool) -> Iterator[Opening]:
+    """Yield what the firewall's input has to let pass. Translated packets get there only for a backend that is here."""
+    purpose, protocol = f"load balancer {balancer.name!r}", "udp" if balancer.protocol == "udp" else "tcp"
+    if not is_translated:
+        addresses = tuple(vip.address for vip in _vips(balancer, outlook))
+        yield Opening(purpose=purpose, protocol=protocol, port=balancer.port, destinations=addresses)
+        return
+    for backend in balancer.backends:
+        with suppress(ValueError):  # a name
+            if outlook.machine.device_of(own := ip_address(backend.address)):
+                yield Opening(
+                    purpose=purpose, protocol=protocol, port=backend.port, destinations=(own,), is_translated=True
+                )
 
 
 def find_unknown_backends(balancer: LoadBalancer, section: str, routes: Iterable[Sequence[str]]) -> Iterator[Problem]:

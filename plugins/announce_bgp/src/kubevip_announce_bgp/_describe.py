@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Places, Severity
+from kubevip import Description, Opening, Places, Severity
 from kubevip.errors import AnnounceError
 from kubevip.status import list_some
 from kubevip_announce_bgp._advertisements import make_routes
@@ -49,7 +49,8 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
             problems.append(vip.places.problem(message, "announce", severity=Severity.WARNING))
     lines = [f"BGP {_list(some)} to {_describe_peer(peers[name])}" for name, some in prefixes.items() if some]
     firewall = [rule for peer in peers.values() for rule in _find_firewall_rules(peer)]
-    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems))
+    openings = [opening for peer in peers.values() for opening in _find_openings(peer)]
+    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems), openings=tuple(openings))
 
 
 def describe_route(config: RouteConfig, outlook: Outlook) -> Description:
@@ -97,7 +98,19 @@ def _find_firewall_rules(peer: PeerConfig) -> Iterator[str]:
     router = peer.address or f"the neighbour on {peer.interface}"
     yield f"in {peer.port}/tcp from {router}" if peer.passive else f"out {peer.port}/tcp to {router}"
     if peer.bfd is not None:
-        yield f"in {4784 if (peer.multihop or 1) > 1 else 3784}/udp from {router}"
+        yield f"in {_bfd_port(peer)}/udp from {router}"
+
+
+def _find_openings(peer: PeerConfig) -> Iterator[Opening]:
+    sources = () if peer.address is None else (peer.address,)
+    if peer.passive:
+        yield Opening(purpose="BGP", port=peer.port, sources=sources, device=peer.interface)
+    if peer.bfd is not None:
+        yield Opening(purpose="BFD", protocol="udp", port=_bfd_port(peer), sources=sources, device=peer.interface)
+
+
+def _bfd_port(peer: PeerConfig) -> int:
+    return 4784 if (peer.multihop or 1) > 1 else 3784
 
 
 def _list(prefixes: Sequence[str]) -> str:

@@ -16,6 +16,7 @@ from kubevip import Finding
 from kubevip.control import Client
 from kubevip.errors import KubevipError, NoDaemonError
 from kubevip.status import date, part, printable, problems_of, read_status
+from kubevip_commands._firewall import advice as firewall
 from kubevip_commands._preview import WIDTH, render_problems
 
 if TYPE_CHECKING:
@@ -35,7 +36,8 @@ def diagnose(surveyed: Survey) -> tuple[str, int]:
     status, daemon = _ask_daemon(surveyed.options)
     parts = [
         ("daemon", daemon),
-        ("machine", _clock(surveyed.file)),
+        ("machine", [*_clock(surveyed.file)]),
+        ("firewall", [*firewall.examine(surveyed)]),
         *anyio.run(_examine_all, surveyed, status).items(),
     ]
     lines = [f"file  {line}" for line in render_problems(surveyed.problems)]

@@ -1,4 +1,4 @@
-"""Renders the text of `kubevip plan` and `kubevip check` from a survey and nothing else."""
+"""Renders the text of `kubevip plan` and `kubevip check`. It reads nothing of the machine."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ WIDTH = 130
 _LABEL = 12  # columns of "elections", "firewall", "warning"
 
 
-def render_plan(survey: Survey) -> str:
-    """Return the whole text, without a line feed at its end."""
+def render_plan(survey: Survey, commands: Iterable[str] = ()) -> str:
+    """Return the whole text, without a line feed at its end.
+
+    :param commands: those that open the closed ports. They are never broken, so that they can be pasted.
+    """
     lines = [f"{summary(survey)} Nothing was changed."]
     lines += _named("sources", {name: said for name, said in _lines_of(survey.answers, Kind.SOURCE).items() if said})
     lines += _named("elections", _lines_of(survey.answers, Kind.ELECTION))
@@ -31,6 +34,7 @@ def render_plan(survey: Survey) -> str:
     lines += _named("observers", {name: said for name, said in observers.items() if said})
     ports = dict.fromkeys(port for it in survey.answers for port in it.description.firewall)
     lines += _labelled("firewall", _packed(ports, WIDTH - _LABEL))
+    lines += _labelled("to open it", commands)
     for problem in survey.problems:
         label = "warning" if problem.severity is Severity.WARNING else "error"
         lines.append(f"{label:<{_LABEL}}{problem}")

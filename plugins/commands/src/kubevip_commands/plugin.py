@@ -27,6 +27,7 @@ def _add_files(parser: argparse.ArgumentParser) -> None:
 def _preview(parsed: argparse.Namespace, client: Client) -> int:
     """Print the problems of each file, or its plan; return the worst exit status."""
     from kubevip.cli import options_from, survey
+    from kubevip_commands._firewall.advice import plan_commands
     from kubevip_commands._preview import render_check, render_plan, render_refusal
 
     options, is_check, status = options_from(vars(parsed), os.environ), parsed.command == "check", 0
@@ -40,7 +41,7 @@ def _preview(parsed: argparse.Namespace, client: Client) -> int:
             print(render_refusal(error.problems))
             status = os.EX_CONFIG
         else:
-            print(render_check(found) if is_check or found.is_refused else render_plan(found))
+            print(render_check(found) if is_check or found.is_refused else render_plan(found, plan_commands(found)))
             status = os.EX_CONFIG if found.errors else status
     return status
 

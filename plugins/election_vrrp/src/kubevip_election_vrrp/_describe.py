@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from anyio import create_task_group, move_on_after
 
-from kubevip import Description, Finding, Machine, Place, Problem, Severity
+from kubevip import Description, Finding, Machine, Opening, Place, Problem, Severity
 from kubevip.errors import NotPermittedError
 from kubevip.status import problems_of
 from kubevip_election_vrrp._config import PASSWORD_BYTES
@@ -30,7 +30,7 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
     """Describe each router's adverts, and the problems of the keys."""
     priority = rank_of(config.priority_of(config.member(outlook.node_name)), weight=config.weight).priority
     lines = [f"VRRP version {config.version} every {config.interval_seconds:g} s, priority {priority}"]
-    firewall: list[str] = []
+    firewall, openings = list[str](), list[Opening]()
     problems = [*_check_groups(config, outlook), *_check_priorities(config, outlook), *_check_password(config)]
     for index, router in enumerate(config.all_routers):
         path, vips = ("routers", index) if config.routers else (), _vips_of(router, outlook)
@@ -52,7 +52,11 @@ def describe(config: VrrpConfig, outlook: Outlook) -> Description:
         lines.append(f"router {router.id} on {site.device}: {site.source} to {to}, lists {shown or 'no address'}")
         sender = f"from {to}" if site.peers else f"to {to}"
         firewall.append(f"in and out IP protocol 112 (VRRP) on {site.device}, {sender}")
-    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems))
+        own = (site.source,) if site.peers else site.destinations
+        openings.append(
+            Opening(purpose="the election", protocol="vrrp", sources=site.peers, destinations=own, device=site.device)
+        )
+    return Description(lines=tuple(lines), firewall=tuple(firewall), problems=tuple(problems), openings=tuple(openings))
 
 
 def _check_groups(config: VrrpConfig, outlook: Outlook) -> Iterator[Problem]:

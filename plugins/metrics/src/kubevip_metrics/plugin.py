@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Provider, hookimpl
+from kubevip import Description, Opening, Provider, hookimpl
 from kubevip_metrics._config import MetricsConfig
 from kubevip_observing.options import socket_of
 
@@ -34,10 +34,12 @@ async def open_metrics(config: MetricsConfig, host: Host) -> AsyncGenerator[Obse
 
 def describe_metrics(config: MetricsConfig, outlook: Outlook) -> Description:
     """Say where metrics are, and which port has to be open for them."""
-    return Description(
-        lines=(f"serves metrics at http://{config.listen}/metrics",),
-        firewall=() if config.address.is_loopback else (f"in {config.port}/tcp from Prometheus",),
-    )
+    lines = (f"serves metrics at http://{config.listen}/metrics",)
+    if config.address.is_loopback:
+        return Description(lines=lines)
+    own = () if config.address.is_unspecified else (config.address,)
+    opening = Opening(purpose="the metrics", port=config.port, destinations=own)
+    return Description(lines=lines, firewall=(f"in {config.port}/tcp from Prometheus",), openings=(opening,))
 
 
 async def examine_metrics(config: MetricsConfig, outlook: Outlook) -> Sequence[Finding]:

@@ -44,7 +44,14 @@ def describe_envoy(config: EnvoyConfig, outlook: Outlook) -> Description:
     for balancer in outlook.load_balancers:
         if isinstance(options := balancer.options.get(balancer.proxy), EnvoyOptions):
             problems += find_broken_files(balancer, "envoy", find_pem_files(options.tls, options.backend_tls), outlook)
-    return evolve(described, problems=tuple(problems))
+    with_http3 = tuple(
+        evolve(balancer, protocol="udp")  # HTTP/3 comes by UDP, at the same port
+        for balancer in outlook.load_balancers
+        if any(isinstance(it, EnvoyOptions) and it.http3 for it in balancer.options.values())
+    )
+    udp = describe(config.workers, evolve(outlook, load_balancers=with_http3))
+    firewall, openings = described.firewall + udp.firewall, described.openings + udp.openings
+    return evolve(described, problems=tuple(problems), firewall=firewall, openings=openings)
 
 
 ENVOY = Provider(

@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Provider, hookimpl
+from kubevip import Description, Opening, Provider, hookimpl
 from kubevip_observing.options import socket_of
 from kubevip_web._config import WebConfig
 
@@ -32,11 +32,14 @@ async def open_web(config: WebConfig, host: Host) -> AsyncGenerator[Observer]:
 
 def describe_web(config: WebConfig, outlook: Outlook) -> Description:
     """Say where the page is, and which port has to be open for it."""
+    lines = (f"serves a page at http://{config.listen}/",)
+    if config.address.is_loopback:
+        return Description(lines=lines)
+    own = () if config.address.is_unspecified else (config.address,)
     return Description(
-        lines=(f"serves a page at http://{config.listen}/",),
-        firewall=()
-        if config.address.is_loopback
-        else (f"in {config.port}/tcp from people who look at the page, and from the other members",),
+        lines=lines,
+        firewall=(f"in {config.port}/tcp from people who look at the page, and from the other members",),
+        openings=(Opening(purpose="the status page", port=config.port, destinations=own),),
     )
 
 

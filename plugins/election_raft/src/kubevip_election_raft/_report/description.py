@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator
 
-from kubevip import Description, IPAddress, Outlook, Place, Problem, Severity
+from kubevip import Description, IPAddress, Opening, Outlook, Place, Problem, Severity
 from kubevip.errors import ElectionError
 from kubevip_election_raft._config import MemberConfig, RaftConfig
 from kubevip_election_raft._membership.own_address import own_address
@@ -24,7 +24,9 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     if config.group_file is not None:
         line = f"{outlook.node_name} finds its group by {config.group_file}, listens on port {config.port}/tcp (mTLS)"
         return Description(
-            lines=(line, _outages(config)), firewall=(f"in {config.port}/tcp from all nodes of the group",)
+            lines=(line, _outages(config)),
+            firewall=(f"in {config.port}/tcp from all nodes of the group",),
+            openings=(Opening(purpose="the election", port=config.port),),
         )
     own = next((member for member in config.members if member.name == outlook.node_name), None)
     names = " ".join(member.name for member in config.members)
@@ -49,13 +51,14 @@ def describe(config: RaftConfig, outlook: Outlook) -> Description:
     quorum = len(config.members) // 2 + 1
     how = "plain TCP" if is_plain else "mTLS"
     role = ", witness" if own.witness else ""
-    peers = " ".join(str(member.address) for member in config.members if member is not own)
+    peers = tuple(member.address for member in config.members if member is not own)
     return Description(
         lines=(
             f"{own.name} of {names}{role}, quorum {quorum}, listens {endpoint}/tcp ({how})",
             _outages(config),
         ),
-        firewall=(f"in {endpoint.port}/tcp from {peers}",),
+        firewall=(f"in {endpoint.port}/tcp from {' '.join(map(str, peers))}",),
+        openings=(Opening(purpose="the election", port=endpoint.port, sources=peers, destinations=(own.address,)),),
         problems=tuple(problems),
         holds_nothing=own.witness,
     )
@@ -79,6 +82,7 @@ def _describe_search(config: RaftConfig, join: IPAddress, outlook: Outlook) -> D
             _outages(config),
         ),
         firewall=(f"in {config.port}/tcp from all nodes of the group",),
+        openings=(Opening(purpose="the election", port=config.port),),
         problems=tuple(problems),
     )
 

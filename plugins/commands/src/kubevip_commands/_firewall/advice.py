@@ -1,0 +1,128 @@
+"""Says what the firewall closes, and writes the commands that open it, in the language of the program that runs it."""
+
+from __future__ import annotations
+
+import shlex
+from collections import defaultdict
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from kubevip import Finding
+from kubevip.status import list_some
+from kubevip_commands._firewall.closed import PROTOCOLS, openings_of, try_openings
+from kubevip_commands._firewall.ruleset import FAMILIES
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+    from kubevip import Opening
+    from kubevip.cli import Survey
+    from kubevip_commands._firewall.closed import Closed
+
+_LEGACY_TABLES = Path("/proc/thread-self/net/ip_tables_names")
+MOST_FINDINGS = 10
+
+
+def examine(survey: Survey) -> Iterator[Finding]:
+    """Yield a finding for each closed port, or one that says what was examined. Blocks."""
+    if not (openings := openings_of(survey)):
+        return
+    try:
+        trial = try_openings(survey)
+    except OSError as error:
+        yield Finding(fact=f"not examined: nf_tables cannot be read ({error.strerror}); that needs root")
+        return
+    by_port = defaultdict[tuple["Opening", str], list["Closed"]](list)
+    for it in trial.closed:
+        by_port[it.opening, it.manager if it.manager in ("firewalld", "ufw") else f"the chain {it.chain}"].append(it)
+    for number, ((opening, who), closed) in enumerate(by_port.items(), start=1):
+        more = f"; {len(by_port) - number:,} more ports are closed" if number == MOST_FINDINGS < len(by_port) else ""
+        if number <= MOST_FINDINGS:
+            yield Finding(
+                fact=f"{who} blocks {_show(opening)}{_show_ends(closed)}{more}",
+                consequence=f"nobody reaches {opening.purpose} on this node that way",
+                remedy="run the commands that `kubevip plan` prints",
+            )
+    if trial.untried:
+        yield Finding(fact=f"{trial.untried:,} addresses are not examined: the rules are too many")
+    elif trial.has_rules and not trial.closed:
+        yield Finding(fact=f"no rule closes {list_some([*dict.fromkeys(map(_show, openings))], 8)}")
+    with suppress(OSError):
+        if "filter" in _LEGACY_TABLES.read_text().split():
+            yield Finding(fact="the rules of iptables-legacy are not examined")
+
+
+def _show(opening: Opening) -> str:
+    return f"port {opening.port}/{opening.protocol}" if opening.port else opening.protocol.upper()
+
+
+def _show_ends(closed: Sequence[Closed]) -> str:
+    ends = {"from": [it.source for it in closed], "to": [it.destination for it in closed]}
+    return "".join(f" {word} {list_some([*dict.fromkeys(some)])}" for word, some in ends.items() if any(some))
+
+
+def plan_commands(survey: Survey) -> list[str]:
+    """Return the commands that open what is closed; none where the firewall cannot be read. Blocks."""
+    try:
+        closed = try_openings(survey).closed if openings_of(survey) else ()
+    except OSError:
+        return []
+    return write_commands(closed)
+
+
+def write_commands(closed: Iterable[Closed]) -> list[str]:
+    """Return a command for each closed part, and then those that make the changes count or last."""
+    commands: dict[str, None] = {}
+    afterwards: dict[str, None] = {}
+    for it in closed:
+        write, last = _LANGUAGES[it.manager]
+        commands[shlex.join(write(it))] = afterwards[last] = None
+    return [*commands, *filter(None, afterwards)]
+
+
+def _for_firewalld(it: Closed) -> list[str]:
+    port, protocol = it.opening.port, it.opening.protocol
+    start = ["firewall-cmd", "--permanent", *([f"--zone={it.zone}"] if it.zone else [])]
+    if it.source is None and it.destination is None:
+        return [*start, f"--add-port={port}/{protocol}" if port else f"--add-protocol={protocol}"]
+    rule = [f"rule family=ipv{it.version}", *_ends(it, "source address={}", "destination address={}")]
+    rule.append(f"port port={port} protocol={protocol}" if port else f"protocol value={protocol}")
+    return [*start, "--add-rich-rule", f"{' '.join(rule)} accept"]
+
+
+def _for_ufw(it: Closed) -> list[str]:
+    """`prepend` puts the rule before the user's own, one of which may deny the port."""
+    port = ["port", str(it.opening.port)] if it.opening.port else []
+    ends = ["from", str(it.source or "any"), "to", str(it.destination or "any")]
+    return ["ufw", "prepend", "allow", "proto", it.opening.protocol, *ends, *port]
+
+
+def _for_iptables(it: Closed) -> list[str]:
+    program = "iptables" if FAMILIES[it.chain.family] == "ip" else "ip6tables"
+    table = ["-t", it.chain.table] if it.chain.table != "filter" else []
+    port = ["-p", it.opening.protocol, "--dport", str(it.opening.port)]
+    what = port if it.opening.port else ["-p", str(PROTOCOLS[it.opening.protocol])]
+    return [program, *table, "-I", it.chain.name, *" ".join(_ends(it, "-s {}", "-d {}")).split(), *what, "-j", "ACCEPT"]
+
+
+def _for_nftables(it: Closed) -> list[str]:
+    family, port, protocol = "ip" if it.version == 4 else "ip6", it.opening.port, it.opening.protocol
+    what = f"{protocol} dport {port}" if port else f"meta l4proto {PROTOCOLS[protocol]}"
+    rule = " ".join([*_ends(it, f"{family} saddr {{}}", f"{family} daddr {{}}"), what, "accept"])
+    return ["nft", "insert", "rule", FAMILIES[it.chain.family], it.chain.table, it.chain.name, *rule.split()]
+
+
+def _ends(it: Closed, of_source: str, of_destination: str) -> list[str]:
+    ends = ((of_source, it.source), (of_destination, it.destination))
+    return [form.format(str(address).partition("%")[0]) for form, address in ends if address is not None]
+
+
+_SAVE = "# add the same rules to the file that loads the firewall at boot"
+#: For each manager: the function that writes a command, and the line that follows all its commands.
+_LANGUAGES = {
+    "firewalld": (_for_firewalld, "firewall-cmd --reload"),
+    "ufw": (_for_ufw, ""),
+    "iptables": (_for_iptables, _SAVE),
+    "nftables": (_for_nftables, _SAVE),
+}

@@ -1,0 +1,163 @@
+"""Tries each opening that the providers ask for against the firewall, and returns those that it closes."""
+
+from __future__ import annotations
+
+import re
+import socket
+import time
+from ipaddress import ip_address
+from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_commands._firewall.expressions import TCP, UDP, Packet
+from kubevip_commands._firewall.ruleset import Chain, Ruleset
+from kubevip_netfilter.netlink_socket import NetlinkSocket
+from kubevip_netfilter.nftables import NETLINK_NETFILTER
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Sequence
+
+    from kubevip import IPAddress, Machine, Opening
+    from kubevip.cli import Survey
+
+PROTOCOLS = {"tcp": TCP, "udp": UDP, "vrrp": 112}
+LONGEST_SECONDS = 10.0
+
+_NO_PROTOCOL = 253  # for experiments (RFC 3692), so no rule names it
+_STRANGERS = {4: ip_address("203.0.113.113"), 6: ip_address("2001:db8::113")}  # for examples (RFC 5737, 3849)
+_ZONE = re.compile(r"(?:filter_)?IN_(?!policy_|allow-host-ipv6)(.+)")  # the first such chain is that of the zone
+
+
+class Closed(NamedTuple):
+    """A part of an opening that a chain drops: from one source, to one destination; None stands for any.
+
+    `manager` is the program that wrote the chain: "firewalld", "ufw", "iptables" or "nftables". `zone` is firewalld's.
+    """
+
+    opening: Opening
+    source: IPAddress | None
+    destination: IPAddress | None
+    version: int
+    chain: Chain
+    manager: str
+    zone: str
+
+
+class Trial(NamedTuple):
+    """The result for all openings: `untried` counts those for which the time ran out."""
+
+    closed: Sequence[Closed]
+    has_rules: bool
+    untried: int = 0
+
+
+def openings_of(survey: Survey) -> list[Opening]:
+    """Return what the providers ask the firewall to let in, each once."""
+    return list(dict.fromkeys(it for answer in survey.answers for it in answer.description.openings))
+
+
+def try_openings(survey: Survey) -> Trial:
+    """Return what the firewall closes. Blocks, for LONGEST_SECONDS at most.
+
+    :raises OSError: without nf_tables, or without CAP_NET_ADMIN.
+    """
+    give_up_at = time.monotonic() + LONGEST_SECONDS
+    wanted = [
+        (opening, source, destination)
+        for opening in openings_of(survey)
+        for source in opening.sources or [None]
+        for destination in opening.destinations or [None]
+    ]
+    with NetlinkSocket(NETLINK_NETFILTER) as netlink:
+        trier = _Trier(Ruleset(netlink), survey)
+        closed: list[Closed] = []
+        for done, (opening, source, destination) in enumerate(wanted):
+            if time.monotonic() > give_up_at:
+                return Trial(closed, trier.has_rules, len(wanted) - done)
+            closed += trier.find_closed(opening, source, destination)
+        return Trial(closed, trier.has_rules)
+
+
+class _Trier:
+    def __init__(self, ruleset: Ruleset, survey: Survey) -> None:
+        self._ruleset, self._machine = ruleset, survey.machine
+        self._named = {vip.address: vip.interface for vip in survey.resolved.vips}
+        self._members = {member.address for member in survey.resolved.members}
+        self.has_rules = False
+
+    def find_closed(self, opening: Opening, source: IPAddress | None, destination: IPAddress | None) -> list[Closed]:
+        """Return the chains that drop such packets; none if one of the machine's ways in lets them pass."""
+        closed: list[Closed] = []
+        for packet in self._make_packets(opening, source, destination):
+            entries = self._ruleset.entries_for(packet)
+            self.has_rules |= bool(entries)
+            if not (dropping := [entry for entry in entries if self._drops(entry, packet)]):
+                return []
+            version = packet.destination.version
+            closed += [Closed(opening, source, destination, version, it, *self._name(it, packet)) for it in dropping]
+        return list(dict.fromkeys(closed))
+
+    def _make_packets(self, opening: Opening, source: IPAddress | None, to: IPAddress | None) -> Iterator[Packet]:
+        """Yield a packet. If no address is named, it comes by the first virtual IP's device, or the default route."""
+        if source is not None and to is not None and source.version != to.version:
+            return
+        known = source or to
+        for guide in [known] if known is not None else [*self._named][:1] or _STRANGERS.values():
+            device = self._find_device(guide, opening.device or self._named.get(guide, "auto"))
+            interface = self._machine.interface(device)
+            own = (it.ip for it in (interface.addresses if interface else ()) if it.version == guide.version)
+            destination = to or next((it for it in own if it.is_link_local == guide.is_link_local), None)
+            if device and destination is not None:
+                protocol, index = PROTOCOLS[opening.protocol], socket.if_nametoindex(device)
+                yield Packet(protocol, opening.port, source, destination, device, index, opening.is_translated)
+
+    def _find_device(self, address: IPAddress, interface: str) -> str:
+        """Return the device by which packets for an address, or from it, come in. A routed address may be on `lo`."""
+        wired = (it.name for it in self._machine.interfaces if it.is_up and _has_subnet(self._machine, it.name))
+        devices = (self._machine.device_for(address, interface), self._machine.device_for(address), *wired)
+        return next((it for it in devices if it and _has_subnet(self._machine, it)), "")
+
+    def _drops(self, entry: Chain, packet: Packet) -> bool:
+        """Return whether a chain drops a packet for certain. For any sender: whether no client can pass.
+
+        A rule that opens the port for some senders is the user's choice, and counts as open. A rule that lets some
+        machine reach *every* port is usually meant for the other members, so it does not count.
+        """
+
+        def accepting(packet: Packet) -> frozenset[tuple[str, int]]:
+            return self._ruleset.follow(packet, entry).accepted_by
+
+        if packet.source is not None:
+            return not accepting(packet)
+        if any(accepting(packet._replace(source=client)) for client in self._find_clients(packet)):
+            return False
+        return accepting(packet) <= accepting(packet._replace(protocol=_NO_PROTOCOL))
+
+    def _find_clients(self, packet: Packet) -> Iterator[IPAddress]:
+        """Yield a neighbour in each subnet of the device, and a client from far away."""
+        interface = self._machine.interface(packet.device)
+        for own in interface.addresses if interface else ():
+            if own.version == packet.destination.version and own.network.num_addresses >= 8:
+                near = (own.network[-at] for at in range(2, 8))
+                yield next((it for it in near if it not in self._members and it != own.ip), own.ip)
+        yield _STRANGERS[packet.destination.version]
+
+    def _name(self, entry: Chain, packet: Packet) -> tuple[str, str]:
+        """Return the program that wrote a chain, and firewalld's zone for the packet."""
+        is_of_iptables = entry.name.isupper() and entry.family != 1
+
+        def has(name: str) -> bool:
+            return is_of_iptables and entry._replace(name=name) in self._ruleset.chains
+
+        if entry.table == "firewalld" or has("INPUT_ZONES"):
+            known = packet._replace(source=packet.source or _STRANGERS[packet.destination.version])
+            zones = (_ZONE.fullmatch(name) for name in self._ruleset.follow(known, entry).passed)
+            return "firewalld", next((found[1] for found in zones if found), "")
+        if has("ufw-user-input") or has("ufw6-user-input"):
+            return "ufw", ""
+        return "iptables" if is_of_iptables else "nftables", ""
+
+
+def _has_subnet(machine: Machine, device: str) -> bool:
+    """Return whether a device has an address by which other machines reach it."""
+    interface = machine.interface(device)
+    return interface is not None and device != "lo" and any(not it.is_loopback for it in interface.addresses)

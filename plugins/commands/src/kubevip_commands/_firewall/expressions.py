@@ -1,0 +1,250 @@
+"""Runs the expressions of one nf_tables rule on a made-up packet, as the kernel would. Pure.
+
+Some facts are unknown: the packet's mark, a rate limit's state, and the result of every expression that this module
+lacks. A test of such a fact has a third result, "perhaps". So no gap in this module can make an open port look closed.
+
+Numbers and layouts are those of include/uapi/linux/netfilter/nf_tables.h, and of xt_*.h for rules that iptables wrote.
+"""
+
+from __future__ import annotations
+
+import operator
+import struct
+from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_netfilter.netlink import attributes_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Mapping, Sequence
+
+    from kubevip import IPAddress
+
+TCP, UDP = 6, 17
+DROP, ACCEPT, QUEUE, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, 3, -1, -2, -3, -4, -5
+
+_CLIENT_PORT = 49152
+_NETWORK, _TRANSPORT = 1, 2  # bases of a payload
+_CT_STATE, _CT_STATUS, _NEW, _STATUS_DNAT, _XT_STATE_DNAT = 0, 2, 0x8, 0x20, 0x80
+_REGISTER_BYTES = 80
+_COMPARISONS = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
+_AT_MOST, _AT_LEAST = 3, 5
+_WITHOUT_EFFECT = ("counter", "log")
+#: The targets of iptables that end a packet's way. A program behind a queue, or a proxy, may accept it.
+_TARGETS = {"REJECT": DROP, "NFQUEUE": ACCEPT, "SYNPROXY": ACCEPT, "TPROXY": ACCEPT}
+
+#: Bytes, each of which is None where it is unknown.
+Bytes = list[int | None]
+#: True, False, or None for "perhaps".
+Match = bool | None
+
+
+class Packet(NamedTuple):
+    """The first packet of a connection. `source` None stands for any sender."""
+
+    protocol: int
+    port: int
+    source: IPAddress | None
+    destination: IPAddress
+    device: str
+    device_index: int
+    is_translated: bool = False
+
+
+class Verdict(NamedTuple):
+    """One of DROP to RETURN, and the chain of a JUMP or GOTO."""
+
+    code: int
+    chain: str = ""
+
+
+class Expression(NamedTuple):
+    """The name of an expression, and its attributes by their numbers."""
+
+    name: str
+    fields: Mapping[int, bytes]
+
+    def number(self, field: int) -> int:
+        """Return a field as a number; 0 if it is missing."""
+        return int.from_bytes(self.fields.get(field, b""), "big")
+
+    def value(self, field: int) -> bytes:
+        """Return the bytes in a field of the type nft_data."""
+        return attributes_of(self.fields.get(field, b""), 0).get(1, b"")
+
+    def text(self, field: int) -> str:
+        """Return a field as a name."""
+        return read_name(self.fields.get(field, b""))
+
+
+def read_name(data: bytes) -> str:
+    """Decode a name, which ends in a zero byte."""
+    return data.partition(b"\0")[0].decode(errors="surrogateescape")
+
+
+def read_verdict(data: bytes) -> Verdict:
+    """Decode an attribute of the type nft_data that holds a verdict."""
+    fields = attributes_of(attributes_of(data, 0).get(2, b""), 0)
+    return Verdict(int.from_bytes(fields.get(1, b""), "big", signed=True), read_name(fields.get(2, b"")))
+
+
+class Rule:
+    """Runs one rule on one packet.
+
+    :param look_up: gets the name of a set, and the registers from the key on. It returns whether the set has the key,
+        and for a map the element's data.
+    """
+
+    def __init__(self, packet: Packet, look_up: Callable[[str, Bytes], tuple[Match, bytes]]) -> None:
+        self._packet, self._look_up = packet, look_up
+        self._registers: Bytes = [None] * _REGISTER_BYTES
+        self._verdict = Verdict(CONTINUE)
+
+    def run(self, expressions: Iterable[Expression]) -> tuple[Verdict, bool]:
+        """Return the rule's verdict, and whether that is certain. If it is not, the packet may also go on."""
+        is_certain = True
+        for expression in expressions:
+            match = self._run_one(expression)
+            if match is False or self._verdict.code == BREAK:
+                return Verdict(CONTINUE), True
+            is_certain = is_certain and match is True
+            if self._verdict.code != CONTINUE:
+                break
+        return self._verdict, is_certain
+
+    def _run_one(self, it: Expression) -> Match:
+        match it.name:
+            case "payload" | "meta" | "ct" if 1 in it.fields:  # without a register to fill, they change the packet
+                self._store(it.number(1), _load(it, self._packet))
+            case "immediate" if it.number(1):
+                self._store(it.number(1), [*it.value(2)])
+            case "immediate":
+                self._verdict = read_verdict(it.fields[2])
+            case "bitwise" if not it.number(6):  # mask and xor, not a shift
+                triples = zip(self._read(it.number(1)), it.value(4), it.value(5), strict=False)
+                masked = [None if byte is None and mask else (byte or 0) & mask ^ xor for byte, mask, xor in triples]
+                self._store(it.number(2), masked)
+            case "cmp":
+                return _compare(self._read(it.number(1)), it.number(2), it.value(3))
+            case "range":
+                return _negate(_is_between(self._read(it.number(1)), it.value(3), it.value(4)), it.number(2))
+            case "lookup":
+                return self._run_lookup(it)
+            case "match":
+                return _match_of_iptables(it.text(1), it.number(2), it.fields.get(3, b""), self._packet)
+            case "target":
+                self._verdict = Verdict(_TARGETS.get(it.text(1), CONTINUE))
+            case "reject":
+                self._verdict = Verdict(DROP)
+            case "queue" | "synproxy":
+                self._verdict = Verdict(ACCEPT)
+            case name if name not in _WITHOUT_EFFECT:
+                self._registers = [None] * _REGISTER_BYTES  # it may have filled any of them
+                return None
+            case _:
+                pass
+        return True
+
+    def _run_lookup(self, it: Expression) -> Match:
+        match, data = self._look_up(it.text(1), self._read(it.number(2)))
+        if 3 in it.fields and it.number(3):
+            self._store(it.number(3), [*attributes_of(data, 0).get(1, b"")] if match else None)
+        elif 3 in it.fields and match is not False:  # a map of verdicts; an unknown key may lead to any
+            self._verdict = read_verdict(data) if match else Verdict(ACCEPT)
+        return _negate(match, it.number(5) & 1)
+
+    def _read(self, register: int) -> Bytes:
+        return self._registers[_offset(register) :]
+
+    def _store(self, register: int, value: Bytes | None) -> None:
+        """Fill registers, up to a whole word. A value that is unknown has an unknown length, too."""
+        start = _offset(register)
+        filled: Bytes = [None] * (_REGISTER_BYTES - start) if value is None else value + [0] * (-len(value) % 4)
+        self._registers[start : start + len(filled)] = filled
+
+
+def _offset(register: int) -> int:
+    """Registers 1 to 4 have sixteen bytes each; registers 8 to 23 are the same bytes, four at a time."""
+    return 16 * register if register <= 4 else 4 * (register - 4)
+
+
+def _load(it: Expression, packet: Packet) -> Bytes | None:
+    """Return what an expression `payload`, `meta` or `ct` reads; None if that is unknown."""
+    key = it.number(2)
+    if it.name == "payload":
+        header = _network_header(packet) if key == _NETWORK else _transport_header(packet) if key == _TRANSPORT else []
+        part = header[it.number(3) : it.number(3) + it.number(4)]
+        return part if len(part) == it.number(4) else None
+    is_ipv4 = packet.destination.version == 4
+    if it.name == "ct":
+        known = {
+            _CT_STATE: struct.pack("=I", _NEW),
+            _CT_STATUS: struct.pack("=I", _STATUS_DNAT if packet.is_translated else 0),
+        }
+    else:
+        known = {
+            1: b"\x08\x00" if is_ipv4 else b"\x86\xdd",  # protocol
+            4: struct.pack("=I", packet.device_index),  # iif
+            6: packet.device.encode().ljust(16, b"\0"),  # iifname
+            15: b"\2" if is_ipv4 else b"\x0a",  # nfproto
+            16: bytes((packet.protocol,)),  # l4proto
+        }
+    return [*known[key]] if key in known else None
+
+
+def _network_header(packet: Packet) -> Bytes:
+    destination = packet.destination.packed
+    source: Bytes = [None] * len(destination) if packet.source is None else [*packet.source.packed]
+    if packet.destination.version == 4:  # RFC 791: no options, no fragment
+        return [0x45, None, None, None, None, None, 0x40, 0, None, packet.protocol, None, None, *source, *destination]
+    return [None, None, None, None, None, None, packet.protocol, None, *source, *destination]  # RFC 8200
+
+
+def _transport_header(packet: Packet) -> Bytes:
+    ports: Bytes = [*struct.pack("!HH", _CLIENT_PORT, packet.port)]
+    if packet.protocol == TCP:
+        return [*ports, *[None] * 9, 0x02]  # of all flags only SYN
+    return ports if packet.protocol == UDP else []
+
+
+def _negate(match: Match, is_negated: int) -> Match:
+    return match if match is None else match != bool(is_negated)
+
+
+def _compare(found: Bytes, operation: int, wanted: bytes) -> Match:
+    for byte, other in zip(found, wanted, strict=False):
+        if byte is None:
+            return None
+        if byte != other:
+            return bool(_COMPARISONS[operation](byte, other))
+    return bool(_COMPARISONS[operation](0, 0))
+
+
+def _is_between(found: Bytes, least: bytes, most: bytes) -> Match:
+    results = (_compare(found, _AT_LEAST, least), _compare(found, _AT_MOST, most))
+    return False if False in results else None if None in results else True
+
+
+def _match_of_iptables(name: str, revision: int, info: bytes, packet: Packet) -> Match:
+    """Run a match that nf_tables has no expression of its own for; `info` is its struct, in the machine's order."""
+    match name:
+        case "comment":
+            return True
+        case "tcp" | "udp":  # struct xt_tcp and xt_udp
+            ports: Sequence[int] = struct.unpack_from("=4H", info)
+            option, mask, wanted, negated = info[8:12] if name == "tcp" else (0, 0, 0, info[8])
+            tests = (ports[0] <= _CLIENT_PORT <= ports[1], ports[2] <= packet.port <= ports[3], mask & 0x02 == wanted)
+            is_met = all(_negate(test, negated >> bit & 1) for bit, test in enumerate(tests))
+            return None if is_met and option else is_met
+        case "multiport" if revision == 1:  # struct xt_multiport_v1: a marked port begins a range
+            side, count, ports, marks = info[0], info[1], struct.unpack_from("=15H", info, 2), info[32:47]
+            ranges = [(ports[at], ports[at + bool(marks[at])]) for at in range(count)]
+            own = ((_CLIENT_PORT,), (packet.port,), (_CLIENT_PORT, packet.port))[side]
+            return _negate(any(least <= port <= most for port in own for least, most in ranges), info[47])
+        case "conntrack" if revision >= 2:  # struct xt_conntrack_mtinfo2 and 3
+            tested, negated, states = struct.unpack_from("=146x3H", info)
+            is_met = bool(states & (_NEW | (_XT_STATE_DNAT if packet.is_translated else 0))) != bool(negated & 1)
+            return False if tested & 1 and not is_met else True if tested == 1 else None
+        case "state":
+            return bool(struct.unpack_from("=I", info)[0] & _NEW)
+        case _:
+            return None
