@@ -2,11 +2,12 @@
 
     client 10.9.0.2 --- router 10.0.N.1, fd00:N::1 (device nN) --- node nN 10.0.N.2, fd00:N::2 (device e0)
 
-n1 has more: the addresses 10.0.1.3 to .9, 10.254.0.1 on `lo`, and a link `u0` without addresses.
+n1 has more: the addresses 10.0.1.3 to .11, 10.254.0.1 on `lo`, and a link `u0` without addresses.
 """
 
 import json
 import os
+import select
 import signal
 import subprocess
 import sys
@@ -87,7 +88,7 @@ def open_network(nodes):
             ip(hosts[name], f"address add {four}.2/24 dev e0", f"address add {six}:2/64 dev e0")
             ip(hosts[name], f"route add default via {four}.1", f"route add default via {six}:1")
         connect("n1", "u0", "u0")
-        ip(hosts["n1"], *(f"address add 10.0.1.{it}/24 dev e0" for it in range(3, 10)), "address add 10.254.0.1 dev lo")
+        ip(hosts["n1"], *(f"address add 10.0.1.{it}/24 dev e0" for it in range(3, 12)), "address add 10.254.0.1 dev lo")
         ip(hosts["router"], "address add 10.255.0.1 dev lo", "route add 10.254.0.1 via 10.0.1.2")
         yield hosts
 
@@ -112,6 +113,33 @@ def kernel_routes(host, table="main"):
                 hops = it.get("nexthops", [it])
                 found[it["dst"]] = {hop.get("gateway") or hop.get("via", {}).get("host") for hop in hops}
     return found
+
+
+@contextmanager
+def watching_routes(host):
+    """Yield a list that holds the changes of routes to virtual IPs when the body has ended.
+
+    A route of another table marks the beginning and the end: the monitor starts late, and prints late.
+    """
+    lines, printed = [], bytearray()
+    process = host.start(["ip", "monitor", "route"], output=-1)
+
+    def read_up_to(marker):
+        while marker.encode() not in printed:
+            ip(host, *(f"route {verb} blackhole {marker} table 77" for verb in ("add", "del")))
+            while select.select([process.stdout], [], [], 0.1)[0]:
+                data = os.read(process.stdout.fileno(), 1 << 20)
+                assert data, "the monitor has ended"
+                printed.extend(data)
+
+    try:
+        read_up_to("203.0.113.1")
+        yield lines
+        read_up_to("203.0.113.2")
+    finally:
+        process.terminate()
+        process.communicate()
+    lines += [line for line in printed.decode().splitlines() if "192.0.2." in line]
 
 
 class Node:

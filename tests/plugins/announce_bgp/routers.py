@@ -1,6 +1,7 @@
 """BIRD and FRR as the router of the tests, behind one interface.
 
-`make test` runs a part of the scenarios; with KUBEVIP_TEST_ROUTING=all, all of them run against both routers.
+`make test` runs a part of the scenarios; with KUBEVIP_TEST_ROUTING=all, all of them run against both routers, and
+a missing router fails them.
 """
 
 import json
@@ -22,7 +23,10 @@ from kubevip_lab._network.daemon import Daemon, send
 ROUTER_AS, NODE_AS = 65000, 4200000001
 IS_THOROUGH = os.environ.get("KUBEVIP_TEST_ROUTING") == "all"
 thorough = pytest.mark.skipif(not IS_THOROUGH, reason="runs with KUBEVIP_TEST_ROUTING=all")
-SYSTEM_PATH = f"{os.environ['PATH']}:/usr/sbin:/usr/lib/frr"
+SYSTEM_PATH = f"{os.environ['PATH']}:/usr/sbin"
+
+#: FRR's daemons are never looked for on PATH, where `bgpd` is OpenBGPD's.
+FRR_PATH = "/usr/lib/frr:/usr/libexec/frr"
 
 
 class Neighbor(NamedTuple):
@@ -34,6 +38,7 @@ class Neighbor(NamedTuple):
     bfd: bool = False
     source: str = ""
     connects: bool = False
+    ttl_security: bool = False
 
 
 class Attributes(NamedTuple):
@@ -43,11 +48,13 @@ class Attributes(NamedTuple):
 
 
 class Router:
+    path = SYSTEM_PATH
+
     def __init__(self, host, folder, neighbors):
         self.host, self.folder, self.neighbors, self.daemons = host, folder, neighbors, []
 
     def run_daemon(self, program, *arguments):
-        arguments = [shutil.which(program, path=SYSTEM_PATH), *map(str, arguments)]
+        arguments = [shutil.which(program, path=self.path), *map(str, arguments)]
         self.daemons.append(Daemon(host=self.host, arguments=arguments, log=self.folder / "log"))
         self.daemons[-1].start()
 
@@ -92,6 +99,7 @@ class Bird(Router):
                 neighbor {"range fe80::/64" if is_unnumbered else it.address} as {it.asn};
                 {'interface "u0";' * is_unnumbered} {f'password "{it.password}";' * bool(it.password)}
                 passive {"off" if it.connects else "on"}; bfd {"on" if it.bfd else "off"};
+                ttl security {"on" if it.ttl_security else "off"};
                 connect delay time 1; connect retry time 2; error wait time 1, 1;
                 ipv4 {{ {channel} {"extended next hop;" * is_unnumbered} }}; ipv6 {{ {channel} }};
             }}\n"""
@@ -117,15 +125,26 @@ class Bird(Router):
             found[said["next_hop"].split()[-1]] = Attributes(med, communities, int(said["local_pref"]))
         return found
 
+    def ask_for_routes(self):
+        self.ask("reload in all")
+
+    def count_updates(self):
+        return sum(map(int, re.findall(r"Import updates: +(\d+)", self.ask('show protocols all "p*"'))))
+
+    def describe_neighbors(self):
+        return self.ask("show protocols all")
+
     def count_bfd_up(self):
         return len(re.findall(r"\sUp\s", self.ask("show bfd sessions")))
 
 
 class Frr(Router):
+    path = FRR_PATH
+
     @staticmethod
     def why_missing():
-        if not shutil.which("bgpd", path=SYSTEM_PATH):
-            return "there is no FRR"
+        if not all(shutil.which(it, path=FRR_PATH) for it in ("zebra", "bfdd", "bgpd")) or not shutil.which("vtysh"):
+            return "there is no FRR (Debian: frr)"
         is_root = Path("/proc/self/uid_map").read_text().split()[2] == "4294967295"
         return "" if is_root else "FRR needs the machine's root, to become its own user"
 
@@ -136,7 +155,7 @@ class Frr(Router):
             settings = [f"{'interface ' * (it.address == 'u0')}remote-as {it.asn}", "timers connect 1"]
             settings += [f"password {it.password}"] * bool(it.password) + ["bfd profile fast"] * it.bfd
             settings += ["ebgp-multihop 3", f"update-source {it.source}"] * bool(it.source)
-            settings += ["passive"] * (not it.connects)
+            settings += ["passive"] * (not it.connects) + ["ttl-security hops 1"] * it.ttl_security
             lines += [f"neighbor {it.address} {setting}" for setting in settings]
         lines += ["address-family ipv4 unicast", *(f"network {it}" for it in static_routes), "exit-address-family"]
         lines += ["address-family ipv6 unicast", *(f"neighbor {it.address} activate" for it in self.neighbors)]
@@ -163,6 +182,15 @@ class Frr(Router):
             found[it["nexthops"][0]["ip"]] = Attributes(it.get("metric"), communities, it.get("locPrf", 100))
         return found
 
+    def ask_for_routes(self):
+        run(self.host, "vtysh", "--vty_socket", str(self.folder), "-c", "clear bgp ipv4 unicast 10.0.1.2 soft in")
+
+    def count_updates(self):
+        return sum(it["messageStats"]["updatesRecv"] for it in self.ask("show bgp neighbors").values())
+
+    def describe_neighbors(self):
+        return str(self.ask("show bgp neighbors"))
+
     def count_bfd_up(self):
         return sum(it["status"] == "up" for it in self.ask("show bfd peers"))
 
@@ -171,7 +199,7 @@ class Frr(Router):
 def open_router(kind, host, neighbors=(), texts=()):
     """Run a router for these neighbors, or with the files `texts`."""
     if reason := kind.why_missing():
-        pytest.skip(reason)
+        (pytest.fail if IS_THOROUGH else pytest.skip)(reason)
     with tempfile.TemporaryDirectory() as folder:
         if kind is Frr:
             shutil.chown(folder, "frr", "frr")

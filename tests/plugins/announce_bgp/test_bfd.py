@@ -79,8 +79,30 @@ def test_scapy_reads_the_packets_of_a_session(bfd):
     assert (poll.sta, poll.your_discriminator, poll.min_tx_interval) == (State.UP, ROUTER, 100_000)
     session.receive(from_router(bfd, session, State.UP, flags="F"), 255, 0.15)
     assert bfd(*session.step(0.2)).flags == 0
-    goodbye = bfd(session.shut_down())
-    assert (goodbye.sta, goodbye.diag) == (State.ADMIN_DOWN, 7)
+
+
+def test_goodbye_is_repeated_for_a_detection_time(bfd):
+    session, now, packets = bring_up(bfd), 0.0, []
+    session.shut_down(now)
+    while not session.has_ended(now := max(now, session.next_at)):
+        packets += map(bfd, session.step(now))
+    assert now == pytest.approx(0.3)
+    assert len(packets) >= 3
+    assert {(it.sta, it.diag) for it in packets} == {(State.ADMIN_DOWN, 7)}
+
+
+@pytest.mark.parametrize("microseconds", [10_000, 2_000_000])
+def test_session_stays_up_when_its_intervals_change(microseconds):
+    one, other = make_session(), make_session(seed=2)
+    converse(one, other, 0, 5)
+    one.change(BfdSettings(microseconds, microseconds, 2))
+    times = converse(one, other, 5, 25)
+    assert (one.state, one.failures, other.state, other.failures) == (State.UP, 0, State.UP, 0)
+    assert 0.75 <= (times[-1] - times[-2]) / max(microseconds / 1e6, 0.1) <= 1
+
+
+def test_session_over_one_hop_never_waits_for_the_router(bfd):
+    assert bfd(*make_session(SETTINGS._replace(is_passive=True)).step(0.0)).sta == State.DOWN
 
 
 @pytest.mark.parametrize(
@@ -128,7 +150,7 @@ def test_session_follows_the_timing_of_a_slower_router(bfd):
 
 
 def test_passive_session_waits_for_the_router(bfd):
-    session = make_session(SETTINGS._replace(is_passive=True))
+    session = make_session(SETTINGS._replace(is_passive=True, is_multihop=True))
     assert (session.step(0.0), session.next_at) == ([], math.inf)
     session.receive(from_router(bfd, session, State.DOWN, your_discriminator=0), 255, 1.0)
     assert bfd(*session.step(1.0)).sta == State.INIT

@@ -56,7 +56,7 @@ class Bench:
     def apply_order(self, command):
         if command == "reload" and not self.skips_reloads:
             self.routers = {it.selector: self.routers.get(it.selector, {}) for it in self.file}
-        if not command.startswith("neighbor"):
+        if not command.startswith("neighbor") or " nlri " not in command:
             return True
         words = command.split(" ", 6)
         if (routes := self.routers.get(" ".join(words[:4]))) is None:
@@ -91,7 +91,7 @@ def test_renewal_sends_the_router_nothing():
     bench.hold(until=1.0)
     bench.put(*(f"10.1.{it // 250}.{it % 250}/32" for it in range(1000)))
     assert len(bench.routes()) == 1000
-    assert sum("announce" in it for it in bench.commands) == 23
+    assert sum("announce attributes" in it for it in bench.commands) == 23
     bench.order("renew", lease=1, until=2.0)
     assert not bench.table.take_changes(1.5)
 
@@ -159,6 +159,58 @@ def test_skipped_reload_is_repeated():
     bench.settle()
     assert bench.routers.keys() == {A.selector, moved.selector}
     assert bench.dialogue.peerings["a"].is_up
+
+
+def test_router_gets_all_routes_again_when_it_asks():
+    bench = Bench(A)
+    bench.hold()
+    bench.put("192.0.2.1/32", "192.0.2.2/32")
+    bench.routes().clear()
+    bench.event(A, "route-refresh")
+    assert bench.routes() == {"192.0.2.1/32": PLAIN, "192.0.2.2/32": PLAIN}
+
+
+def test_end_of_rib_waits_for_the_routes_of_a_start():
+    graceful = A._replace(restart_seconds=120)
+    bench = Bench(graceful, B)
+    bench.dialogue.is_starting = True
+    bench.hold()
+    bench.settle()
+    assert {it.partition(" announce")[0] for it in bench.commands if " eor " in it} == {B.selector}
+    bench.put("192.0.2.1/32")
+    bench.dialogue.is_starting, bench.commands = False, []
+    bench.settle()
+    assert [it.split()[5] for it in bench.commands if it.startswith(A.selector)] == ["attributes", "eor", "eor"]
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "reasons"),
+    [
+        ({"restart_seconds": 9}, None, ["3"]),
+        ({}, {"hold_seconds": 9}, ["6"]),
+        ({"restart_seconds": 9}, {"restart_seconds": 9, "hold_seconds": 9}, []),
+    ],
+)
+def test_cease_says_why_a_session_ends(before, after, reasons):
+    bench = Bench(A._replace(**before))
+    bench.dialogue.set_sessions([] if after is None else [A._replace(**after)])
+    bench.settle()
+    assert [it.split()[-1] for it in bench.commands if "teardown" in it] == reasons
+
+
+def test_stop_leaves_retained_routes_with_a_graceful_router():
+    bench = Bench(A._replace(restart_seconds=9), B)
+    bench.hold()
+    bench.hold(tenure=2)
+    bench.put("192.0.2.1/32")
+    bench.put("192.0.2.2/32", tenure=2)
+    bench.settle()
+    bench.dialogue.retain(bench.table.find_prefixes([1]))
+    bench.order("end", tenures=[1, 2])
+    assert (bench.routes(A), bench.routes(B)) == ({"192.0.2.1/32": PLAIN}, {})
+    bench.dialogue.shut_down()
+    bench.settle()
+    assert [it for it in bench.commands if "teardown" in it] == [f"{B.selector} teardown 2"]
 
 
 def test_refusal_outlasts_the_closed_connections_after_it():

@@ -1,15 +1,13 @@
 """One node and a real router: every kind of peering, changes, and the death of each process."""
 
-import os
 import re
-import select
 import signal
 import socket
 import sys
 from contextlib import contextmanager
 
 import pytest
-from tests.plugins.announce_bgp.network import Node, cut_off, ip, kernel_routes, open_network, run
+from tests.plugins.announce_bgp.network import Node, cut_off, kernel_routes, open_network, run, watching_routes
 from tests.plugins.announce_bgp.routers import (
     IS_THOROUGH,
     NODE_AS,
@@ -36,6 +34,8 @@ NEIGHBORS = [
     Neighbor("10.0.1.6", asn=65099),
     Neighbor("10.0.1.7", password="another"),
     Neighbor("10.0.1.8"),
+    Neighbor("10.0.1.10", bfd=True, ttl_security=True),
+    Neighbor("10.0.1.11", connects=True, ttl_security=True),
     Neighbor("10.254.0.1", source="10.255.0.1", bfd=True),
     Neighbor("fd00:1::2", bfd=True),
     Neighbor("u0", bfd=True),
@@ -151,7 +151,7 @@ def test_bad_peers_fail_alone_and_say_why(lab, tmp_path):
         "BFD cannot use its UDP port": peer("bfd", "10.0.1.3", bfd={}),
         "cannot listen on 10.0.1.5 port 179": peer("listen", "10.0.1.5", passive=True),
         "cannot reach fd00:7::1 from fd00:7::2": peer("six", "fd00:7::2", address="fd00:7::1"),
-        "cannot be read": peer("file", "10.0.1.4", passwordFile=str(tmp_path / "missing")),
+        "cannot be read": peer("file", "10.0.1.4", passwordFile=str(tmp_path / "key")),
         "no connection to port 1179": peer("port", "10.0.1.9", port=1179),
         "nosuch0: No such device": {"name": "device", "interface": "nosuch0", "asn": "external"},
         "peer main has the same address": peer("twin"),
@@ -160,7 +160,9 @@ def test_bad_peers_fail_alone_and_say_why(lab, tmp_path):
         taken = socket.socket(type=socket.SOCK_DGRAM), socket.create_server(("10.0.1.5", 179))
     with taken[0], taken[1]:
         taken[0].bind(("10.0.1.3", 3784))
+        (tmp_path / "key").write_text("secret")
         configure(node, [MAIN, *reasons.values()], [vip("192.0.2.1")])
+        (tmp_path / "key").unlink()
 
         def unexplained():
             peers = node.peers()
@@ -172,6 +174,31 @@ def test_bad_peers_fail_alone_and_say_why(lab, tmp_path):
     assert before <= router.connections()
     assert router.routes() == {"192.0.2.1": {"10.0.1.2"}}
     assert PASSWORD not in node.daemon.log.read_text() + str(node.status())
+
+
+def test_router_with_ttl_security_peers_and_speaks_bfd(lab):
+    node, router = lab
+    hops = 2 if isinstance(router, Frr) else 1  # FRR speaks only multihop BFD beside TTL security
+    peers = [
+        peer("active", "10.0.1.10", ttlSecurity=True, multihop=hops, bfd=PATIENT_BFD),
+        peer("passive", "10.0.1.11", ttlSecurity=True, passive=True),
+        peer("insecure", "10.0.1.5", ttlSecurity=True, passive=True),  # this router sends with a TTL of 1
+    ]
+    configure(node, peers, [vip("192.0.2.1")])
+    node.wait_for(lambda: router.next_hops("192.0.2.1") == {"10.0.1.10", "10.0.1.11"}, explain=router.routes)
+    node.wait_for(lambda: node.peers()["active"]["bfd"] == "up" and node.peers()["insecure"]["problem"])
+    assert states(node)["insecure"] == "down"
+    assert hops > 1 or "%e0:3784" in run(node.host, "ss", "-Hlun")  # RFC 5881 3
+
+
+def test_router_gets_the_routes_again_when_it_asks(lab):
+    node, router = lab
+    configure(node, [MAIN], [vip("192.0.2.1")])
+    node.wait_for(lambda: router.routes() == {"192.0.2.1": {"10.0.1.2"}} and len(router.connections()) == 1)
+    before, updates = router.connections(), router.count_updates()
+    router.ask_for_routes()
+    node.wait_for(lambda: router.count_updates() > updates)
+    assert (router.routes(), router.connections()) == ({"192.0.2.1": {"10.0.1.2"}}, before)
 
 
 def test_changes_reset_no_other_peering(lab):
@@ -215,33 +242,6 @@ def test_upgrade_ends_no_peering_and_moves_no_route(lab):
 
     configure(node, [MAIN], [vip("192.0.2.1", "route")])
     node.wait_for(lambda: router.routes().keys() == {"192.0.2.1"})
-
-
-@contextmanager
-def watching_routes(host):
-    """Yield a list that holds the changes of routes to virtual IPs when the body has ended.
-
-    A route of another table marks the beginning and the end: the monitor starts late, and prints late.
-    """
-    lines, printed = [], bytearray()
-    process = host.start(["ip", "monitor", "route"], output=-1)
-
-    def read_up_to(marker):
-        while marker.encode() not in printed:
-            ip(host, *(f"route {verb} blackhole {marker} table 77" for verb in ("add", "del")))
-            while select.select([process.stdout], [], [], 0.1)[0]:
-                data = os.read(process.stdout.fileno(), 1 << 20)
-                assert data, "the monitor has ended"
-                printed.extend(data)
-
-    try:
-        read_up_to("203.0.113.1")
-        yield lines
-        read_up_to("203.0.113.2")
-    finally:
-        process.terminate()
-        process.communicate()
-    lines += [line for line in printed.decode().splitlines() if "192.0.2." in line]
 
 
 def test_hung_control_process_loses_routes_but_not_peerings(lab):
@@ -388,8 +388,18 @@ def test_router_keeps_routes_for_a_graceful_restart(lab):
         node.wait_for(lambda: not before & router.connections())
         assert router.next_hops("192.0.2.1") == {"10.0.1.8"}
     node.wait_for(lambda: states(node) == {"calm": "established"})
-    node.stop()
-    node.wait_for(lambda: not router.routes(), seconds=10)
+    with watching_routes(router.host) as changes:
+        configure(node, [peer("calm", "10.0.1.8", gracefulRestart="40s")], [vip("192.0.2.1"), vip("192.0.2.2")])
+        node.wait_for(lambda: len(router.routes()) == 2)
+        node.stop()
+        assert len(router.routes()) == 2
+        configure(node, [peer("calm", "10.0.1.8", gracefulRestart="40s")], [vip("192.0.2.1")])
+        node.wait_for(lambda: router.routes().keys() == {"192.0.2.1"}, seconds=30)  # by End-of-RIB
+    assert not [it for it in changes if it.startswith("Deleted 192.0.2.1")]
+
+    configure(node, [], [vip("192.0.2.1")])
+    node.wait_for(lambda: not router.routes(), seconds=20)
+    assert re.search("Peer de-configured|Peer Unconfigured|Peer De-configured", router.describe_neighbors())
 
 
 @thorough

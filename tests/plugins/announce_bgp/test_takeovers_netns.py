@@ -155,3 +155,5 @@ def test_stopped_node_withdraws_before_its_address_goes(site):
     assert not {SINGLE, SHARED} & node.addresses()
     assert site.routed_to(SHARED) == {"n1", "n2"}
     assert site.holder() != "n3"
+    configure(node)  # for the tests that follow
+    site.wait_for(lambda: site.routed_to(SHARED) == set(ADDRESSES) and site.holder())

@@ -100,7 +100,7 @@ class BfdConfig:
     multiplier: int = 3
     """How many packets may be missing."""
     passive: bool = False
-    """Whether to wait for the router's first packet."""
+    """With `multihop`: whether to wait for the router's first packet. Over one hop neither side may wait."""
     minimum_ttl: int = 1
     """With `multihop`: packets that arrive with a lower TTL are dropped. Over one hop it is always 255."""
 
@@ -146,12 +146,14 @@ class PeerConfig:
     """A file with that password. A change takes effect within seconds."""
     multihop: int | None = None
     """How many hops away the router may be; default: one, and any number within one AS."""
+    ttl_security: bool = False
+    """Whether packets leave with a TTL of 255, and must come from within `multihop` hops, or one (RFC 5082)."""
     hold_time: Duration = field(default=Duration(30.0))
     """The silence after which the peering ends, in whole seconds; keepalives take a third of it."""
     passive: bool = False
     """Whether the router connects, and this node listens."""
     graceful_restart: Duration | None = None
-    """How long the router keeps the routes of a node that crashed (RFC 4724). Clients get no answer meanwhile."""
+    """How long the router keeps the routes after a crash, and those of anycast after a stop, too (RFC 4724)."""
     bfd: BfdConfig | None = None
     """BFD; `{}` is 100 ms x 3. Default: none."""
 
@@ -188,6 +190,16 @@ class PeerConfig:
     def title(self) -> str:
         """The peer's name, else its address or its interface."""
         return self.name or str(self.address or self.interface)
+
+    @property
+    def ends(self) -> tuple[object, ...]:
+        """The two ends of the connection, by which a renamed peer is recognised."""
+        return self.address, self.interface, self.source
+
+    @property
+    def minimum_ttl(self) -> int:
+        """The lowest TTL with which the router's packets may arrive; 0: any."""
+        return 256 - (self.multihop or 1) if self.ttl_security else 0
 
     @property
     def version(self) -> int:

@@ -28,7 +28,7 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
     peers = config.peers_of(outlook.node_name)
     problems = [problem for peer in peers.values() for problem in _check_peer(peer, config.peers.index(peer))]
     prefixes: dict[str, list[str]] = {name: [] for name in peers}
-    known = {it.title for it in config.peers}
+    known, groups = {it.title for it in config.peers}, dict[str, str]()
     for vip in outlook.vips:
         try:
             routes = make_routes(vip)
@@ -37,6 +37,10 @@ def describe_bgp(config: BgpConfig, outlook: Outlook) -> Description:
             continue
         if unknown := [name for it in routes for name in it.peers if name not in known]:
             message = f"there is no peer {unknown[0]!r} (peers: {', '.join(sorted(known)) or 'none'})"
+            problems.append(vip.places.problem(message, "announce"))
+            continue
+        if taken := [it.prefix for it in routes if groups.setdefault(it.prefix, vip.group) != vip.group]:
+            message = f"group {groups[taken[0]]} announces {taken[0]} already; put all its addresses into one group"
             problems.append(vip.places.problem(message, "announce"))
             continue
         family = family_of(routes[0].prefix)
@@ -79,7 +83,10 @@ def _check_peer(peer: PeerConfig, index: int) -> Iterator[Problem]:
     try:
         read_password(peer)
     except AnnounceError as error:
-        yield Places().problem(str(error), "peers", index, "passwordFile", severity=Severity.WARNING)
+        yield Places().problem(str(error), "peers", index, "passwordFile")
+    if peer.bfd is not None and peer.bfd.passive and (peer.multihop or 1) == 1:
+        message = "it has no effect over one hop, where both sides have to begin (RFC 5881)"
+        yield Places().problem(message, "peers", index, "bfd", "passive", severity=Severity.WARNING)
     if peer.bfd is not None and min(peer.bfd.interval, peer.bfd.receive_interval or 1) < _SAFE_BFD_SECONDS:
         message = "below 50 ms a busy machine misses packets of BFD, and the router drops all its routes"
         yield Places().problem(message, "peers", index, "bfd", severity=Severity.WARNING)

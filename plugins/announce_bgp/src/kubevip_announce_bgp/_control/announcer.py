@@ -79,7 +79,7 @@ class RouteAnnouncer(ABC):
         self._deadlines: dict[Lease | Tenure, _Deadline] = {}
         self._silenced: WeakSet[Tenure] = WeakSet()
         self._adopted: dict[str, list[int]] = {}  # the tenures of the version before, by group
-        self._last_number = 0
+        self._last_number = self._puts = 0
         self._health_changed = Event()
 
     @abstractmethod
@@ -288,6 +288,7 @@ class RouteAnnouncer(ABC):
 
     def _send_routes(self, holding: _Holding, addresses: Sequence[Address]) -> None:
         self._worker.send({"do": "put", "tenure": holding.number, "routes": {it.text: it.routes for it in addresses}})
+        self._puts += 1
 
     def _next_number(self) -> int:
         self._last_number += 1

@@ -9,18 +9,18 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from anyio import Event, create_task_group, current_time, move_on_after
+from anyio import Event, create_task_group, current_time, move_on_after, sleep
 from attrs import define, evolve, field
 
 from kubevip import Health, Level, in_background
 from kubevip.errors import AnnounceError
-from kubevip.status import ProblemDetail
+from kubevip.status import ProblemDetail, problems_of
 from kubevip_announce_bgp._advertisements import make_routes
 from kubevip_announce_bgp._config import read_community
 from kubevip_announce_bgp._control.announcer import RouteAnnouncer
 from kubevip_announce_bgp._control.peers import find_neighbour, make_session, read_password, try_to_listen
 from kubevip_announce_bgp._control.process import WorkerProcess
-from kubevip_announce_bgp._protocol.session import family_of, read_session
+from kubevip_announce_bgp._protocol.session import family_of, read_session, write_session
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterator, Mapping, Sequence
@@ -42,6 +42,10 @@ _CONNECT_SECONDS = 4.0
 #: A start waits at most so long for its first peering, so that the node takes no address that it cannot announce.
 _START_SECONDS = 20.0
 
+#: The routes of a start count as complete when none was added for so long, which is more than an anycast group waits
+#: for its checks; at the latest after the longer time.
+_QUIET_SECONDS, _LONGEST_START_SECONDS = 5.0, 60.0
+
 
 def _wall_clock() -> float:
     return time.time()  # noqa: TID251 -- shown to people, decides nothing
@@ -55,6 +59,8 @@ class _Peer:
     session: Session | None = None
     obstacle: str = ""
     is_planned: bool = False
+    former_name: str = ""
+    """Its name before the last edit. Addresses get their edits a moment later, and may use that name until then."""
     report: Mapping[str, Any] = field(factory=dict[str, Any])  # Any: JSON
     was_up: bool = False
     logged: str = ""
@@ -79,14 +85,14 @@ class _Peer:
                 return f"this node has no next hop for {missing[0]} routes; set nextHops"
             return f"the router takes no {missing[0]} routes with this next hop; enable them there, or set families"
         if self.config.bfd is not None and not self.report["is_bfd_up"] and self.is_overdue:
-            return "BFD gets no answer; enable it on the router, or leave out bfd"
+            return self.report["problem"] or "BFD gets no answer; enable it on the router, or leave out bfd"
         return self.obstacle
 
     @property
     def _silence(self) -> str:
         if self.config.passive:
             return "the router has not connected; check its neighbor, the password and the firewall"
-        return "the router does not answer; check the address, the password, multihop and the firewall"
+        return "the router does not answer; check the address, the password, multihop, ttlSecurity and the firewall"
 
 
 class BgpAnnouncer(RouteAnnouncer):
@@ -101,16 +107,62 @@ class BgpAnnouncer(RouteAnnouncer):
         self._reconfigured = Event()
         self._aggregates: dict[str, Counter[str]] = {}  # the groups of the addresses that share each
         self._seen: object = None
+        self._is_starting, self._is_sending_state = True, False
 
     def reconfigure(self, config: BgpConfig) -> bool:
         """Go on with changed settings; only the peerings that differ are made anew."""
         self._config, self.watchdog_seconds = config, config.watchdog
-        self._peers = {
-            name: evolve(self._peers[name], config=it, is_planned=False) if name in self._peers else _Peer(it)
-            for name, it in config.peers_of(self._host.node_name).items()
-        }
+        before, wanted = self._peers, config.peers_of(self._host.node_name)
+        former_names = _find_renamed({name: it.config for name, it in before.items()}, wanted)
+        self._peers = dict[str, _Peer]()
+        for name, settings in wanted.items():
+            former_name = former_names.get(name, "")
+            peer = before.get(former_name or ("" if name in former_names.values() else name)) or _Peer(settings)
+            session = peer.session and peer.session._replace(name=name)
+            self._peers[name] = evolve(peer, config=settings, session=session, is_planned=False)
+            self._peers[name].former_name = former_name
+        self.send_settings()
         self._reconfigured.set()
         return True
+
+    def change_options(self, vip: VirtualIP) -> bool:
+        """Give an address its edited routes, which replace those that the routers have; see `SupportsOptions`."""
+        address = self._addresses[str(vip.address)]
+        try:
+            routes = self.find_routes(vip)
+        except AnnounceError:
+            return False  # its restart reports why
+        self.forget(address)
+        address.vip, address.routes = vip, routes
+        if address.holding is not None:
+            self._send_routes(address.holding, [address])
+        self._health_changed.set()
+        return True
+
+    async def relieve(self) -> None:
+        """Let routers with graceful restart keep the routes: this node stops; see `kubevip.abc.SupportsRelief`."""
+        # A tenure with a rank, or by VRRP, has one holder: that group moves, and its routes go.
+        staying = [it.number for it in self._holdings.values() if not it.tenure.rank and not it.tenure.needs_probes]
+        self._worker.send({"do": "retain", "tenures": staying})
+
+    async def send_state(self) -> None:
+        """Send a new worker its settings and all routes; it sends no End-of-RIB before it has them."""
+        self._is_sending_state = True
+        await super().send_state()
+        self._is_sending_state = False
+        self.send_settings()
+
+    async def end_start(self) -> None:
+        """Wait until the node knows all its routes. Routers with graceful restart keep the old ones until then."""
+        with move_on_after(_LONGEST_START_SECONDS):
+            await self.is_settled.wait()
+            while any(it.config.graceful_restart for it in self._peers.values()):
+                puts, is_ready = self._puts, not any(it.is_unready for it in problems_of(await self._host.status()))
+                await sleep(_QUIET_SECONDS)
+                if is_ready and puts == self._puts:
+                    break
+        self._is_starting = False
+        self.send_settings()
 
     async def adopt(self, handover: Handover) -> bool:
         """Go on with the sessions of the version before, too."""
@@ -126,7 +178,8 @@ class BgpAnnouncer(RouteAnnouncer):
 
     def describe_state(self) -> Mapping[str, object]:
         """Return the sessions, with their state."""
-        return {"peers": {name: (it.session, it.report, it.since) for name, it in self._peers.items() if it.session}}
+        peers = self._peers.items()
+        return {"peers": {name: (write_session(it.session), it.report, it.since) for name, it in peers if it.session}}
 
     async def keep_sessions(self) -> None:
         """Follow the settings, the password files and this machine's addresses, until cancelled."""
@@ -139,6 +192,9 @@ class BgpAnnouncer(RouteAnnouncer):
             self._review_peers()
             with move_on_after(_POLL_SECONDS):
                 await self._reconfigured.wait()
+                continue
+            for peer in self._peers.values():
+                peer.former_name = ""
 
     def status(self) -> Mapping[str, object]:
         """Return the peers and their problems; see `kubevip.abc.SupportsStatus`."""
@@ -175,7 +231,8 @@ class BgpAnnouncer(RouteAnnouncer):
         peers = {
             name: peer
             for name, peer in self._peers.items()
-            if family in peer.config.carried and any(not it.peers or name in it.peers for it in address.routes)
+            if family in peer.config.carried
+            and any(not it.peers or name in it.peers or peer.former_name in it.peers for it in address.routes)
         }
         if any(family in it.report.get("families", ()) for it in peers.values()):
             return Health()
@@ -186,14 +243,22 @@ class BgpAnnouncer(RouteAnnouncer):
     def send_settings(self) -> None:
         """Send the worker the sessions."""
         sessions = [it.session for it in self._peers.values() if it.session is not None]
-        communities = self._config.communities
-        settings = {"watchdog_seconds": self.watchdog_seconds, "communities": [*map(read_community, communities)]}
-        self._worker.send({"do": "configure", "sessions": sessions, **settings}, is_awaited=False)
+        if any(it.minimum_ttl for it in sessions):
+            self._worker.require_newest()
+        order = {
+            "do": "configure",
+            "sessions": [*map(write_session, sessions)],
+            "former_names": {name: it.former_name for name, it in self._peers.items() if it.former_name},
+            "communities": [*map(read_community, self._config.communities)],
+            "watchdog_seconds": self.watchdog_seconds,
+            "is_starting": self._is_starting or self._is_sending_state,
+        }
+        self._worker.send(order, is_awaited=False)
 
     def apply_status(self, status: Mapping[str, Any] | None) -> None:
         """Apply the worker's report of each session."""
         for name, peer in self._peers.items():
-            peer.report = (status or {}).get(name, {})
+            peer.report = (status or {}).get(name) or (status or {}).get(peer.former_name, {})
         if status is None:
             self.is_settled.set()
         self._review_peers()
@@ -218,7 +283,7 @@ class BgpAnnouncer(RouteAnnouncer):
             peer.obstacle = ""
         except (AnnounceError, OSError) as error:
             peer.obstacle = str(error) if isinstance(error, AnnounceError) else f"{config.interface}: {error.strerror}"
-            if not (peer.is_planned and peer.is_up):
+            if not peer.is_up:  # an edit that cannot work leaves the peering as it is
                 peer.session = None
 
     def _check_session(self, peer: _Peer, session: Session) -> None:
@@ -229,8 +294,14 @@ class BgpAnnouncer(RouteAnnouncer):
         running = [it.session for it in self._peers.values() if it.session is not None]
         if twin := next((it for it in running if it.selector == session.selector and it.name != session.name), None):
             raise AnnounceError(f"peer {twin.name} has the same address and source")
-        listening = {(it.source, it.port) for it in running if it.is_passive}
-        if session.is_passive and (session.source, session.port) not in listening:
+        if not session.is_passive:
+            return
+        listening = [it for it in running if it.is_passive and (it.source, it.port) == (session.source, session.port)]
+        if other := next((it for it in listening if it.minimum_ttl != session.minimum_ttl), None):
+            wanted = self._peers[other.name].config  # the same edit may change it, too
+            if wanted.passive and wanted.minimum_ttl != session.minimum_ttl:
+                raise AnnounceError(f"peer {other.name} shares the listening port, and has another ttlSecurity")
+        if not listening:
             try_to_listen(session)
 
     def _review_peers(self) -> None:
@@ -267,6 +338,13 @@ class BgpAnnouncer(RouteAnnouncer):
         }
 
 
+def _find_renamed(before: Mapping[str, PeerConfig], after: Mapping[str, PeerConfig]) -> dict[str, str]:
+    """Return the old names of the peers that have another name now, by their new names."""
+    same = {name for name, it in after.items() if name in before and before[name].ends == it.ends}
+    left = {it.ends: name for name, it in before.items() if name not in same}
+    return {name: left.pop(it.ends) for name, it in after.items() if name not in same and it.ends in left}
+
+
 def _state(peer: _Peer) -> str:
     return "established" if peer.is_up else "down"
 
@@ -291,6 +369,7 @@ async def open_announcer(config: BgpConfig, host: Host) -> AsyncGenerator[BgpAnn
     async with create_task_group() as tg:
         tg.start_soon(announcer.run)
         tg.start_soon(announcer.keep_sessions)
+        tg.start_soon(announcer.end_start)
         with move_on_after(_START_SECONDS):
             await announcer.is_settled.wait()
         host.on_reconfigure(announcer.reconfigure)

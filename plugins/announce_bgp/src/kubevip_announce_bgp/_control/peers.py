@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from kubevip import IPAddress, Machine
     from kubevip_announce_bgp._config import BgpConfig, PeerConfig
 
-_ANY_NUMBER_OF_HOPS = 255
+_HIGHEST_TTL = 255
 _ECHO_REPLY, _ROUTER_ADVERTISEMENT = 129, 134
 _ALL_NODES, _ALL_ROUTERS = "ff02::1", "ff02::2"
 
@@ -75,7 +75,8 @@ def make_session(
         interface=peer.interface,
         port=peer.port,
         is_passive=peer.passive,
-        ttl=peer.multihop or (_ANY_NUMBER_OF_HOPS if asn == local_asn else 1),
+        ttl=_HIGHEST_TTL if peer.ttl_security else peer.multihop or (_HIGHEST_TTL if asn == local_asn else 1),
+        minimum_ttl=peer.minimum_ttl,
         hold_seconds=round(peer.hold_time),
         restart_seconds=round(peer.graceful_restart or 0),
         password=read_password(peer),

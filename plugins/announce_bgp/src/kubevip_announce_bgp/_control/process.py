@@ -27,7 +27,7 @@ from anyio import (
 
 from kubevip import Backoff, Latest
 from kubevip.status import ProblemDetail
-from kubevip_announce_bgp._worker.link import FORMAT, SOCKET_NAME, Link
+from kubevip_announce_bgp._worker.link import FORMAT, GOODBYE_SECONDS, REVISION, SOCKET_NAME, Link
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -38,7 +38,7 @@ logger = logging.getLogger("kubevip.routes")
 
 _PING_SECONDS, _POLL_SECONDS = 0.25, 0.02
 _START_SECONDS = 60.0  # Python and its libraries, on a small and busy machine
-_STOP_SECONDS = 0.5  # for the goodbye of BFD
+_STOP_SECONDS = GOODBYE_SECONDS + 0.2
 _SYNC_SECONDS = 0.8  # less than an announcer's grace
 _STEADY_SECONDS = 60.0  # after which the pauses between starts begin anew
 
@@ -75,14 +75,23 @@ class WorkerProcess:
         self._unanswered = 0  # pings; counting them makes a pause of the whole machine harmless
         self._ordered = self._asked = 0  # the number of the last order, and of the last one asked about
         self._synced = Latest(0)
+        self._revision, self._needs_newest = REVISION, False
+
+    def require_newest(self) -> None:
+        """Replace a worker that has outlived an upgrade, if it is too old for the orders that follow."""
+        self._needs_newest = True
 
     def send(self, order: Mapping[str, object], *, is_awaited: bool = True) -> None:
         """Send an order without waiting; without a worker it is dropped, as the next worker gets the whole state."""
-        if self._link is not None:
+        if self._link is not None and not self._is_too_old:
             self._ordered += is_awaited
             self._link.send(order)
             if self._link.unsent:
                 self._has_unsent.set()
+
+    @property
+    def _is_too_old(self) -> bool:
+        return self._needs_newest and self._revision < REVISION
 
     def describe_problems(self) -> list[ProblemDetail]:
         """Return the problem of a worker that does not run."""
@@ -106,11 +115,13 @@ class WorkerProcess:
         if self._link is None or self._link.unsent:
             raise BlockingIOError(f"{self._title} is busy")
         state = {"format": FORMAT, "pid": self._pid, "folder": self._folder, "ordered": self._ordered}
-        return {**state, "unread": self._link.unread.decode()}, (self._link.socket.fileno(),)
+        return {**state, "revision": self._revision, "unread": self._link.unread.decode()}, (
+            self._link.socket.fileno(),
+        )
 
     async def adopt(self, state: Mapping[str, Any], descriptor: int) -> bool:
         """Go on with the worker of the version before; return False if it speaks another format, and was ended."""
-        self._pid, self._folder = state["pid"], state["folder"]
+        self._pid, self._folder, self._revision = state["pid"], state["folder"], state.get("revision", 0)
         self._link = Link(socket.socket(fileno=descriptor), state["unread"].encode())
         self._ordered = self._asked = state["ordered"]
         self._synced.set(self._ordered)
@@ -151,7 +162,11 @@ class WorkerProcess:
                 self._unanswered += 1
                 self.send({"do": "ping"}, is_awaited=False)
                 await sleep(_PING_SECONDS)
-            why = f"{self._title} has not answered for {controller.watchdog_seconds:g} s, and was killed"
+                if self._is_too_old:
+                    why = f"{self._title} dates from before an upgrade, and was ended because an edit needs a new one"
+                    break
+            else:
+                why = f"{self._title} has not answered for {controller.watchdog_seconds:g} s, and was killed"
             tg.cancel_scope.cancel()
         return why
 
@@ -176,7 +191,7 @@ class WorkerProcess:
                 stdout=DEVNULL,
                 start_new_session=True,
             )
-            self._pid = self._process.pid
+            self._pid, self._revision = self._process.pid, REVISION
             with move_on_after(_START_SECONDS):
                 while not self._has_exited():  # polls: no event reports a child's end
                     with move_on_after(_PING_SECONDS):
@@ -217,6 +232,8 @@ class WorkerProcess:
     async def _end(self, *, is_planned: bool) -> None:
         """End the worker and reap it, also under cancellation. A worker whose link closes ends by itself."""
         if self._link is not None:
+            if is_planned:
+                self._link.send({"do": "stop"})
             self._link.socket.close()
         self._link, self._asked = None, self._ordered
         self._synced.set(self._ordered)

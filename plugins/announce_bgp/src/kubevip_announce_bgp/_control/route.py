@@ -51,6 +51,23 @@ class KernelAnnouncer(RouteAnnouncer):
         self.has_started, self.watchdog_seconds = Event(), config.watchdog
         self._type, self._owner = config.route_type, find_owner(config, host.instance)
         self._refused: Mapping[str, str] | None = None
+        self._instance, self._records = host.instance, _find_records(host.state_dir)
+        self._owners = {self._owner}  # also those before an edit
+
+    def reconfigure(self, config: RouteConfig) -> bool:
+        """Go on with changed settings; the worker writes each route anew before it deletes the old one."""
+        owner = find_owner(config, self._instance)
+        try:
+            (self._records / owner.file_name).touch()
+        except OSError:
+            return False  # the next start reports why
+        self.watchdog_seconds = config.watchdog
+        if (config.route_type, owner) != (self._type, self._owner):
+            self._type, self._owner = config.route_type, owner
+            self._owners.add(owner)
+            self._worker.require_newest()
+            self.send_settings()
+        return True
 
     def status(self) -> Mapping[str, object]:
         """Return the table and the number of routes; see `kubevip.abc.SupportsStatus`."""
@@ -81,10 +98,11 @@ class KernelAnnouncer(RouteAnnouncer):
 
     async def clean_up(self) -> None:
         """Delete all routes of this announcer."""
-        try:
-            await in_background(partial(delete_routes, self._owner))
-        except OSError as error:
-            logger.error("routes stay in table %d: %s", self._owner.table, error.strerror)
+        for owner in tuple(self._owners):
+            try:
+                await in_background(partial(delete_routes, owner))
+            except OSError as error:
+                logger.error("routes stay in table %d: %s", owner.table, error.strerror)
 
 
 @asynccontextmanager
@@ -104,6 +122,7 @@ async def open_announcer(config: RouteConfig, host: Host) -> AsyncGenerator[Kern
         tg.start_soon(announcer.run)
         with move_on_after(_START_SECONDS):
             await announcer.has_started.wait()
+        host.on_reconfigure(announcer.reconfigure)
         yield announcer
         tg.cancel_scope.cancel()
 

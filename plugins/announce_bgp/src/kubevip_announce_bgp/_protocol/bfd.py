@@ -47,6 +47,8 @@ class BfdSession:
     def __init__(self, settings: BfdSettings, rng: Random) -> None:
         self.state, self.failures = State.DOWN, 0
         self._settings, self._rng = settings, rng
+        self._confirmed = settings  # the intervals that the router may still count on, while a poll goes on
+        self._ends_at = math.inf
         self._discriminator, self._remote_discriminator = rng.randrange(1, 1 << 32), 0
         self._remote_receive_microseconds, self._is_remote_on_demand = 1, False
         self._diagnostic = _NO_DIAGNOSTIC
@@ -56,7 +58,17 @@ class BfdSession:
     @property
     def next_at(self) -> float:
         """The time at which `step` has something to do."""
-        return min(self._detect_at, self._send_at)
+        return min(self._detect_at, self._send_at, self._ends_at)
+
+    def change(self, settings: BfdSettings) -> None:
+        """Go on with other settings. The router confirms new intervals in a poll before they count (6.8.3)."""
+        if settings != self._settings and self.state is State.UP:
+            self._confirmed, self._is_polling = self._timing, True
+        self._settings = settings
+
+    def has_ended(self, now: float) -> bool:
+        """Return whether the router has had its time to learn of `shut_down`."""
+        return now >= self._ends_at
 
     def receive(self, packet: bytes, ttl: int, now: float) -> None:
         """Apply a packet from the router's address; one that 6.8.6 discards changes nothing. Call `step` afterwards."""
@@ -72,7 +84,7 @@ class BfdSession:
             return
         self._remote_discriminator, self._remote_receive_microseconds = mine, receives
         self._is_remote_on_demand = bool(flags & _DEMAND) and remote is State.UP
-        self._detect_at = now + multiplier * max(self._settings.receive_microseconds, sends) / 1e6  # 6.8.4
+        self._detect_at = now + multiplier * max(self._timing.receive_microseconds, sends) / 1e6  # 6.8.4
         self._is_polling &= not flags & _FINAL
         self._owes_final |= bool(flags & _POLL)
         match self.state, remote:
@@ -101,10 +113,11 @@ class BfdSession:
             packets.append(self._packet(_POLL if self._is_polling else 0))
         return packets
 
-    def shut_down(self) -> bytes:
-        """End the session on purpose, and return the packet that announces this to the router."""
+    def shut_down(self, now: float) -> None:
+        """End the session on purpose. `step` repeats that for a detection time, as a packet may be lost (6.8.16)."""
+        is_known = self.state is not State.DOWN
         self._enter(State.ADMIN_DOWN, _ADMINISTRATIVELY_DOWN)
-        return self._packet(0)
+        self._detect_at, self._ends_at = math.inf, now + is_known * self._settings.multiplier * self._interval_seconds
 
     @property
     def _send_microseconds(self) -> int:
@@ -115,10 +128,26 @@ class BfdSession:
     def _send_at(self) -> float:
         """The time of the next periodic packet (6.8.7)."""
         is_unwanted = self._is_remote_on_demand and self.state is State.UP and not self._is_polling
-        is_waiting = self._settings.is_passive and not self._remote_discriminator
+        # RFC 5881 3: over one hop both sides take the active role.
+        is_waiting = self._settings.is_passive and self._settings.is_multihop and not self._remote_discriminator
         if is_unwanted or is_waiting or not self._remote_receive_microseconds:
             return math.inf
-        return self._sent_at + self._jitter * max(self._send_microseconds, self._remote_receive_microseconds) / 1e6
+        return self._sent_at + self._jitter * self._interval_seconds
+
+    @property
+    def _interval_seconds(self) -> float:
+        is_fast = self.state in (State.UP, State.ADMIN_DOWN)  # the router times a goodbye by the intervals before it
+        own = self._timing.send_microseconds if is_fast else self._send_microseconds
+        return max(own, self._remote_receive_microseconds) / 1e6
+
+    @property
+    def _timing(self) -> BfdSettings:
+        """The intervals that count now: during a poll, the safer of the old and the new (6.8.3)."""
+        new, old = self._settings, self._confirmed if self._is_polling else self._settings
+        return new._replace(
+            send_microseconds=min(new.send_microseconds, old.send_microseconds),
+            receive_microseconds=max(new.receive_microseconds, old.receive_microseconds),
+        )
 
     def _fail(self, diagnostic: int) -> None:
         self.failures += self.state is State.UP
@@ -127,7 +156,7 @@ class BfdSession:
     def _enter(self, state: State, diagnostic: int) -> None:
         """Change the state, and send a packet at once. Going up changes the interval, which takes a poll (6.8.3)."""
         self.state, self._diagnostic = state, diagnostic
-        self._is_polling, self._sent_at = state is State.UP, -math.inf
+        self._is_polling, self._sent_at, self._confirmed = state is State.UP, -math.inf, self._settings
 
     def _packet(self, flags: int) -> bytes:
         return _PACKET.pack(

@@ -1,7 +1,8 @@
 """The dialogue with ExaBGP: one command at a time, the next one after its answer.
 
 Routes come first. Sessions are added and removed by a reload of the configuration, which leaves the others alone; a
-changed session is removed and added. ExaBGP skips a reload in silence while it has routes to send, so each is verified.
+session that needs another connection is removed and added. ExaBGP skips a reload in silence while it has routes to
+send, so each is verified.
 """
 
 from __future__ import annotations
@@ -13,7 +14,7 @@ from typing import TYPE_CHECKING
 from kubevip_announce_bgp._protocol.peering import Peering
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Generator, Iterable
+    from collections.abc import Callable, Collection, Generator, Iterable, Mapping
 
     from kubevip_announce_bgp._protocol.session import Session
     from kubevip_announce_bgp._protocol.table import RouteTable
@@ -23,6 +24,9 @@ ASK_SECONDS = 0.25
 
 #: No session carries multicast routes, so this command changes nothing. It fails only where the session is unknown.
 _PROBE = "withdraw attributes next-hop 0.0.0.0 nlri 224.0.0.0/4"
+
+#: The reasons in a Cease (RFC 4486 3, RFC 9384). Without one a router takes the end for a restart (RFC 4724 4.2).
+_RESTART, _SHUTDOWN, _DECONFIGURED, _CONFIGURATION_CHANGE, _BFD_DOWN = 0, 2, 3, 6, 10
 
 
 class Dialogue:
@@ -35,9 +39,11 @@ class Dialogue:
         self.peerings: dict[str, Peering] = {}
         self.asked_at: float | None = None
         """When the command was sent that ExaBGP has not answered yet."""
+        self.is_starting = False
+        """Whether the node may not know all its routes yet."""
         self._table, self._configure = table, configure
         self._loaded: list[Peering] = []  # in the order in which they get their next command
-        self._leaving: set[Peering] = set()
+        self._leaving: dict[Peering, int] = {}  # with the reason
         self._reload: Generator[str, bool, bool] | None = None
         self._reload_at = self._ask_at = -math.inf
         self._was_accepted = True
@@ -49,23 +55,49 @@ class Dialogue:
         return self.asked_at is None and not self._is_unsent and not any(it.changed for it in self._loaded)
 
     @property
+    def has_sessions(self) -> bool:
+        """Whether ExaBGP has any session."""
+        return bool(self._loaded)
+
+    @property
     def next_at(self) -> float:
         """The time at which `next_command` has a command, if nothing happens before."""
         return self._ask_at if self.asked_at is None else math.inf
 
-    def set_sessions(self, sessions: Iterable[Session]) -> None:
-        """Set the wanted sessions; an unchanged one goes on."""
-        before = self.peerings
-        self.peerings = {
-            it.name: before[it.name] if it.name in before and before[it.name].session == it else Peering(it)
-            for it in sessions
-        }
-        self._leaving |= set(self._loaded) - set(self.peerings.values())
+    def set_sessions(self, sessions: Iterable[Session], former_names: Mapping[str, str] | None = None) -> None:
+        """Set the wanted sessions; one whose connection is the same goes on.
+
+        :param former_names: the names of renamed sessions before the edit, by their new names.
+        """
+        before = {it.session.selector: it for it in self.peerings.values()}
+        self.peerings = {}
+        for session in sessions:
+            peering, former_name = before.pop(session.selector, None), (former_names or {}).get(session.name, "")
+            if peering is None or peering.session.connection != session.connection:
+                if peering in self._loaded:
+                    is_graceful = peering.session.restart_seconds and session.restart_seconds
+                    self._leaving[peering] = _RESTART if is_graceful else _CONFIGURATION_CHANGE
+                peering = Peering(session)
+            elif peering.is_up and (peering.session, peering.former_name) != (session, former_name):
+                peering.changed.update(dict.fromkeys(self._table.prefixes))
+            peering.session, peering.former_name, self.peerings[session.name] = session, former_name, peering
+        self._leaving.update((it, _DECONFIGURED) for it in before.values() if it in self._loaded)
 
     def reconnect(self, name: str) -> None:
         """End a session's connection, or its attempt at one, and connect anew at once."""
         if self.peerings[name] in self._loaded:
-            self._leaving.add(self.peerings[name])
+            self._leaving[self.peerings[name]] = _BFD_DOWN
+
+    def retain(self, prefixes: Collection[str]) -> None:
+        """Leave the routes to these prefixes as they are, with the routers that keep them during a restart."""
+        for peering in self._loaded:
+            if peering.is_up and peering.session.restart_seconds:
+                peering.retained = prefixes
+
+    def shut_down(self) -> None:
+        """End all sessions. A router drops the routes at once, unless it is to retain some."""
+        self.peerings = {}
+        self._leaving = {it: _RESTART if it.retained else _SHUTDOWN for it in self._loaded}
 
     def note_changes(self, prefixes: Collection[str]) -> None:
         """Mark these prefixes, so that each peering compares its routes with the table."""
@@ -99,7 +131,7 @@ class Dialogue:
 
     def _send_routes(self) -> str:
         for peering in self._loaded:
-            if command := peering.next_command(self._table):
+            if command := peering.next_command(self._table) or peering.next_end_of_rib(is_starting=self.is_starting):
                 self._loaded.remove(peering)
                 self._loaded.append(peering)
                 self._is_unsent = True
@@ -110,7 +142,7 @@ class Dialogue:
         if now < self._reload_at:
             return ""
         if self._leaving:
-            self._reload = self._remove(set(self._leaving))
+            self._reload = self._remove(dict(self._leaving))
         elif missing := [it for it in self.peerings.values() if it not in self._loaded]:
             self._reload = self._add(missing[0])  # one at a time, so that a session which ExaBGP refuses fails alone
         return "" if self._reload is None else next(self._reload)
@@ -122,8 +154,11 @@ class Dialogue:
             self._reload, self._reload_at = None, now if end.value else now + ASK_SECONDS
             return ""
 
-    def _remove(self, leaving: set[Peering]) -> Generator[str, bool, bool]:
+    def _remove(self, leaving: Mapping[Peering, int]) -> Generator[str, bool, bool]:
         """Yield the commands that remove sessions, each receiving whether it was accepted; return whether they went."""
+        for peering, reason in leaving.items():
+            if peering.is_up and reason != _RESTART:
+                yield f"{peering.session.selector} teardown {reason}"  # takes effect with the reload: see `adapters.py`
         self._configure(it.session for it in self._loaded if it not in leaving)
         yield "reload"
         if (yield f"{next(iter(leaving)).session.selector} {_PROBE}"):
@@ -131,7 +166,7 @@ class Dialogue:
         for peering in leaving:
             peering.go_down()
             self._loaded.remove(peering)
-        self._leaving -= leaving
+            del self._leaving[peering]
         return True
 
     def _add(self, peering: Peering) -> Generator[str, bool, bool]:
@@ -142,7 +177,7 @@ class Dialogue:
         if (yield f"{peering.session.selector} {_PROBE}"):
             return True
         self._loaded.remove(peering)
-        self._leaving.discard(peering)
+        self._leaving.pop(peering, None)
         peering.problem = "ExaBGP has not taken its settings yet"
         if self.peerings.get(name := peering.session.name) is peering:
             self.peerings[name] = self.peerings.pop(name)  # the others are tried first

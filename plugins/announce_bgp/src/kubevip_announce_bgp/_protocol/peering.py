@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any
 from kubevip_announce_bgp._protocol.session import family_of
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Collection, Mapping
 
     from kubevip_announce_bgp._protocol.session import Session
     from kubevip_announce_bgp._protocol.table import RouteTable
@@ -60,9 +60,16 @@ class Peering:
         self.problem = ""
         self.changed: dict[str, None] = {}
         """The prefixes that may differ from those that the router has."""
+        self.former_name = ""
+        """The name before an edit, which routes may still use."""
+        self.retained: Collection[str] = ()
+        """The prefixes that the router keeps during a graceful restart; they are neither changed nor withdrawn."""
+        self._asked_again: set[str] = set()  # the prefixes that the router wants once more, also if they are unchanged
+        self._without_end_of_rib: list[str] = []  # families
         self._fsm = "IDLE"
         self._is_refused = False  # for a stated reason, which says more than the closed connections that follow
         self._negotiated: tuple[str, ...] = ()
+        self._agreed_families: list[str] = []  # also those that get no routes
         self._sent: dict[str, str] = {}  # the attributes of each prefix
         self._last_sent: list[str] = []
 
@@ -83,6 +90,7 @@ class Peering:
                 self._fsm = str(state)
             case "negotiated", _:
                 agreed = event["negotiated"]
+                self._agreed_families = [it.removesuffix(" unicast") for it in agreed["families"]]
                 lacks_next_hop = self.session.has_extended_next_hop and "ipv4 unicast ipv6" not in agreed["nexthop"]
                 offered = [it for it in self.session.next_hops if not (it == "ipv4" and lacks_next_hop)]
                 self._negotiated = tuple(it for it in offered if f"{it} unicast" in agreed["families"])
@@ -91,13 +99,16 @@ class Peering:
             case "state", "down":
                 self._explain(str(event.get("reason")))
                 self.go_down()
+            case "route-refresh", _:  # RFC 2918 4
+                self._asked_again.update(self._sent)
+                self.changed.update(dict.fromkeys(self._sent))
             case _:
                 pass
 
     def go_down(self) -> None:
         """Forget the connection and its routes."""
         self.is_up, self.families, self._fsm = False, (), "IDLE"
-        self._sent, self.changed = {}, {}
+        self._sent, self.changed, self._asked_again, self._without_end_of_rib = {}, {}, set(), []
 
     def next_command(self, table: RouteTable) -> str:
         """Return a command that brings the router closer to the table, and count it as sent; "" if none is needed."""
@@ -105,7 +116,7 @@ class Peering:
             head, prefixes = "", list[str]()
             for prefix in tuple(islice(self.changed, _SEARCHED_PREFIXES)):
                 wanted, sent = self._attributes(prefix, table), self._sent.get(prefix, "")
-                if wanted != sent:
+                if (wanted != sent or (sent and prefix in self._asked_again)) and prefix not in self.retained:
                     # ExaBGP queues changes by their attributes: only equal ones keep their order.
                     words = f"announce attributes {wanted}" if wanted else f"withdraw attributes {sent}"
                     if head and (words != head or family_of(prefix) != family_of(prefixes[0])):
@@ -121,7 +132,19 @@ class Peering:
                 return f"{self.session.selector} {head} nlri {' '.join(prefixes)}"
         return ""
 
+    def next_end_of_rib(self, *, is_starting: bool) -> str:
+        """Return the command for an End-of-RIB marker that is due; "" if none is. Call it when all routes are sent.
+
+        The marker lets a router drop the routes that it has kept from before a restart (RFC 4724 4.1).
+
+        :param is_starting: the node may not know all its routes yet.
+        """
+        if not self._without_end_of_rib or (is_starting and self.session.restart_seconds):
+            return ""
+        return f"{self.session.selector} announce eor {self._without_end_of_rib.pop()} unicast"
+
     def _note_sent(self, prefix: str, attributes: str) -> None:
+        self._asked_again.discard(prefix)
         if attributes:
             self._sent[prefix] = attributes
         else:
@@ -132,8 +155,8 @@ class Peering:
 
     def _attributes(self, prefix: str, table: RouteTable) -> str:
         """Return the attributes that the router should have for a prefix; "" for no route. Several routes merge."""
-        family, name = family_of(prefix), self.session.name
-        wanted = [(route, rank) for route, rank in table.wanted(prefix) if not route.peers or name in route.peers]
+        family, names = family_of(prefix), {self.session.name, self.former_name}
+        wanted = [(it, rank) for it, rank in table.wanted(prefix) if not it.peers or names.intersection(it.peers)]
         if not wanted or family not in self.families:
             return ""
         words = [f"next-hop {self.session.next_hops[family]}"]
@@ -157,6 +180,7 @@ class Peering:
         # The last command may have reached ExaBGP after the connection ended, and goes out now: correct its prefixes.
         self._sent = {it: f"next-hop {self.session.next_hops[family_of(it)]} origin egp" for it in self._last_sent}
         self.changed = dict.fromkeys((*self._sent, *table.prefixes))
+        self._without_end_of_rib = list(self._agreed_families)
 
     def _explain(self, reason: str) -> None:
         """Put ExaBGP's reason for the end of a connection into words with a remedy."""

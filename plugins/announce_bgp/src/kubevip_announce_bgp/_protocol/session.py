@@ -28,6 +28,7 @@ class Session(NamedTuple):
     restart_seconds: int = 0
     password: str = ""
     bfd: BfdSettings | None = None
+    minimum_ttl: int = 0
 
     def __repr__(self) -> str:
         """Leave out the password."""
@@ -39,9 +40,19 @@ class Session(NamedTuple):
         return f"neighbor {self.address} local-ip {self.source}"
 
     @property
+    def connection(self) -> Session:
+        """The settings that belong to the TCP connection and its OPEN message. The others can change while it is up."""
+        return self._replace(name="", bfd=None, next_hops={name: family_of(it) for name, it in self.next_hops.items()})
+
+    @property
     def has_extended_next_hop(self) -> bool:
         """Whether IPv4 routes get an IPv6 next hop (RFC 8950)."""
         return ":" in self.next_hops.get("ipv4", "")
+
+
+def write_session(session: Session) -> Sequence[object]:
+    """Return a session as a JSON array; without `minimum_ttl` if that is off, since older versions refuse it."""
+    return session if session.minimum_ttl else session[:-1]
 
 
 def read_session(fields: Sequence[Any]) -> Session:  # Any: JSON
@@ -74,14 +85,20 @@ def _write_neighbor(session: Session) -> str:
         f"passive true;\n listen {session.port};" if session.is_passive else f"connect {session.port};",
         "adj-rib-in false;",
         "adj-rib-out false;",
+        "manual-eor true;",
         "family {",
         *(f"{family} unicast;" for family in sorted(families)),
         "}",
         "capability {",
         f"graceful-restart {session.restart_seconds or 'disable'};",
+        "route-refresh enable;",
         "}",
-        "api {\n processes [ worker ];\n neighbor-changes;\n negotiated;\n fsm;\n }",
+        "api {\n processes [ worker ];\n neighbor-changes;\n negotiated;\n fsm;",
+        "receive {\n packets;\n refresh;\n }",  # not `parsed`, with which ExaBGP would decode every UPDATE
+        "}",
     ]
+    if session.minimum_ttl:
+        lines.append(f"incoming-ttl {session.minimum_ttl};")
     if session.has_extended_next_hop:
         lines.append("nexthop {\n ipv4 unicast ipv6;\n }")
     if session.interface:

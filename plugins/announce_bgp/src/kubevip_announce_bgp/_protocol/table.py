@@ -64,6 +64,11 @@ class RouteTable:
         """All prefixes, also those whose lease is over."""
         return self._addresses.keys()
 
+    def find_prefixes(self, tenures: Collection[int]) -> set[str]:
+        """Return the prefixes of these tenures."""
+        found = (self._tenures[it] for it in tenures if it in self._tenures)
+        return {route.prefix for tenure in found for routes in tenure.routes.values() for route in routes}
+
     def apply_order(self, order: Mapping[str, Any], now: float) -> None:  # Any: JSON from the control process
         """Carry out one order; an order of another kind changes nothing."""
         match order["do"]:

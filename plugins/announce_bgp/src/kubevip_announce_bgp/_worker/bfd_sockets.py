@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import errno
+import math
 import socket
+import struct
 import sys
 from contextlib import ExitStack, suppress
+from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from kubevip_announce_bgp._protocol.bfd import BfdSession
+from kubevip_announce_bgp._protocol.bfd import BfdSession, State
+from kubevip_netfilter.devices import GETROUTE, NETLINK_ROUTE
+from kubevip_netfilter.netlink import REQUEST, attribute, attributes_of, message
+from kubevip_netfilter.netlink_socket import NetlinkSocket
 
 if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
     from random import Random
 
     from kubevip_announce_bgp._protocol.bfd import BfdSettings
@@ -23,6 +30,12 @@ _NETWORK_CONTROL = 0xC0  # DSCP CS6, as routing protocols have it
 
 #: A flood of packets leaves the worker time for its deadlines after so many.
 _PACKETS_PER_TURN = 64
+
+#: A port that is taken is tried again after this long, and so is the device of a session that is down.
+_RETRY_SECONDS = 2.0
+
+_ROUTE = struct.Struct("=BB10x")  # struct rtmsg: the family, and the length of the destination
+_DESTINATION, _DEVICE, _GATEWAY, _VIA = 1, 4, 5, 18  # RTA_*
 
 
 class BfdPath:
@@ -37,7 +50,9 @@ class BfdPath:
     def __init__(self, session: Session, settings: BfdSettings, others: list[BfdPath], rng: Random) -> None:
         self.session, self.bfd = session, BfdSession(settings, rng)
         self.port = MULTIHOP_PORT if settings.is_multihop else SINGLE_HOP_PORT
-        self._end = session.source, session.interface, self.port
+        self.device = find_device(session, settings)
+        self._end = session.source, self.device, self.port
+        self._seen = State.DOWN, 0
         with ExitStack() as opened:
             self._sender = opened.enter_context(self._open())
             self._bind_sender(rng)
@@ -52,9 +67,22 @@ class BfdPath:
         for packet in self.bfd.step(now):
             self._send(packet)
 
+    def take_change(self) -> tuple[bool, bool]:
+        """Return whether the path has failed since the last call, and whether it has come back from a failure."""
+        (state, failures), self._seen = self._seen, (self.bfd.state, self.bfd.failures)
+        return self.bfd.failures > failures, self.bfd.state is State.UP and state is not State.UP and failures > 0
+
+    def fits(self, session: Session) -> bool:
+        """Return whether these sockets can serve a session. A device that was made anew needs new ones."""
+        if session.bfd is None or self.session.bfd is None or self.bfd.state is State.ADMIN_DOWN:
+            return False
+        ends = [(it.selector, it.interface) for it in (session, self.session)]
+        if ends[0] != ends[1] or session.bfd.is_multihop != self.session.bfd.is_multihop:
+            return False
+        return self.bfd.state is State.UP or find_device(session, session.bfd) in (0, self.device)
+
     def close(self, others: list[BfdPath]) -> None:
-        """Notify the router that the session ends on purpose, and close the sockets that no other path needs."""
-        self._send(self.bfd.shut_down())
+        """Close the sockets that no other path needs."""
         self._sender.close()
         if all(it.receiver is not self.receiver for it in others):
             self.receiver.close()
@@ -73,8 +101,8 @@ class BfdPath:
         opened = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         for option, value in options.items():
             opened.setsockopt(level, option, value)
-        if self.session.interface:
-            opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, self.session.interface.encode())
+        if name := self.session.interface or (self.device and socket.if_indextoname(self.device)):
+            opened.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, name.encode())
         return opened
 
     def _bind_sender(self, rng: Random) -> None:
@@ -88,13 +116,95 @@ class BfdPath:
         return self._sender.bind((self.session.source, last))
 
 
-def receive_packets(receiver: socket.socket, paths: list[BfdPath], now: float) -> None:
-    """Give the waiting packets of a socket to the sessions of their senders; drop those of strangers."""
-    sessions = {it.session.address: it.bfd for it in paths if it.receiver is receiver}
-    for _ in range(_PACKETS_PER_TURN):
+def find_device(session: Session, settings: BfdSettings) -> int:
+    """Return the index of a session's device; 0 if it has none. Over one hop that is the router's link (RFC 5881 3)."""
+    with suppress(OSError):
+        if session.interface:
+            return socket.if_nametoindex(session.interface)
+        if not settings.is_multihop:
+            address = ip_address(session.address)
+            head = _ROUTE.pack(socket.AF_INET6 if address.version == 6 else socket.AF_INET, address.max_prefixlen)
+            with NetlinkSocket(NETLINK_ROUTE) as netlink:
+                answer = next(
+                    netlink.ask(message(GETROUTE, REQUEST, 0, head + attribute(_DESTINATION, address.packed)))
+                )
+            route = attributes_of(answer.body, _ROUTE.size)
+            if _GATEWAY not in route and _VIA not in route:
+                return int.from_bytes(route.get(_DEVICE, b""), sys.byteorder)
+    return 0
+
+
+class BfdPaths:
+    """Keeps a path for each session that wants BFD. `refused` says why a session has none, by its name."""
+
+    def __init__(self, rng: Random) -> None:
+        self.by_name: dict[str, BfdPath] = {}
+        self.refused: dict[str, str] = {}
+        self._open: list[BfdPath] = []  # also those that say goodbye
+        self._sessions: Sequence[Session] = ()
+        self._rng, self._review_at = rng, math.inf
+
+    @property
+    def receivers(self) -> set[socket.socket]:
+        """The sockets on which packets arrive; none when all paths have ended."""
+        return {it.receiver for it in self._open}
+
+    @property
+    def next_at(self) -> float:
+        """The time at which `step` has something to do."""
+        return min((self._review_at, *(it.bfd.next_at for it in self._open)))
+
+    def set_sessions(self, sessions: Sequence[Session], now: float) -> None:
+        """Open, change and end paths."""
+        before: Mapping[str, BfdPath] = {it.session.selector: it for it in self.by_name.values()}
+        self._sessions, self._review_at = sessions, now + _RETRY_SECONDS
+        self.by_name = {it.name: path for it in sessions if (path := before.get(it.selector)) and path.fits(it)}
+        self.refused = {}
+        for path in set(before.values()).difference(self.by_name.values()):
+            path.bfd.shut_down(now)
+        for session in sessions:
+            if session.bfd is None:
+                continue
+            if (kept := self.by_name.get(session.name)) is not None:
+                kept.session = session
+                kept.bfd.change(session.bfd)
+            else:
+                self._add(session, session.bfd, now)
+
+    def step(self, now: float) -> bool:
+        """Send the packets that are due; return whether `refused` may have changed."""
+        if is_due := now >= self._review_at:
+            self.set_sessions(self._sessions, now)
+        for path in tuple(self._open):
+            path.step(now)
+            if path.bfd.has_ended(now):
+                self._close(path)
+        return is_due
+
+    def receive(self, receiver: socket.socket, now: float) -> None:
+        """Give the waiting packets of a socket to the sessions of their senders; drop those of strangers."""
+        sessions = {it.session.address: it.bfd for it in self.by_name.values() if it.receiver is receiver}
+        for _ in range(_PACKETS_PER_TURN):
+            try:
+                packet, ancillary, _, sender = receiver.recvmsg(256, socket.CMSG_SPACE(4))
+            except OSError:
+                return
+            if ancillary and (session := sessions.get(sender[0].partition("%")[0])) is not None:
+                session.receive(packet, int.from_bytes(ancillary[0][2], sys.byteorder), now)
+
+    def _add(self, session: Session, settings: BfdSettings, now: float) -> None:
+        for leaving in [it for it in self._open if it.session.selector == session.selector]:
+            leaving.step(now)  # a router has one session for each address: further goodbyes would end the new one
+            self._close(leaving)
         try:
-            packet, ancillary, _, sender = receiver.recvmsg(256, socket.CMSG_SPACE(4))
-        except OSError:
-            return
-        if ancillary and (session := sessions.get(sender[0].partition("%")[0])) is not None:
-            session.receive(packet, int.from_bytes(ancillary[0][2], sys.byteorder), now)
+            self.by_name[session.name] = BfdPath(session, settings, self._open, self._rng)
+            self._open.append(self.by_name[session.name])
+        except OSError as error:
+            self.refused[session.name] = (
+                f"BFD cannot use its UDP port on {session.source}: {error.strerror}; stop the other BFD daemon, or "
+                "leave out bfd"
+            )
+
+    def _close(self, path: BfdPath) -> None:
+        self._open.remove(path)
+        path.close(self._open)

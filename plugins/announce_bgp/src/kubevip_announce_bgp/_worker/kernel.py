@@ -9,7 +9,7 @@ import socket
 import time
 from contextlib import suppress
 from itertools import islice
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from pyroute2 import IPRoute, NetlinkError
 
@@ -31,13 +31,21 @@ _ROUTES_PER_TURN = 50
 _SCOPES = {"unicast": 253, "local": 254, "blackhole": 0}
 
 
+class _Written(NamedTuple):
+    """A route in the kernel, without its prefix."""
+
+    owner: Owner
+    type: str
+    device: str
+
+
 class KernelWriter:
     """Writes the routes, and reports those that the kernel refuses as {prefix: reason}."""
 
     def __init__(self, netlink: Any) -> None:  # Any: pyroute2 has no annotations
         self._netlink, self._link, self._table = netlink, connect(), RouteTable()
         self._owner, self._type = Owner(0, 0, 0), ""  # the first order has them
-        self._written: dict[str, str] = {}  # the device of each prefix
+        self._written: dict[str, _Written] = {}  # by prefix
         self._changed: dict[str, None] = {}
         self._refused: dict[str, str] = {}
         self._repair_at = time.monotonic() + _REPAIR_SECONDS
@@ -75,41 +83,46 @@ class KernelWriter:
                 self._sync = order["number"]
             case "configure":
                 self._owner, self._type = Owner(*order["owner"]), order["type"]
+                self._changed.update(dict.fromkeys(self._written))
             case _:
                 self._table.apply_order(order, now)
 
     def _find_damage(self) -> None:
-        missing = self._written.keys() - find_routes(self._owner).keys()
+        found = {owner: find_routes(owner) for owner in {it.owner for it in self._written.values()}}
+        missing = [prefix for prefix, it in self._written.items() if prefix not in found[it.owner]]
         for prefix in missing:
             del self._written[prefix]
         self._changed.update(dict.fromkeys((*missing, *self._refused)))
 
     def _write(self, prefix: str) -> None:
-        device = next((route.device for route, _ in self._table.wanted(prefix)), "")
+        """Bring one route up to date. After an edit the new route is there before the old one goes."""
+        wanted = next((_Written(self._owner, self._type, it.device) for it, _ in self._table.wanted(prefix)), None)
+        before = self._written.get(prefix)
         self._refused.pop(prefix, None)
-        if device == self._written.get(prefix, ""):
+        if wanted == before or (wanted is not None and not self._request("replace", prefix, wanted)):
             return
-        table, protocol, metric = self._owner
-        fields = {"table": table, "proto": protocol, "priority": metric, "type": self._type}
-        fields |= {"dst": prefix, "scope": _SCOPES[self._type]}
+        if wanted is not None:
+            self._written[prefix] = wanted
+        if before is None or (wanted is not None and wanted.owner[::2] == before.owner[::2]):
+            return  # the same table and metric: the kernel has replaced it
+        if self._request("del", prefix, before) and wanted is None:
+            del self._written[prefix]
+
+    def _request(self, verb: str, prefix: str, route: _Written) -> bool:
+        """Replace or delete a route; return whether the kernel agrees."""
+        table, protocol, metric = route.owner
+        fields = {"table": table, "proto": protocol, "priority": metric, "type": route.type}
+        fields |= {"dst": prefix, "scope": _SCOPES[route.type]}
         try:
-            if not device:
-                self._netlink.route("del", **fields)
-            elif self._type == "blackhole":
-                self._netlink.route("replace", **fields)
-            else:
-                self._netlink.route("replace", oif=socket.if_nametoindex(device), **fields)
+            if verb == "replace" and route.type != "blackhole":
+                fields["oif"] = socket.if_nametoindex(route.device)
+            self._netlink.route(verb, **fields)
         except (NetlinkError, OSError) as error:
             number = getattr(error, "code", errno.ENODEV)
-            if device or number != errno.ESRCH:
-                self._refused[prefix] = (
-                    f"the kernel refuses its route on {device or 'any device'}: {os.strerror(number)}"
-                )
-                return
-        if device:
-            self._written[prefix] = device
-        else:
-            del self._written[prefix]
+            if verb == "replace" or number != errno.ESRCH:
+                self._refused[prefix] = f"the kernel refuses its route on {route.device}: {os.strerror(number)}"
+                return False
+        return True
 
 
 def main() -> None:

@@ -5,13 +5,10 @@ from __future__ import annotations
 import logging
 import os
 import pwd
-import select
-import socket
-import stat
 import sys
 from typing import Any
 
-from kubevip_announce_bgp._worker import confinement
+from kubevip_announce_bgp._worker import adapters, confinement
 from kubevip_announce_bgp._worker.speaker import FILE_NAME, configure
 
 _SETTINGS = {
@@ -25,31 +22,6 @@ _SETTINGS = {
 }
 
 
-class _Poller:
-    """ExaBGP's poll object, which mends two delays of a takeover.
-
-    ExaBGP leaves Nagle's algorithm on, so an update can wait 40 ms for the router's acknowledgement. And it leaves
-    closed sockets registered, takes them for a busy loop, and sleeps through every turn.
-    """
-
-    def __init__(self) -> None:
-        self._poll = select.poll()
-        self.unregister = self._poll.unregister
-
-    def register(self, descriptor: int, events: int) -> None:
-        self._poll.register(descriptor, events)
-        if stat.S_ISSOCK(os.fstat(descriptor).st_mode):  # else the worker's pipe
-            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as copy:
-                copy.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-
-    def poll(self, milliseconds: int) -> list[tuple[int, int]]:
-        events = self._poll.poll(milliseconds)
-        for descriptor, event in events:
-            if event & select.POLLNVAL:
-                self._poll.unregister(descriptor)
-        return [it for it in events if not it[1] & select.POLLNVAL]
-
-
 def main() -> int:
     """Run ExaBGP until it is killed."""
     confinement.keep_only(confinement.CAP_DAC_OVERRIDE, confinement.CAP_NET_BIND_SERVICE, confinement.CAP_NET_RAW)
@@ -58,8 +30,7 @@ def main() -> int:
         del os.environ[name]
     os.environ.update(_SETTINGS, exabgp_daemon_user=pwd.getpwuid(0).pw_name)  # its default may not exist here
     configure(())
-    # ExaBGP looks its own name up when it is imported, and never uses it. That takes seconds while DNS is away.
-    socket.getfqdn = lambda name="": "localhost"
+    adapters.adapt_exabgp()
 
     from exabgp.configuration.configuration import Configuration
     from exabgp.environment import getenv
@@ -73,7 +44,7 @@ def main() -> int:
     folder = os.getcwd()
     reactor = make_reactor(configuration([FILE_NAME]))
     os.chdir(folder)  # the reactor has left it, and the worker needs it
-    reactor._poller = _Poller()
+    reactor._poller = adapters.Poller()
     reactor.daemon.drop_privileges = lambda: True  # done above; another user could not enter the directory
     return int(reactor.run())
 

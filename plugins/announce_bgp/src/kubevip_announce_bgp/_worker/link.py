@@ -5,6 +5,10 @@
     {"do": "ping"}                       answered by {"status": ...}, which also comes unasked after a change
     {"do": "sync", "number": 7}          answered by {"synced": 7} when all orders before it have had their effect
     {"do": "configure", ...}             the worker's own settings
+    {"do": "retain", "tenures": [1]}     routers with graceful restart keep these routes as they are: the node stops
+    {"do": "stop"}                       the last order; the worker says goodbye to the routers, and ends
+
+A worker ignores orders and keys that it does not know.
 """
 
 from __future__ import annotations
@@ -21,6 +25,12 @@ SOCKET_NAME = "orders.sock"
 
 #: Counts the changes of these lines. A worker outlives an upgrade only if the new version has the same number.
 FORMAT = 1
+
+#: Counts the additions to this format. An older worker goes on after an upgrade, until an edit needs one of them.
+REVISION = 1
+
+#: How long a worker may take after the order "stop".
+GOODBYE_SECONDS = 1.0
 
 
 class Link:

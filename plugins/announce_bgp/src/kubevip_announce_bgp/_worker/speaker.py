@@ -20,9 +20,9 @@ from kubevip_announce_bgp._protocol.bfd import State
 from kubevip_announce_bgp._protocol.dialogue import ASK_SECONDS, Dialogue
 from kubevip_announce_bgp._protocol.session import read_session, write_configuration
 from kubevip_announce_bgp._protocol.table import RouteTable
-from kubevip_announce_bgp._worker.bfd_sockets import BfdPath, receive_packets
+from kubevip_announce_bgp._worker.bfd_sockets import BfdPaths
 from kubevip_announce_bgp._worker.confinement import die_with_parent
-from kubevip_announce_bgp._worker.link import connect
+from kubevip_announce_bgp._worker.link import GOODBYE_SECONDS, connect
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
@@ -32,9 +32,6 @@ if TYPE_CHECKING:
 #: ExaBGP's configuration, in the current directory, which only its owner may enter: the file has passwords.
 FILE_NAME = "exabgp.conf"
 _FROM_EXABGP, _TO_EXABGP = 0, 1
-
-#: A port of BFD that is taken is tried again after this long.
-_RETRY_SECONDS = 2.0
 
 
 def configure(sessions: Iterable[Session]) -> None:
@@ -47,36 +44,40 @@ class Speaker:
     """Moves data between the control process, ExaBGP and the sockets of BFD."""
 
     def __init__(self) -> None:
-        self._link, self._table, self._rng = connect(), RouteTable(), SystemRandom()
+        self._link, self._table, self._paths = connect(), RouteTable(), BfdPaths(SystemRandom())
         self._dialogue = Dialogue(self._table, configure)
         self._sessions: list[Session] = []
-        self._paths: list[BfdPath] = []
-        self._bfd_seen: dict[BfdPath, tuple[State, int]] = {}
-        self._refused: dict[str, str] = {}  # why a session's BFD has no sockets
-        self._retry_at = self._watchdog_seconds = math.inf
+        self._former_names: Mapping[str, str] = {}
+        self._stop_at = self._watchdog_seconds = math.inf
         self._unread, self._awake_since = b"", time.monotonic()
         self._sync: int | None = None
         self._reported: object = None
         self._is_asked = False
 
     def run(self) -> None:
-        """Work until the control process or ExaBGP is gone.
+        """Work until the goodbyes after the order "stop" are said.
 
-        :raises EOFError: when one of them is gone.
+        :raises EOFError: when the control process or ExaBGP is gone.
         :raises TimeoutError: when ExaBGP does not answer.
         """
         try:
-            while True:
+            while not self._is_done():
                 self._read(self._wait())
                 self._act(time.monotonic())
         finally:
-            while self._paths:
-                self._paths.pop().close(self._paths)
+            self._paths.set_sessions((), time.monotonic())
+            self._paths.step(time.monotonic())
+
+    def _is_done(self) -> bool:
+        has_work = self._dialogue.has_sessions or self._paths.receivers
+        return time.monotonic() >= self._stop_at or (self._stop_at < math.inf and not has_work)
 
     def _wait(self) -> list[Any]:  # Any: sockets and a descriptor
         now = time.monotonic()
-        due = min(self._table.next_expiry, self._dialogue.next_at, *(it.bfd.next_at for it in self._paths), math.inf)
-        readers: list[Any] = [self._link.socket, _FROM_EXABGP, *{it.receiver for it in self._paths}]
+        due = min(self._table.next_expiry, self._dialogue.next_at, self._paths.next_at, self._stop_at)
+        readers: list[Any] = [_FROM_EXABGP, *self._paths.receivers]
+        if self._stop_at == math.inf:  # the link closes after that order
+            readers.append(self._link.socket)
         writers = [self._link.socket] if self._link.unsent else []
         ready, writable, _ = select.select(readers, writers, [], min(max(due - now, 0), ASK_SECONDS))
         if writable:
@@ -87,8 +88,8 @@ class Speaker:
 
     def _read(self, ready: list[Any]) -> None:
         now = time.monotonic()
-        for receiver in {it.receiver for it in self._paths}.intersection(ready):
-            receive_packets(receiver, self._paths, now)
+        for receiver in self._paths.receivers.intersection(ready):
+            self._paths.receive(receiver, now)
         if _FROM_EXABGP in ready:
             if not (data := os.read(_FROM_EXABGP, 1 << 16)):
                 raise EOFError
@@ -107,17 +108,24 @@ class Speaker:
                 self._sync = order["number"]
             case "configure":
                 self._sessions = [read_session(it) for it in order["sessions"]]
-                self._watchdog_seconds, self._retry_at = order["watchdog_seconds"], now
+                self._watchdog_seconds, self._former_names = order["watchdog_seconds"], order.get("former_names", {})
+                self._dialogue.is_starting = order.get("is_starting", False)
+                self._paths.set_sessions(self._sessions, now)
+                self._load_sessions()
                 self._table.apply_order(order, now)
+            case "retain":
+                self._dialogue.retain(self._table.find_prefixes(order["tenures"]))
+            case "stop":
+                self._sessions, self._stop_at = [], now + GOODBYE_SECONDS
+                self._paths.set_sessions((), now)
+                self._dialogue.shut_down()
             case _:
                 self._table.apply_order(order, now)
 
     def _act(self, now: float) -> None:
-        if now >= self._retry_at:
-            self._open_sessions(now)
-        for path in self._paths:
-            path.step(now)
-            self._follow_bfd(path)
+        if self._paths.step(now):
+            self._load_sessions()
+        self._follow_bfd()
         self._dialogue.note_changes(self._table.take_changes(now))
         if command := self._dialogue.next_command(now):
             os.write(_TO_EXABGP, command.encode() + b"\n")  # one command at a time always fits into the pipe
@@ -132,47 +140,32 @@ class Speaker:
         if asked_at is not None and now > max(asked_at, self._awake_since) + self._watchdog_seconds:
             raise TimeoutError(f"ExaBGP has not answered for {self._watchdog_seconds:g} s")
 
-    def _open_sessions(self, now: float) -> None:
-        """Open and close the sockets of BFD, and give ExaBGP every session that has the sockets that it needs."""
-        for path in [it for it in self._paths if it.session not in self._sessions]:
-            self._paths.remove(path)
-            self._bfd_seen.pop(path, None)
-            path.close(self._paths)
-        self._refused = {}
-        for session in self._sessions:
-            if session.bfd is not None and all(it.session != session for it in self._paths):
-                try:
-                    self._paths.append(BfdPath(session, session.bfd, self._paths, self._rng))
-                except OSError as error:
-                    self._refused[session.name] = (
-                        f"BFD cannot use its UDP port on {session.source}: {error.strerror}; stop the other BFD "
-                        "daemon, or leave out bfd"
-                    )
-        self._dialogue.set_sessions(it for it in self._sessions if it.name not in self._refused)
-        self._retry_at = now + _RETRY_SECONDS if self._refused else math.inf
+    def _load_sessions(self) -> None:
+        """Give ExaBGP the sessions. One whose BFD has no sockets waits for them, unless it is up already."""
+        up = {it.session.selector for it in self._dialogue.peerings.values() if it.is_up}
+        usable = (it for it in self._sessions if it.name not in self._paths.refused or it.selector in up)
+        self._dialogue.set_sessions(usable, self._former_names)
 
-    def _follow_bfd(self, path: BfdPath) -> None:
+    def _follow_bfd(self) -> None:
         """End a session whose path has failed (RFC 5882 10.2); connect at once when the path is back."""
-        state, failures = self._bfd_seen.get(path, (State.DOWN, 0))
-        self._bfd_seen[path] = path.bfd.state, path.bfd.failures
-        name = path.session.name
-        peering = self._dialogue.peerings[name]
-        if path.bfd.failures > failures and peering.is_up:
-            peering.problem = "BFD found the path to the router broken"
-            self._dialogue.reconnect(name)
-        elif path.bfd.state is State.UP and state is not State.UP and failures and not peering.is_connected:
-            self._dialogue.reconnect(name)
+        for name, path in self._paths.by_name.items():
+            peering, (has_failed, is_back) = self._dialogue.peerings[name], path.take_change()
+            if has_failed and peering.is_up:
+                peering.problem = "BFD found the path to the router broken"
+                self._dialogue.reconnect(name)
+            elif is_back and not peering.is_connected:
+                self._dialogue.reconnect(name)
 
     def _describe(self, session: Session) -> dict[str, object]:
         if (peering := self._dialogue.peerings.get(session.name)) is None:
-            return {"problem": self._refused[session.name]}
-        bfd = next((it.bfd for it in self._paths if it.session == session), None)
+            return {"problem": self._paths.refused[session.name]}
+        path = self._paths.by_name.get(session.name)
         return {
             "is_up": peering.is_up,
             "families": peering.families,
-            "problem": peering.problem,
+            "problem": self._paths.refused.get(session.name) or peering.problem,
             "routes_sent": peering.routes_sent,
-            "is_bfd_up": bfd is not None and bfd.state is State.UP,
+            "is_bfd_up": path is not None and path.bfd.state is State.UP,
         }
 
 
