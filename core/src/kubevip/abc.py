@@ -157,6 +157,15 @@ class SupportsPreparation(Protocol):
 
 
 @runtime_checkable
+class SupportsOptions(Protocol):
+    """An announcer that applies the edited options of an address in place, so that the address stays up."""
+
+    def change_options(self, vip: VirtualIP) -> bool:
+        """Go on with `vip.options` for an address that is prepared or announced; return False to have it restarted."""
+        ...
+
+
+@runtime_checkable
 class SupportsBatches(Protocol):
     """An announcer that raises and silences many addresses in one go.
 
@@ -264,7 +273,7 @@ class SupportsRelief(Protocol):
     """An election that can place this node's groups elsewhere while they are still held here.
 
     So a graceful stop costs a client next to nothing: the next holder has decided, and asks, before the address goes
-    here.
+    here. An announcer may have the method, too: it learns of the stop before any election does.
     """
 
     async def relieve(self) -> None:

@@ -85,7 +85,10 @@ class Running:
     done: Event = field(factory=Event)
 
     def reconfigure(self, unit: Unit | None) -> bool:
-        """Hand a changed instance to its open service; return whether that spares it a restart."""
+        """Hand a changed instance or address to its task; return whether nothing is left to do for the unit."""
+        if isinstance(unit, VipUnit) and isinstance(self.task, VirtualIPTask) and self.task.reconfigure(unit.vip):
+            assert isinstance(self.unit, VipUnit)  # it has the same key
+            self.unit = evolve(self.unit, vip=unit.vip)  # its load balancers may have changed, too
         if isinstance(unit, ResolvedInstance) and isinstance(self.task, ServiceTask) and self.task.reconfigure(unit):
             self.unit = unit
         return self.unit is unit
@@ -282,11 +285,11 @@ class Reconciler:
     async def relieve(self) -> None:
         """Let other nodes take over this node's groups before the withdrawal, where the elections can; bounded."""
         with move_on_after(max(TRANSFER_SECONDS, TRANSFER_SECONDS_PER_GROUP * len(self._states))):
-            async with create_task_group() as tg:
-                for key in [key for key in self._running if key[:2] == ("service", Kind.ELECTION.value)]:
-                    election = self._slots[key].content.value
-                    if supports(election, SupportsRelief):
-                        tg.start_soon(_relieve, key[2], election)
+            for wanted in (Kind.ANNOUNCER, Kind.ELECTION):
+                async with create_task_group() as tg:
+                    for kind, name, task in self.services():
+                        if kind is wanted and supports(service := task.service, SupportsRelief):
+                            tg.start_soon(_relieve, f"{kind.value} {name}", service)
         if not self.leads:
             await sleep(self._takeovers.rest_seconds)
 
@@ -445,8 +448,8 @@ class Reconciler:
         return self._slots[service_key(Kind.PROXY, balancer.proxy)]
 
 
-async def _relieve(name: str, election: SupportsRelief) -> None:
+async def _relieve(what: str, service: SupportsRelief) -> None:
     try:
-        await election.relieve()
+        await service.relieve()
     except Exception:  # the stop goes on without it
-        logger.exception("election %s cannot be relieved", name)
+        logger.exception("%s cannot be relieved", what)

@@ -50,7 +50,7 @@ from kubevip._plugins.abilities import supports
 from kubevip._runtime.bound_listeners import BoundListeners
 from kubevip._runtime.supervise import causes, describe_error, supervise
 from kubevip._runtime.takeovers import ReadyAddress, as_batches
-from kubevip.abc import SupportsPreparation
+from kubevip.abc import SupportsOptions, SupportsPreparation
 from kubevip.errors import AddressInUse, AnnounceError
 
 if TYPE_CHECKING:
@@ -130,6 +130,18 @@ class VirtualIPTask:
             if not self._is_retired:
                 self._fitness.forget(self._part)
             self._is_retired = True  # a queued `note_failed_announcer` would count against the group for ever
+
+    def reconfigure(self, vip: VirtualIP) -> bool:
+        """Offer edited options to their announcers; return whether the address goes on without a restart."""
+        if not self._is_ready or evolve(self._vip, options=vip.options, moves_group=vip.moves_group) != vip:
+            return False
+        for name, slot in zip(vip.announcers, self._announcers, strict=True):
+            announcer, is_same = slot.content.value, vip.options.get(name) == self._vip.options.get(name)
+            if not is_same and not (supports(announcer, SupportsOptions) and announcer.change_options(vip)):
+                return False
+        self._vip = vip
+        self._fitness.expect(self._part, moves_group=vip.moves_group)
+        return True
 
     def retire(self) -> None:
         """Leave the status and the group's fitness to the successor of the same name, from now on."""
