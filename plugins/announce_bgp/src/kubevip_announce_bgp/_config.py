@@ -245,6 +245,27 @@ class BgpConfig:
         if len(for_all) > _MOST_PEERS:
             raise ValueError(f"peers: a node has at most {_MOST_PEERS}, and these are {len(for_all)}")
 
+    def describe_connection(self, peer: PeerConfig) -> dict[str, object]:
+        """Return the settings on which a peer's connection and its OPEN message depend, by their keys."""
+        inherited = {"asn": (peer.local_asn, self.asn), "routerId": (peer.router_id, self.router_id)}
+        return {key: shared for key, (own, shared) in inherited.items() if own is None} | {
+            "peers.localAsn": peer.local_asn,
+            "peers.routerId": peer.router_id,
+            "peers.asn": peer.asn,
+            "peers.address": peer.address,
+            "peers.interface": peer.interface,
+            "peers.source": peer.source,
+            "peers.port": peer.port,
+            "peers.passive": peer.passive,
+            "peers.families": peer.carried,
+            "peers.holdTime": peer.hold_time,
+            "peers.gracefulRestart": peer.graceful_restart,
+            "peers.multihop": peer.multihop,
+            "peers.ttlSecurity": peer.ttl_security,
+            "peers.password": peer.password,
+            "peers.passwordFile": peer.password_file,
+        }
+
     def peers_of(self, node: str) -> dict[str, PeerConfig]:
         """Return the peers of a node by name; of two with one name, the first."""
         chosen: dict[str, PeerConfig] = {}

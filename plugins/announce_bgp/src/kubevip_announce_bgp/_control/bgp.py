@@ -111,13 +111,15 @@ class BgpAnnouncer(RouteAnnouncer):
 
     def reconfigure(self, config: BgpConfig) -> bool:
         """Go on with changed settings; only the peerings that differ are made anew."""
-        self._config, self.watchdog_seconds = config, config.watchdog
+        old, self._config, self.watchdog_seconds = self._config, config, config.watchdog
         before, wanted = self._peers, config.peers_of(self._host.node_name)
         former_names = _find_renamed({name: it.config for name, it in before.items()}, wanted)
         self._peers = dict[str, _Peer]()
         for name, settings in wanted.items():
             former_name = former_names.get(name, "")
             peer = before.get(former_name or ("" if name in former_names.values() else name)) or _Peer(settings)
+            if peer.session and (keys := _find_connection_edits(old, peer.config, config, settings)):
+                self._host.note_interruption(keys, f"the peering with {name} is made anew")
             session = peer.session and peer.session._replace(name=name)
             self._peers[name] = evolve(peer, config=settings, session=session, is_planned=False)
             self._peers[name].former_name = former_name
@@ -336,6 +338,12 @@ class BgpAnnouncer(RouteAnnouncer):
             "routes_sent": peer.report.get("routes_sent", 0),
             "bfd": None if config.bfd is None else "up" if peer.report.get("is_bfd_up") else "down",
         }
+
+
+def _find_connection_edits(old: BgpConfig, old_peer: PeerConfig, new: BgpConfig, new_peer: PeerConfig) -> list[str]:
+    """Return the edited keys that belong to a peer's connection, and so cannot change while it is up."""
+    before, after = old.describe_connection(old_peer), new.describe_connection(new_peer)
+    return [key for key, value in after.items() if key in before and before[key] != value]
 
 
 def _find_renamed(before: Mapping[str, PeerConfig], after: Mapping[str, PeerConfig]) -> dict[str, str]:
