@@ -151,7 +151,7 @@ class Resolution:
             self._resolved = None
 
     def _whole(self) -> Resolved:
-        """Put the frame and the parts together."""
+        """Merge the resolved common items with the resolved parts."""
         assert self._frame is not None  # the frame is resolved first
         frame, faulty = self._frame.resolved, self._with_problems.values()
         if self._resolved is not None:  # only the parts have changed

@@ -311,6 +311,9 @@ class _Resolver:
                 else:
                     meant = names.get(name) or self.guesses.did_you_mean(name, configured)
                     self._add_problems(places.problem(f"there is no virtual IP {name!r}{meant}", "bindTo", index))
+            for name in balancer.backend_sources:
+                if (Kind.SOURCE, name) not in self.frame.instances.configured:
+                    self._add_problems(places.problem(f"there is no source {name!r}: add it to `sources`", "backends"))
             proxied = self._proxied(evolve(balancer, bind_to=bound))
             if balancer.bind_to and not bound:
                 # Never to be mistaken for an empty `bind_to`, which means every address.

@@ -12,6 +12,7 @@ from anyio import Event
 from anyio.lowlevel import checkpoint
 from attrs import evolve, frozen
 
+from kubevip._config.given_backends import GivenBackends
 from kubevip._config.judgement import errors_of, judge, problems_to_log
 from kubevip._config.loading import FILE_SOURCE
 from kubevip._config.parts import Resolution
@@ -20,9 +21,11 @@ from kubevip._contract.calls import Feed
 from kubevip._contract.desired import Desired, Kind
 from kubevip._contract.places import Place, Problem, Severity
 from kubevip._contract.toolbox.latest import Latest
+from kubevip._contract.usable import why_unusable_backends
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Mapping, Sequence
+    from pathlib import Path
 
     from kubevip._config.resolved import Resolved
     from kubevip._contract.snapshot import Snapshot
@@ -52,7 +55,7 @@ class Sources:
     change. `judge_text(known, desired, before)` returns the errors, else the warnings, of a text that comes after the
     snapshots `known` and would replace `before`; it is called in any thread. `loaded` has the files that were read
     before the start, by source, and `resolved` is their merger with `base`. `wanted` begins with that merger, so no
-    source has to publish its file again.
+    source has to publish its file again. `backends_file` keeps the backends that sources give.
     """
 
     def __init__(
@@ -65,6 +68,7 @@ class Sources:
         judge_text: Callable[[Sequence[Desired], Desired, Desired | None], tuple[Problem, ...]] | None = None,
         loaded: Mapping[str, Desired] | None = None,
         resolved: Resolved | None = None,
+        backends_file: Path | None = None,
     ) -> None:
         self.wanted: Latest[Resolved | None] = Latest(None)
         self.has_published = Event()
@@ -85,8 +89,9 @@ class Sources:
         self._verdicts = Latest(dict.fromkeys(self._snapshots, 0))
         """How often each file was accepted or refused, by source. Other sources need not answer a reload."""
         self._resolution = Resolution(registry)
-        if resolved is None:
-            resolved = resolve((base, *self._snapshots.values()), registry)
+        self._given = GivenBackends(backends_file)
+        if resolved is None or any(it.backend_sources for it in resolved.load_balancers):
+            resolved = resolve([*self._given.add_to({"": base, **self._snapshots}).values()], registry)
         self._apply_resolved(self._snapshots, resolved, changed=self._snapshots.keys(), followed=self._snapshots.keys())
 
     async def run(self) -> None:
@@ -96,11 +101,12 @@ class Sources:
             self._changed = Event()
             by_source = dict(self._snapshots)
             snapshots = _followed(self._base, by_source)
-            resolved = await self._resolution.update(snapshots)
+            resolved = await self._resolution.update(self._given.add_to(snapshots))
             changed = {
                 name for name in snapshots.keys() & by_source.keys() if by_source[name] != self._merged.get(name)
             }
             self._apply_resolved(by_source, resolved, changed=changed, followed=snapshots.keys())
+            await self._given.save()
 
     async def follow(self, name: str, source: ConfigSource) -> None:
         """Run `source` and accept its snapshots, until it returns or this is cancelled."""
@@ -173,7 +179,12 @@ class Sources:
         return judge(known, desired, self._registry).errors
 
     def _publish(self, name: str, desired: Desired) -> None:
+        for balancer, backends in desired.backends.items():
+            if why := why_unusable_backends(backends):
+                self._reject(name, [Problem(place=Place(file=f"source {name}"), message=f"{balancer}: {why}")])
+                return
         self._snapshots[name] = desired
+        self._given.note(name, desired)
         if self._refused.pop(name, None) is not None:
             self._recovered.add(name)
             self._report(*self._reported)

@@ -190,6 +190,8 @@ class LoadBalancer:
     bind_to: tuple[str, ...] = ()
     backends: tuple[Backend, ...] = ()
     health_check: Section | BackendCheck | None = None
+    backend_sources: tuple[str, ...] = ()
+    """The sources that give further backends, in `Desired.backends`."""
     drain_seconds: float = 10.0
     upgrade_drain_seconds: float = 3600.0
     options: Mapping[str, object] = field(factory=dict[str, object])
@@ -227,6 +229,8 @@ class Desired:
     the parts that differ. If two parts share a name or an address by mistake, the items above come first, then the
     parts in the order of their names.
     """
+    backends: Mapping[str, tuple[Backend, ...]] = field(factory=dict[str, tuple[Backend, ...]])
+    """Backends for the load balancers of the file that name this source, by the names of those load balancers."""
     cluster: str = ""
     node_name: str | None = None
     form: str = field(default="", eq=False)

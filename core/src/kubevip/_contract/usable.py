@@ -7,7 +7,9 @@ from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from kubevip._contract.desired import LoadBalancer
+    from collections.abc import Iterable
+
+    from kubevip._contract.desired import Backend, LoadBalancer
     from kubevip._contract.scalars import IPAddress
 
 _RESERVED = IPv4Network("240.0.0.0/4")
@@ -39,7 +41,12 @@ def why_unservable(balancer: LoadBalancer) -> str:
         return f"expected a port of 1-65535, got {balancer.port!r:.60}"
     if not _is_duration(balancer.drain_seconds):
         return f"expected a drain of 0 seconds or more, got {balancer.drain_seconds!r:.60}"
-    for backend in balancer.backends:
+    return why_unusable_backends(balancer.backends)
+
+
+def why_unusable_backends(backends: Iterable[Backend]) -> str:
+    """Say which of these backends no proxy could use, and why; "" if all can be used."""
+    for backend in backends:
         if not _is_host(backend.address):
             return f"expected a backend's address or host name as text, got {backend.address!r:.60}"
         if not _is_integer(backend.port, 1, 65535):

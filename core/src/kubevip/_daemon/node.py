@@ -151,6 +151,7 @@ class _Node:
             judge_text=ChangeJudge(options=options, registry=registry, node=self._name),
             loaded=files,
             resolved=first,
+            backends_file=options.state_dir / "given-backends.json",
         )
         self._observers, self._real_time = Observers(), RealTime()
         self._backend_drain = BackendDrain(options.state_dir)

@@ -286,6 +286,7 @@ class _Reader:
                 port=balancer.port,
                 bind_to=self._bind_to(balancer, index),
                 backends=self._backends(balancer, options, index),
+                backend_sources=tuple(it.source for it in balancer.backends if it.source is not None),
                 drain_seconds=balancer.drain,
                 upgrade_drain_seconds=balancer.drain if "drain" in own else UPGRADE_DRAIN_SECONDS,
                 health_check=self._backend_check(balancer.health_check, index),
@@ -366,6 +367,8 @@ class _Reader:
         return tuple(found.values())
 
     def _backends_of(self, entry: NativeBackend, *path: str | int) -> Sequence[Backend]:
+        if entry.source is not None:
+            return []  # the core adds them
         if entry.url is not None:
             backend = backend_url(entry.url, entry.port)
             return [evolve(backend, weight=entry.weight, is_backup=entry.backup)]

@@ -104,18 +104,23 @@ class NativeVirtualIP:
 
 @frozen(kw_only=True)
 class NativeBackend:
-    """An entry of `backends`: an address or host name and a port, a URL, or the members of an election and a port."""
+    """An entry of `backends`: a host or an election's members with a port, a URL, or a source that gives some."""
 
     address: IPAddress | str | None = field(default=None, validator=backend_host)
     url: str | None = None
     members: str | None = None
+    source: str | None = None
     port: Port | None = None
     weight: int = 1
     backup: bool = False
 
     def __attrs_post_init__(self) -> None:
-        if sum(way is not None for way in (self.address, self.url, self.members)) != 1:
-            raise ValueError("expected one of address, url, members")
+        if sum(way is not None for way in (self.address, self.url, self.members, self.source)) != 1:
+            raise ValueError("expected one of address, url, members, source")
+        if self.source is not None:
+            if (self.port, self.weight, self.backup) != (None, 1, False):
+                raise ValueError("source stands alone: it gives the port, the weight and backup of each backend")
+            return
         if not 0 <= self.weight <= 256:
             raise ValueError(f"expected a weight of 0-256, got {self.weight}")
         if self.url is None:
