@@ -1,27 +1,37 @@
-"""Client of the control socket of a running daemon: `kubevip status` and the commands of plugins use it."""
+"""Client of the control socket of a running daemon: for commands, and for programs that follow the election."""
 
 from __future__ import annotations
 
 import contextlib
 import errno
 import json
+import math
 import os
 import socket
 import struct
+import sys
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, cast
 
 from kubevip.errors import ControlError, NoDaemonError, NotPermittedError
+from kubevip.status import read_status
+from kubevip_keeper._state.place import instance_name, state_dir_path
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import AsyncGenerator, Generator
 
-SOCKET_NAME = "control.sock"
+    from anyio import CancelScope
+
+    from kubevip.status import GroupRow
+
+SOCKET_NAME = "control.sock"  #: The socket's name in the state directory.
 REQUEST_LIMIT = 1 << 16  # bytes of one request
 ANSWER_LIMIT = 1 << 24  # bytes of one answer; the status of ten thousand addresses takes some three million
 TIMEOUT_SECONDS = 75.0  # longer than a daemon takes over a request
-
+_ANSWER_SECONDS = 0.1  # a daemon that holds a group hangs when its lease is over, and it is silent for so long
+_PATIENCE_SECONDS = 10.0  # then a follower says that it has not found its group: the name may be misspelt
 _PATH_LIMIT = 107  # bytes that sockaddr_un has for a path, its end not counted (unix(7))
 
 
@@ -88,6 +98,84 @@ class Client:
             connection.settimeout(self._timeout_seconds)
             connection.connect(address)
             yield connection
+
+
+def follow(place: Path | str, group: str | None = None) -> Generator[Mapping[str, GroupRow]]:
+    """Yield the daemon's groups by name, or only `group`: after each change, and at least once a second. Blocks.
+
+    `is_leading` says that this node holds the group: it leads, and an address of the group is up. No group is yielded
+    while the daemon is away, or is silent beyond its lease.
+
+    :param place: the state directory.
+    :raises NotPermittedError: when this user may not speak to the daemon.
+    :raises ControlError: when the daemon is too old for this.
+    """
+    held, changes, lease_seconds, warn_at = dict[str, int](), None, 2.0, time.monotonic() + _PATIENCE_SECONDS
+    while True:
+        if time.monotonic() > warn_at:
+            warn_at, what = math.inf, f"the group {group!r}" if group else "any group"
+            sys.stderr.write(f"kubevip: still waiting for a daemon at {place} that has {what}\n")
+        client = Client(place, timeout_seconds=lease_seconds / 2 + max(lease_seconds / 2, _ANSWER_SECONDS))
+        try:
+            answer = client.request("groups", {"group": group, "changes": changes, "seconds": lease_seconds / 2})
+            status, changes = read_status(answer), cast("dict[str, object]", answer)["changes"]
+            led = {it.name: it.term for it in status.groups if it.is_leading and it.lease_seconds_left != 0}
+            raised = {name for name, term in led.items() if held.get(name) == term}
+            if len(raised) < len(led):  # the whole status is dear, so it is read only when a tenure begins
+                vips = read_status(Client(place, timeout_seconds=5.0).request("status")).vips
+                raised |= {it.group for it in vips if it.is_held} | (led.keys() - {it.group for it in vips})
+        except (NoDaemonError, HungUpError):
+            held, changes, lease_seconds = {}, None, 2.0
+            yield {}
+            time.sleep(_ANSWER_SECONDS)  # noqa: TID251 -- this function blocks
+            continue
+        held = {name: term for name, term in led.items() if name in raised}
+        lease_seconds = min([2.0, *(it.lease_seconds_left or 2.0 for it in status.groups if it.name in held)])
+        holders, warn_at = dict.fromkeys(held, status.node), math.inf if status.groups else warn_at
+        yield {
+            it.name: it._replace(is_leading=it.name in held, leader=holders.get(it.name, it.leader))
+            for it in status.groups
+        }
+
+
+@contextlib.asynccontextmanager
+async def holding(group: str, *, state_dir: Path | str | None = None) -> AsyncGenerator[CancelScope]:
+    """Wait until this node holds `group`, and cancel the body when that ends, or when the daemon dies or hangs.
+
+    The block then ends without an error; `cancelled_caught` of the yielded scope says that the body was cut short.
+    This is no lock: the next holder does not wait for the body, so two bodies can overlap for a moment, or for as long
+    as this program is frozen or blocks its event loop. An upgrade of the daemon cancels the body, too.
+
+    :param state_dir: the daemon's; default: as for `kubevip status`.
+    :raises KubevipError: as `follow`.
+    """
+    import anyio  # not at the top: `kubevip status` has to start quickly
+
+    states = follow(state_dir or state_dir_path(None, os.environ, instance_name(None, os.environ)), group)
+
+    async def read_term() -> int | None:
+        row = (await anyio.to_thread.run_sync(next, states, abandon_on_cancel=True, limiter=thread)).get(group)
+        return row.term if row is not None and row.is_leading else None
+
+    async def cancel_at_the_end(term: int) -> None:
+        with contextlib.suppress(ControlError):
+            while await read_term() == term:
+                pass
+        body.cancel()
+
+    thread, body, failure = anyio.CapacityLimiter(1), anyio.CancelScope(), None
+    while (term := await read_term()) is None:
+        pass
+    async with anyio.create_task_group() as tasks:
+        tasks.start_soon(cancel_at_the_end, term)
+        with body:
+            try:
+                yield body
+            except Exception as error:  # the task group would wrap it
+                failure = error
+        tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
 
 
 @contextlib.contextmanager

@@ -144,7 +144,8 @@ async def test_client_gets_an_answer_larger_than_the_buffer(tmp_path: Path) -> N
 
 
 @anyio_test
-async def test_server_lets_clients_above_the_limit_wait(tmp_path: Path) -> None:
+async def test_server_lets_clients_above_the_limit_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(control_socket, "CONNECTION_LIMIT", 16)  # each client needs one of anyio's 40 threads
     count = control_socket.CONNECTION_LIMIT + 5
     meeting, busy, most = anyio.Event(), 0, 0
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Awaitable, Callable, Iterator, Mapping
     from pathlib import Path
 
-CONNECTION_LIMIT = 16
+CONNECTION_LIMIT = 64  # each program that follows a group keeps one busy
 BACKLOG = 128  # clients that wait for a connection; the kernel refuses more
 IDLE_SECONDS = 10.0  # a connected client has so long to send its request, and to read the answer
 ANSWER_SECONDS = 60.0  # the longest that a request may take

@@ -7,9 +7,11 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from anyio import current_time, move_on_after, sleep
+from attrs import asdict
 
 from kubevip._contract.desired import Kind
 from kubevip._contract.health import Level
+from kubevip._contract.toolbox.turns import in_turns
 from kubevip.abc import SupportsPlacement, SupportsRequests
 from kubevip.errors import ControlError, KubevipError
 
@@ -64,6 +66,8 @@ class Requests:
         match request.verb:
             case "status":
                 return dict(await self._status())
+            case "groups":
+                return await self._groups(request.args)
             case "reload":
                 return await self._reload(wait=_truth(request.args, "wait"))
             case "upgrade":
@@ -91,6 +95,15 @@ class Requests:
         if not isinstance(service, SupportsRequests):
             raise ControlError(f"{kind.value} {request.name!r} answers no requests")
         return await service.request(request.verb, request.args)
+
+    async def _groups(self, args: Mapping[str, object]) -> object:
+        """Return all groups, or only `group`, as soon as the number of `changes` is another, or after `seconds`."""
+        store, seconds, name = self._store, args.get("seconds"), args.get("group")
+        with move_on_after(min(seconds, 1.0) if isinstance(seconds, float) else 0):
+            await store.changes.wait_until(lambda count: count != args.get("changes"))
+        changes, one = store.changes.value, store.groups.get(str(name))
+        groups = (await store.take_snapshot()).groups if name is None else [one()] if one else []
+        return {"node": store.node, "changes": changes, "groups": [asdict(it) async for it in in_turns(groups)]}
 
     async def _reload(self, *, wait: bool) -> str:
         if not wait:

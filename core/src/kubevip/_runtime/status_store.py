@@ -70,11 +70,12 @@ class StatusStore:
         self.problems: tuple[Problem, ...] = ()
         self.config_digest = ""
         self.published: Latest[Snapshot] = Latest(Snapshot(node=node, instance=instance))
-        self._touched = Latest(0)
+        self.changes = Latest(0)
+        """Grows with each change of a row."""
 
     def touch(self) -> None:
         """Note that a row changed, so that a new snapshot is published."""
-        self._touched.set(self._touched.value + 1)
+        self.changes.set(self.changes.value + 1)
 
     def report_configuration(self, problems: tuple[Problem, ...], digest: str) -> None:
         """Store the problems and the digest of the current configuration."""
@@ -125,8 +126,8 @@ class StatusStore:
         """Publish a snapshot after changes, until cancelled."""
         seen: int | None = None
         while True:
-            await self._touched.wait_for_change(seen)
+            await self.changes.wait_for_change(seen)
             await sleep(max(SETTLE_SECONDS, SECONDS_PER_GROUP * len(self.groups)))
-            seen = self._touched.value
+            seen = self.changes.value
             self.published.set(await self.take_snapshot())
             await sleep(PUBLISH_SECONDS)

@@ -1,4 +1,4 @@
-"""Offers `check`, `plan`, `doctor`, `help` and `completion`. Each imports its modules when it runs."""
+"""Offers `check`, `plan`, `doctor`, `events`, `help` and `completion`. Each imports its modules when it runs."""
 
 from __future__ import annotations
 
@@ -62,6 +62,17 @@ def _doctor(parsed: argparse.Namespace, client: Client) -> int:
     return status
 
 
+def _add_group(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("group", nargs="?", metavar="GROUP", help="default: all groups")
+
+
+def _print_events(parsed: argparse.Namespace, client: Client) -> int:
+    from kubevip_commands._events import print_events
+
+    print_events(client.path, parsed.group)
+    return 0
+
+
 def _add_topic(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("command_name", nargs="*", metavar="COMMAND")
     parser.add_argument("--man", action="store_true", help="print the manual page, for `man -l -`")
@@ -94,6 +105,7 @@ def kubevip_commands() -> Iterable[Command]:
         ("check", "print every problem of a configuration file", _add_files, _preview),
         ("plan", "print what this machine would do with a configuration file; changes nothing", _add_files, _preview),
         ("doctor", "examine this machine: what is wrong, what follows from it, and what to do", _add_file, _doctor),
+        ("events", "print each change of a group's holder, as one line of JSON", _add_group, _print_events),
         ("help", "show what a command takes", _add_topic, _print_manual),
         ("completion", "print what lets a shell complete commands and options", _add_shell, _print_completion),
     ):

@@ -1,0 +1,41 @@
+"""`kubevip events`: prints each change of a group's holder as one line of JSON."""
+
+from __future__ import annotations
+
+import json
+import time
+from typing import TYPE_CHECKING
+
+from kubevip.control import follow
+from kubevip.status import GroupRow
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping
+    from pathlib import Path
+
+#: The pause after each answer, for each group in it: with thousands the daemon must not answer all the time.
+REST_SECONDS = 0.0001
+
+
+def print_events(socket: Path, group: str | None) -> None:
+    """Print the state of each group, and then its changes, until interrupted or until nobody reads them."""
+    known: Mapping[str, GroupRow] = {}
+    for groups in follow(socket, group):
+        for change in compare(known, groups):
+            print(json.dumps({"time": round(time.time(), 3), **change}), flush=True)  # noqa: TID251 -- only shown
+        known = groups
+        time.sleep(REST_SECONDS * len(groups))  # noqa: TID251 -- there is no event loop here
+
+
+def compare(before: Mapping[str, GroupRow], now: Mapping[str, GroupRow]) -> Iterator[dict[str, object]]:
+    """Yield the events between two answers. A group that is missing now has no known holder."""
+    for name in {**before, **now}:
+        old, new = before.get(name), now.get(name, GroupRow())
+        was_held = old is not None and old.is_leading
+        is_same_tenure = old is not None and was_held and new.is_leading and old.term == new.term
+        if was_held and not is_same_tenure:
+            yield {"event": "lost", "group": name, "holder": None if new.is_leading else new.leader}
+        if new.is_leading and not is_same_tenure:
+            yield {"event": "gained", "group": name, "holder": new.leader}
+        elif not new.is_leading and not was_held and (old is None or old.leader != new.leader):
+            yield {"event": "following", "group": name, "holder": new.leader}
