@@ -8,6 +8,8 @@ Tests marked `apiserver` need a real Kubernetes API server, which one fixture st
 programs they are skipped in the same way; KUBEVIP_TEST_APISERVER=require. So are those marked `kubectl` where that is
 neither in the environment nor on PATH, and those marked `etcd` without an etcd.
 
+With KUBEVIP_TEST_PROGRAMS=require any skipped test fails, unless its reason is one of `EXCUSES`.
+
 How `make test` runs them side by side: `side_by_side.py`.
 """
 
@@ -16,6 +18,7 @@ from __future__ import annotations
 import ctypes
 import gc
 import os
+import re
 import sys
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -55,6 +58,19 @@ CONDITIONAL = {
     "kubeproxy": ("KUBEVIP_TEST_APISERVER", "tests with kube-proxy"),
     "etcd": ("KUBEVIP_TEST_APISERVER", "tests with an etcd"),
 }
+
+
+#: The reasons to skip a test that no installed package removes.
+EXCUSES = (
+    "runs on asyncio only",
+    "is not permitted here",  # real time, limits, priorities
+    "br_netfilter",  # a module of the kernel
+    "no IPv6 here",
+    "(podman|docker) does not answer|no docker|cannot be had",  # an engine for containers, and a registry
+    "uv reaches no package index",
+    "kube-vip is not on PATH|Oracle's MySQL",  # Debian has neither
+    "zensical is not installed|no Envoy for this machine",  # they have no wheels for 32-bit ARM
+)
 
 
 def _unshare(flags: int) -> str:
@@ -125,6 +141,24 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if hasattr(config, "workeroutput"):
         config.workeroutput["skipped"] = config.stash[skipped]
         items[:] = side_by_side.in_order(items)
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    return _refuse_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    return _refuse_skip((yield))
+
+
+def _refuse_skip(report: Any) -> Any:
+    if report.skipped and not hasattr(report, "wasxfail") and os.environ.get("KUBEVIP_TEST_PROGRAMS") == "require":
+        reason = report.longrepr[2]
+        if not re.search("|".join(EXCUSES), reason):
+            report.outcome, report.longrepr = "failed", f"this test has to run here. {reason}"
+    return report
 
 
 @pytest.hookimpl(tryfirst=True)

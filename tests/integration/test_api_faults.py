@@ -111,6 +111,8 @@ def rig_of(directory: Path, text: str = BY_LEASE, nodes: int = 2) -> Generator[R
             rig = Rig(lab, *made[0])
             rig.put("web", VIP)
             eventually(rig.holders, "a holder")
+            # A node that has not read the Service when the API falls silent could never take it over.
+            eventually(lambda: all(VIP in rig.said(node) for node in lab.nodes), "the Service on every node")
             yield rig
 
 

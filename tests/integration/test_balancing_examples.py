@@ -15,6 +15,7 @@ import sys
 import threading  # noqa: TID251 -- servers beside clients that block
 import time
 from contextlib import ExitStack, contextmanager, suppress
+from glob import glob
 from http.client import HTTPConnection, HTTPException
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -202,11 +203,16 @@ def check_from_guide(heading, port):
     return results[0]
 
 
+def find_server(name):
+    """Return a program's path, also in the folders where Debian keeps servers; skip the test without it."""
+    folders = [os.environ.get("PATH", ""), "/usr/sbin", *sorted(glob("/usr/lib/postgresql/*/bin"), reverse=True)]
+    return shutil.which(name, path=os.pathsep.join(folders)) or pytest.skip(f"{name} is not installed")
+
+
 @contextmanager
 def database(*commands):
     """Run the commands in a new folder, and leave the last one running; PostgreSQL and MySQL refuse to be root."""
-    if missing := [command[0] for command in commands if not shutil.which(command[0])]:
-        pytest.skip(f"{missing[0]} is not installed")
+    commands = [[find_server(command[0]), *command[1:]] for command in commands]
     with TemporaryDirectory() as folder, ExitStack() as stack:
         os.chmod(folder, 0o777)
         how = {"cwd": folder, "user": "nobody" if os.geteuid() == 0 else None}
@@ -237,6 +243,9 @@ def test_check_of_postgresql_passes():
 @pytest.mark.slow
 @pytest.mark.timeout(300)
 def test_check_of_mysql_passes():
+    found = shutil.which("mysqld")  # MariaDB has a program of that name, too
+    if not found or "MariaDB" in subprocess.run([found, "--version"], capture_output=True, text=True).stdout:
+        pytest.skip("Oracle's MySQL is not installed")
     port, mysqld = free_port(), ["mysqld", "--no-defaults", "--datadir=FOLDER/data"]
     listen = ["--bind-address=127.0.0.1", f"--port={port}", "--socket=FOLDER/socket", "--mysqlx=0"]
     with database(

@@ -7,6 +7,8 @@ import subprocess
 import sys
 import tempfile
 from contextlib import contextmanager
+from functools import cache
+from importlib import metadata
 from ipaddress import IPv4Interface
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -259,7 +261,12 @@ def ordinary_user() -> Iterator[None]:
         os.seteuid(was)
 
 
-def test_check_needs_no_right_to_see_the_keys(capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_needs_no_right_to_see_the_keys(capsys, monkeypatch) -> None:
+    # An ordinary user may be unable to read the folder of this checkout, so the first run reads the metadata for all.
+    found = list(metadata.distributions())
+    monkeypatch.setattr(metadata.PathDistribution, "read_text", cache(metadata.PathDistribution.read_text))
+    monkeypatch.setattr(metadata, "distributions", lambda: found)
+    monkeypatch.setattr(metadata, "distribution", cache(metadata.distribution))
     with tempfile.TemporaryDirectory() as name:
         folder = Path(name)
         folder.chmod(0o755)
@@ -473,6 +480,8 @@ def test_daemon_ends_when_its_keeper_is_gone_and_a_task_hangs(tmp_path: Path) ->
 import os, sys
 from anyio import CancelScope, sleep_forever
 import kubevip._daemon.node as node
+from functools import cache
+from importlib import metadata
 from kubevip._cli.main import main
 
 async def hang(reconciler, wanted):
