@@ -1,16 +1,20 @@
 """Write the pages of the reference that are made from the code: `python tools/reference.py PAGE` prints one.
 
-`make site` adds "keys" and "options" to the site. `make reference` writes "metrics" and "status" into docs/.
+`make site` adds "keys", "options" and "names" to the site. `make reference` writes "metrics" and "status" into docs/.
 """
 
 from __future__ import annotations
 
 import argparse
+import ast
 import inspect
 import json
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import Enum
+from functools import cache
+from importlib import import_module
+from itertools import pairwise
 from types import NoneType, UnionType
 from typing import Any, Literal, Union, get_args, get_origin
 
@@ -26,6 +30,10 @@ from kubevip_metrics._observer import Metrics
 from kubevip_source_file._native.shape import KINDS, NativeFile, NativeGroup, NativeLoadBalancer, NativeVirtualIP
 from kubevip_source_file.plugin import FileConfig
 
+PUBLIC_MODULES = (
+    "kubevip",
+    *(f"kubevip.{it}" for it in ("abc", "hookspecs", "errors", "control", "status", "cli", "testing")),
+)
 TYPE_NAMES = {
     "str": "text",
     "int": "whole number",
@@ -208,9 +216,82 @@ def json_type(kind: Any) -> str:
     return "object" if origin is Mapping else "null" if kind is NoneType else TYPE_NAMES[kind.__name__]
 
 
+def names_page() -> Iterator[str]:
+    """Yield the paragraphs of the page that explains the public names, from their source."""
+    yield "# All public names"
+    yield "The names that [plugins](plugins.md) and [programs](programs.md) may use. They stay in every release."
+    for module in map(import_module, PUBLIC_MODULES):
+        yield f"## `{module.__name__}`"
+        yield prose(module.__doc__ or "")
+        for name in sorted(getattr(module, "__all__", None) or definitions(module.__name__), key=str.lower):
+            found = find_definition(module.__name__, name)
+            if found is not None and (name == "__version__" or not name.startswith("_")):
+                yield f"### `{module.__name__}.{name}`"
+                yield from explain(*found)
+
+
+@cache
+def definitions(module: str) -> dict[str, tuple[ast.stmt, str]]:
+    """Return the statement that defines each name of a module, and its explanation."""
+    source = inspect.getsource(import_module(module))
+    return dict(members(ast.parse(source).body, source.splitlines()))
+
+
+def members(body: Sequence[ast.stmt], lines: Sequence[str]) -> Iterator[tuple[str, tuple[ast.stmt, str]]]:
+    """Yield the definitions of a module or class. A value's explanation is a string below it, or a comment."""
+    for node, below in pairwise((*body, None)):
+        if isinstance(node, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
+            yield node.name, (node, ast.get_docstring(node) or "")
+        elif isinstance(node, ast.Assign | ast.AnnAssign):
+            target = node.targets[0] if isinstance(node, ast.Assign) else node.target
+            said = below.value.value if isinstance(below, ast.Expr) and isinstance(below.value, ast.Constant) else ""
+            beside = re.search(r"  #:? (.*)", lines[node.lineno - 1]) or re.match(r"#: (.*)", lines[node.lineno - 2])
+            yield ast.unparse(target), (node, inspect.cleandoc(str(said)) or (beside[1] if beside else ""))
+
+
+def find_definition(module: str, name: str) -> tuple[ast.stmt, str, str] | None:
+    """Return a name's statement, its explanation and its module, wherever the module has imported it from."""
+    if name in definitions(module):
+        return (*definitions(module)[name], module)
+    for node in ast.walk(ast.parse(inspect.getsource(import_module(module)))):
+        if isinstance(node, ast.ImportFrom) and node.module and any(it.name == name for it in node.names):
+            return find_definition(node.module, name)
+    return None
+
+
+def explain(node: ast.stmt, said: str, module: str) -> Iterator[str]:
+    """Yield the signature and the explanation of a definition, and those of a class's public members."""
+    yield f"```python\n{signature(node)}\n```"
+    yield prose(said)
+    lines = inspect.getsource(import_module(module)).splitlines()
+    for name, (member, explanation) in members(node.body if isinstance(node, ast.ClassDef) else (), lines):
+        if name == "__init__" or not name.startswith("_"):
+            yield f"- `{signature(member)}`"
+            yield re.sub(r"(?m)^(?=.)", "    ", prose(explanation))
+
+
+def signature(node: ast.stmt) -> str:
+    """Return the first line of a definition."""
+    return next(line for line in ast.unparse(node).splitlines() if not line.startswith("@")).removesuffix(":")
+
+
+def prose(docstring: str) -> str:
+    """Return a docstring as Markdown: each list and each `:param` begins a paragraph, and indented text is code."""
+    text = re.sub(r"(?m)^:param (\w+):", r"\n`\1`:", docstring)
+    text = re.sub(r"(?m)^:raises (\w+):", r"\nRaises `\1`:", text)
+    text = re.sub(r"(?m)^(?![-\d ])(.+)\n(?=- |1\. )", r"\1\n\n", text)
+    return "\n\n".join(it if it.startswith("    ") else plain(it) for it in re.split(r"\n{2,}", text.strip("\n")))
+
+
 def main() -> None:
     """Print the page that the command line names."""
-    pages = {"keys": keys_page, "options": options_page, "metrics": metrics_page, "status": status_page}
+    pages = {
+        "keys": keys_page,
+        "options": options_page,
+        "metrics": metrics_page,
+        "status": status_page,
+        "names": names_page,
+    }
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("page", choices=pages)
     print(*filter(None, pages[parser.parse_args().page]()), sep="\n\n")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import inspect
 import re
 import runpy
+import shutil
 import subprocess
 import sys
 from contextlib import nullcontext
@@ -217,7 +218,18 @@ anyio.run(main)
     assert result.returncode == 0, result.stderr
 
 
-@pytest.mark.parametrize(("page", "module"), [("source", "kubevip_inventory"), ("announcer", "kubevip_floating")])
+WITH_REDIS = [pytest.mark.slow, pytest.mark.skipif(not shutil.which("redis-server"), reason="there is no redis-server")]
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize(
+    ("page", "module"),
+    [
+        ("source", "kubevip_inventory"),
+        ("announcer", "kubevip_floating"),
+        pytest.param("election", "kubevip_redis", marks=WITH_REDIS),
+    ],
+)
 def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_path: Path) -> None:
     plugin, test = blocks(f"docs/plugin-{page}.md", "python")
     assert "kubevip._" not in plugin + test
@@ -227,7 +239,7 @@ def test_whole_plugin_of_a_guide_passes_its_test(page: str, module: str, tmp_pat
     )
     (tmp_path / "test_it.py").write_text(test + checked)
     command = [sys.executable, "-m", "pytest", "-q", "-k", "not trio", "-p", "no:cacheprovider"]
-    result = subprocess.run(command, capture_output=True, text=True, timeout=100, check=False, cwd=tmp_path)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=280, check=False, cwd=tmp_path)
     assert "2 passed" in result.stdout, result.stdout
 
 

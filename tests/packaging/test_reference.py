@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import runpy
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -11,6 +12,7 @@ import attrs
 import pytest
 import yaml
 from cattrs import BaseValidationError
+from tests.checkout import CORE, LIBRARIES, PLUGINS
 
 from kubevip import BackendCheck, Kind
 from kubevip._config.structuring.conversion import key_of, new_converter
@@ -169,3 +171,25 @@ def test_every_metric_is_listed_as_it_explains_itself() -> None:
 def test_every_key_of_the_status_is_listed() -> None:
     page = runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["status_page"]
     assert (DOCS / "status-json.md").read_text() == "\n\n".join(page()) + "\n", "run make reference"
+
+
+def test_every_extra_is_listed() -> None:
+    extras = tomllib.loads((DOCS.parent / "pyproject.toml").read_text())["project"]["optional-dependencies"]
+    cells = re.findall(r"^\| (`.*?) \|", (DOCS / "extras.md").read_text(), re.MULTILINE)
+    assert set(re.findall(r"[\w-]+", " ".join(cells))) == set(extras)
+
+
+def test_map_of_the_source_names_every_folder() -> None:
+    listed = set(re.findall(r"^  (\w+)/ ", (DOCS.parent / "CONTRIBUTING.md").read_text(), re.MULTILINE))
+    rooms = {it.parent.name for it in CORE.glob("src/kubevip/*/__init__.py")}
+    assert {*rooms, *(it.name for it in (*LIBRARIES, *PLUGINS))} <= listed
+
+
+def test_every_public_name_is_explained_on_the_site() -> None:
+    page = "\n\n".join(runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["names_page"]())
+    promised = (DOCS.parent / "tests/packaging/public_surface.txt").read_text().splitlines()
+    modules = re.findall(r"^## `(.*)`$", page, re.MULTILINE)
+    names = [it for it in promised if it.rpartition(".")[0] in modules and "(" not in it]
+    assert len(names) > 150
+    explained = re.findall(r"^### `(.*)`\n\n```python\n(?:.+\n)+```\n\n[^#\n]", page, re.MULTILINE)
+    assert [it for it in names if it not in explained] == []

@@ -361,8 +361,8 @@ class SupportsLoad(Protocol):
         ...
 
 
-ConfigT = TypeVar("ConfigT")
-ServiceT_co = TypeVar("ServiceT_co", covariant=True)
+ConfigT = TypeVar("ConfigT")  #: The configuration class of a provider.
+ServiceT_co = TypeVar("ServiceT_co", covariant=True)  #: The service that a provider opens.
 
 
 @frozen(kw_only=True)
@@ -443,12 +443,12 @@ class Command:
     run: Callable[[argparse.Namespace, Client], int]
 
 
-# Providers of any configuration class; Any, because the class is the plugin's own.
-ElectionProvider = Provider[Any, Election]
-AnnouncerProvider = Provider[Any, Announcer]
-ProxyProvider = Provider[Any, Proxy]
-SourceProvider = Provider[Any, ConfigSource]
-AgentProvider = Provider[Any, Agent]
-CheckProvider = Provider[Any, Check]
-ObserverProvider = Provider[Any, Observer]
-AnyProvider = Provider[Any, Any]
+# Any, because the configuration class is the plugin's own.
+ElectionProvider = Provider[Any, Election]  #: A provider that opens an `Election`.
+AnnouncerProvider = Provider[Any, Announcer]  #: A provider that opens an `Announcer`.
+ProxyProvider = Provider[Any, Proxy]  #: A provider that opens a `Proxy`.
+SourceProvider = Provider[Any, ConfigSource]  #: A provider that opens a `ConfigSource`.
+AgentProvider = Provider[Any, Agent]  #: A provider that opens an `Agent`.
+CheckProvider = Provider[Any, Check]  #: A provider that opens a `Check`.
+ObserverProvider = Provider[Any, Observer]  #: A provider that opens an `Observer`.
+AnyProvider = Provider[Any, Any]  #: A provider of any kind.

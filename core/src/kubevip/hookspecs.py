@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     )
 
 hookspec = pluggy.HookspecMarker("kubevip")
-hookimpl = pluggy.HookimplMarker("kubevip")
+hookimpl = pluggy.HookimplMarker("kubevip")  #: Marks a function of an entry module as a hook.
 
 
 @hookspec

@@ -56,7 +56,7 @@ class Following:
     valid_until: float = field(default=-math.inf, eq=False)
 
 
-Leadership = Leading | Following
+Leadership = Leading | Following  #: A report of an election.
 
 
 @frozen(kw_only=True)

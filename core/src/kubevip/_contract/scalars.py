@@ -3,7 +3,7 @@
 from ipaddress import IPv4Address, IPv6Address
 from typing import NewType
 
-IPAddress = IPv4Address | IPv6Address
+IPAddress = IPv4Address | IPv6Address  #: An address of either family.
 
 #: A TCP or UDP port, 1-65535; structured from an integer.
 Port = NewType("Port", int)

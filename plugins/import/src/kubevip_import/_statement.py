@@ -44,7 +44,7 @@ class Statement:
         return found.word(phrase.count(" ") + 1) if (found := self.last(phrase)) else ""
 
     def entries(self, phrase: str) -> list[Statement]:
-        """Return the lines inside all blocks that begin with the phrase, and mark them."""
+        """Return the lines of each block that starts with `phrase`, and mark them as handled."""
         found = [entry for block in self.take(phrase) for entry in block.children]
         for entry in found:
             entry.is_handled = True

@@ -341,7 +341,7 @@ def _services(node: _Table[Status]) -> Iterator[Metric]:
         'Answers of the API of Kubernetes to an election, by HTTP status; "none" counts requests without one.',
         lambda it: it.answers,
     )
-    parts = node.expand(lambda it: (*it.services, *it.agents))
+    parts = node.expand(lambda it: it.services + it.agents)
     parts = parts.label(kind=lambda it: it.kind, name=lambda it: it.name, provider=lambda it: it.provider)
     yield parts.gauge(
         "kubevip_service_up",

@@ -28,6 +28,7 @@ def unit() -> str:
 
 
 ORIGINAL = """\
+# The format of kube-vip 0.1. For kubevip's own, which has all features, run: kubevip sample config --native
 # Three machines, one address. Each machine has this file with its own localPeer; the other two are the remotePeers.
 localPeer:
   id: server1

@@ -121,7 +121,7 @@ class RoutedConnection(Connection):
 
     @property
     def line(self) -> Hashable:
-        """Connections of one route wait together."""
+        """The key of the queue to wait in: this connection's route."""
         return self._route
 
     def _choose(self, client: str) -> Target | None:

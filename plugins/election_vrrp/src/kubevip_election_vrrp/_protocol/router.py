@@ -138,7 +138,7 @@ class Router:
             self._hear_as_backup(advert, now)
 
     def tick(self, now: float) -> int | None:
-        """Go on to `now`, a time from before the sending; return the priority to advertise, or None."""
+        """Run the timers that are due; return the priority to advertise, or None. Read `now` before sending."""
         if self._has_yielded:
             self._has_yielded = False
             return self.rank.priority

@@ -38,7 +38,7 @@ class Pings(Protocol):
         ...
 
     def head(self, mac: bytes, source: bytes, target: bytes) -> tuple[bytes, int]:
-        """Return a probe's frame from the sender's hardware address to the ICMP header, and `base`."""
+        """Return an echo request's headers, from the source MAC up to ICMP, and their partial checksum."""
         ...
 
     def probe(self, identifier: int, number: int, base: int) -> bytes:
