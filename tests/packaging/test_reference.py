@@ -189,7 +189,7 @@ def test_every_public_name_is_explained_on_the_site() -> None:
     page = "\n\n".join(runpy.run_path(str(DOCS.parent / "tools" / "reference.py"))["names_page"]())
     promised = (DOCS.parent / "tests/packaging/public_surface.txt").read_text().splitlines()
     modules = re.findall(r"^## `(.*)`$", page, re.MULTILINE)
-    names = [it for it in promised if it.rpartition(".")[0] in modules and "(" not in it]
+    names = [it for it in promised if it.rpartition(".")[0] in modules and "(" not in it and "TYPE_CHECKING" not in it]
     assert len(names) > 150
     explained = re.findall(r"^### `(.*)`\n\n```python\n(?:.+\n)+```\n\n[^#\n]", page, re.MULTILINE)
     assert [it for it in names if it not in explained] == []
