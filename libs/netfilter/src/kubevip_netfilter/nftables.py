@@ -23,7 +23,7 @@ from kubevip_netfilter.netlink import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 NETLINK_NETFILTER = 12
 SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
@@ -31,6 +31,7 @@ SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
 INET, ARP = 1, 3  # NFPROTO_INET, NFPROTO_ARP
 
 NEWTABLE, GETTABLE, DELTABLE, NEWCHAIN, GETCHAIN, DELCHAIN, NEWRULE = 0, 1, 2, 3, 4, 5, 6
+GETRULE, DELRULE, GETSET, DELSET = 7, 8, 10, 11
 NEWSET, NEWSETELEM, GETSETELEM, DELSETELEM, NEWGEN, GETGEN = 9, 12, 13, 14, 15, 16
 
 CREATE, APPEND = 0x400, 0x800
@@ -38,7 +39,7 @@ BATCH_BEGIN, BATCH_END = 0x10, 0x11
 
 SET_INTERVAL, SET_MAP, SET_TIMEOUT, SET_FIELDS = 0x4, 0x8, 0x10, 0x80
 TYPE_IPV4, TYPE_IPV6, TYPE_MARK, TYPE_VERDICT = 7, 8, 19, 0xFFFFFF00  # as nft(8) numbers them, so that it can print
-GOTO, ACCEPT, DROP = -4, 1, 0
+JUMP, GOTO, RETURN, ACCEPT, DROP = -3, -4, -5, 1, 0
 _WORD_0, _WORD_1 = 8, 9  # NFT_REG32_00 and the next one: registers of four bytes, for keys that consist of several
 NETWORK, TRANSPORT = 1, 2  # bases of a payload expression
 META_MARK, META_NFPROTO, META_L4PROTO = 3, 15, 16
@@ -95,11 +96,18 @@ def load(base: int, offset: int, length: int) -> bytes:
     return expression("payload", number(1, 1), number(2, base), number(3, offset), number(4, length))
 
 
-def load_with_device(device: int, base: int, offset: int, length: int) -> bytes:
-    """Load the number of a packet's device, META_IIF or META_OIF, and `length` bytes of it, for `goes_by_device`."""
-    return expression("meta", number(1, _WORD_0), number(2, device)) + expression(
-        "payload", number(1, _WORD_1), number(2, base), number(3, offset), number(4, length)
-    )
+def load_with_device(device: int, base: int, offset: int, length: int, *, flag: int = 0) -> bytes:
+    """Load the number of a packet's device, META_IIF or META_OIF, and `length` bytes of it, for `goes_by_device`.
+
+    :param flag: bits to set in the number.
+    """
+    loads = expression("meta", number(1, _WORD_0), number(2, device))
+    if flag:
+        mask, xor = (attribute(1, struct.pack("=I", it)) for it in (~flag & 0xFFFFFFFF, flag))
+        loads += expression(
+            "bitwise", number(1, _WORD_0), number(2, _WORD_0), number(3, 4), nested(4, mask), nested(5, xor)
+        )
+    return loads + expression("payload", number(1, _WORD_1), number(2, base), number(3, offset), number(4, length))
 
 
 def equals(value: bytes) -> bytes:
@@ -144,7 +152,7 @@ def is_for_this_host() -> bytes:
 
 
 def verdict(code: int, chain: str = "") -> bytes:
-    """End with `code`; GOTO needs a chain."""
+    """End with `code`; JUMP and GOTO need a chain."""
     target = text(2, chain) if chain else b""
     return expression("immediate", number(1, 0), nested(2, nested(2, number(1, code), target)))
 
@@ -199,6 +207,13 @@ def ends_of(elements: bytes) -> Iterator[tuple[bytes, bool]]:
 def keys_of(elements: bytes) -> Iterator[bytes]:
     """Yield the key of each element that the kernel lists."""
     return (key for key, _ in ends_of(elements))
+
+
+def expressions_of(rule: Mapping[int, bytes]) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the name and the attributes of each expression of a rule that the kernel lists."""
+    for _, listed in each_attribute(rule.get(4, b""), 0):
+        found = attributes_of(listed, 0)
+        yield found[1][:-1], found.get(2, b"")
 
 
 def query(kind: int, family: int, sequence: int, attributes: bytes = b"", *, is_list: bool = False) -> bytes:

@@ -92,10 +92,29 @@ class NftablesSocket(NetlinkSocket):
         element = nft.nested(3, nft.element(key))
         return self._get(nft.GETSETELEM, family, nft.text(1, table) + nft.text(2, name) + element) is not None
 
+    def seconds_left(self, family: int, table: str, name: str, key: bytes) -> float:
+        """Return for how long an element with a timeout lives on; 0 when there is none."""
+        asked = nft.text(1, table) + nft.text(2, name) + nft.nested(3, nft.element(key))
+        if (found := self._get(nft.GETSETELEM, family, asked)) is None:
+            return 0.0
+        element = netlink.attributes_of(netlink.attributes_of(found[3], 0)[1], 0)
+        return int.from_bytes(element.get(5, b""), "big") / 1000
+
     def rules_in_chain(self, family: int, table: str, name: str) -> int:
         """Return how many rules a base chain has; 0 when it is not there."""
         attributes = self._get(nft.GETCHAIN, family, nft.text(1, table) + nft.text(3, name))
         return 0 if attributes is None else int(struct.unpack("!I", attributes[6])[0])
+
+    def rules(self, family: int, table: str, chain: str = "") -> list[dict[int, bytes]]:
+        """Return the attributes of each rule of a table, or of one of its chains; none where that is not there."""
+        return self._list(nft.GETRULE, family, nft.text(1, table) + (nft.text(2, chain) if chain else b""))
+
+    def size_of(self, family: int, table: str, name: str) -> int:
+        """Return how many elements a set or map has.
+
+        :raises OSError: as `elements`.
+        """
+        return sum(1 for listed in self.elements(family, table, name) for _ in netlink.each_attribute(listed, 0))
 
     def _list(self, kind: int, family: int, attributes: bytes) -> list[dict[int, bytes]]:
         """Return the attributes of all objects of a kind."""

@@ -20,6 +20,7 @@ _VERDICT = 0  # NFT_REG_VERDICT
 _DNAT, _IN_TURN, _RANDOM, _NOT_EQUAL, _INVERTED = 1, 0, 1, 1, 1
 _FULLY_RANDOM = 0x10  # NF_NAT_RANGE_PROTO_RANDOM_FULLY
 _CT_STATUS, _ORIGINAL, _REPLY, _STATUS_DNAT = 2, b"\0", b"\1", 0x20  # IPS_DST_NAT
+_STATUS_CONFIRMED = 0x8  # IPS_CONFIRMED
 _CT_STATE, _STATE_NEW, _EQUAL = 0, 0x8, 0
 _TCP_RESET, _ICMP_OF_EITHER_VERSION, _PORT_UNREACHABLE = 1, 2, b"\1"  # NFT_REJECT_...
 _LENGTH = struct.Struct("=H")
@@ -127,6 +128,11 @@ def is_translated(*, is_so: bool = True) -> bytes:
 def is_new() -> bytes:
     """End the rule unless the packet begins a connection (`ct state new`)."""
     return _has_bit(_CT_STATE, _STATE_NEW, is_so=True)
+
+
+def is_first() -> bytes:
+    """End the rule unless this is the very first packet of a connection (`ct status ! confirmed`)."""
+    return _has_bit(_CT_STATUS, _STATUS_CONFIRMED, is_so=False)
 
 
 def _has_bit(key: int, bit: int, *, is_so: bool) -> bytes:
