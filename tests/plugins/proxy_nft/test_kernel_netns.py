@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import shutil
-import signal
 import socket
-import subprocess
-import sys
 from ipaddress import ip_address, ip_network
 from pathlib import Path
 from typing import Any
@@ -38,6 +35,7 @@ from kubevip_lab._network import sandbox
 from kubevip_netfilter.nftables_socket import NftablesSocket
 from kubevip_proxy_nft._config import NftConfig, NftOptions
 from kubevip_proxy_nft._examination import find_dropping_chains
+from kubevip_proxy_nft._kernel import will
 from kubevip_proxy_nft._kernel.table import Table, Wanted, open_table
 from kubevip_proxy_nft._rules.balanced import Balanced, Target
 from kubevip_proxy_nft._rules.table import elements_of
@@ -45,16 +43,6 @@ from kubevip_proxy_nft._turns import order_at_random
 from kubevip_proxy_nft.plugin import NFT
 
 pytestmark = pytest.mark.netns
-
-#: Holds a table as the daemon does, until it is killed.
-HOLDER = """
-import time
-from kubevip_proxy_nft._kernel.table import Table
-table = Table("kubevip_balance_test")
-table.open()
-print("ready", flush=True)
-time.sleep(60)
-"""
 
 
 @pytest.mark.parametrize("version", [4, 6])
@@ -266,30 +254,31 @@ def test_taken_port_is_refused() -> None:
     assert play(act) == [start.format("listen on") + "tcp", start.format("have") + "udp"]
 
 
-def test_table_ends_with_its_process_and_is_nobody_elses(tmp_path: Path) -> None:
+def test_will_cleanup_and_stop_remove_only_the_own_table(tmp_path: Path) -> None:
     """Scenarios 107 and 108: a process that is killed leaves nothing, and the next one touches nothing of others."""
+    wills: list[bytes | None] = []
+    host = evolve(make_host(tmp_path), will=lambda order, function, payload: wills.append(payload))
 
-    async def open_again() -> str:
-        async with NFT.open(NftConfig(), make_host(tmp_path)):
-            return run("nft", "list", "tables")
+    def tables() -> int:
+        return len(run("nft", "list", "tables").splitlines())
 
-    def body() -> list[Any]:
-        run("nft", "add table ip others; add chain ip others own")
-        with subprocess.Popen([sys.executable, "-c", HOLDER], stdout=subprocess.PIPE) as holder:
-            assert holder.stdout is not None
-            holder.stdout.readline()
-            during = run("nft", "list", "tables").splitlines()
-            os.kill(holder.pid, signal.SIGKILL)
-        after = run("nft", "list", "tables").splitlines()
-        again = anyio.run(open_again).splitlines()
-        return [during, after, len(again), run("nft", "list", "tables").splitlines()]
+    async def main() -> list[Any]:
+        run("nft", "add table ip others; add chain ip others own; add table inet kubevip_balance_test")
+        seen = [NFT.cleanup("test", tmp_path), tables()]
+        async with NFT.open(NftConfig(), host):
+            with pytest.raises(ProxyError, match=rf"already balances in this network namespace \(pid {os.getpid()}\)"):
+                async with open_table(host):
+                    pass
+            seen.append(tables())
+            list(will.withdraw(wills[-1]))
+            seen.append(tables())
+        return [*seen, tables(), wills[-1]]
 
-    others = "table ip others"
-    assert sandbox.call(body) == [[others, "table inet kubevip_balance_test"], [others], 2, [others]]
+    assert sandbox.call(lambda: anyio.run(main)) == [["nftables table inet kubevip_balance_test"], 1, 2, 1, 1, None]
 
 
-def test_thousand_listeners_are_few_transactions() -> None:
-    """With 10 backends each; the change of one is one. Each is short: a fence that is renewed waits for it."""
+def test_thousand_listeners_are_few_transactions(tmp_path: Path) -> None:
+    """With 10 backends each; the change of one is one. Each is short: other programs wait for it."""
 
     def elements(number: int, count: int) -> Wanted:
         targets = tuple(Target(address=ip_address(f"10.2.0.{last}"), port=80) for last in range(1, count + 1))
@@ -298,7 +287,7 @@ def test_thousand_listeners_are_few_transactions() -> None:
 
     async def main() -> list[int]:
         commits: list[int] = []
-        async with open_table("test") as table:
+        async with open_table(make_host(tmp_path)) as table:
             for wanted in ({number: 10 for number in range(1000)}, {7: 9}, dict.fromkeys(range(1000), 0)):
                 before = generation()
                 for number, count in wanted.items():
@@ -331,15 +320,18 @@ def test_kernel_without_a_flowtable_balances_on(caplog: pytest.LogCaptureFixture
     assert said == ([] if has_flowtable else ["the kernel has no flowtable"])
 
 
-def test_flush_by_others_changes_nothing() -> None:
-    """Scenario 108: firewalls flush everything when they start."""
+def test_udp_client_gets_a_backend_after_a_flush() -> None:
+    """Scenario 108: firewalls flush everything when they start. The kernel remembers a flow that got no backend."""
 
     async def act(scene: Scene, proxy: Proxy) -> str:
-        async with proxy.serve(listener("tcp", 4, scene.backend("a")), ignore):
-            run("nft", "flush", "ruleset")
-            return ask(scene, "tcp", 4)[0]
+        async with proxy.serve(listener("udp", 4, scene.backend("a")), ignore):
+            run("nft", "flush ruleset; add table inet others; add chain inet others in { ct state new accept; }")
+            with scene.connect("udp", 4) as client:
+                first = say_soon(client)
+                await until(lambda: say_soon(client)[:2], "a ")
+                return first
 
-    assert play(act) == "a"
+    assert play(act) == "refused"
 
 
 @pytest.mark.parametrize("version", [4, 6])

@@ -100,7 +100,7 @@ def test_flowtable_takes_in_own_connections_only() -> None:
     assert (table.kind, named[2], hook[1], hook[2]) == (22, b"established\0", bytes(4), bytes(4))
     assert [value for _, value in each_attribute(hook[3], 0)] == [b"e0\0", b"e1\0"]
     assert chain.kind == nft.NEWCHAIN
-    for rule, own in zip(rules, ("4_at", "6_at", "4_any", "6_any"), strict=True):
+    for rule, own in zip(rules[::2], ("4_at", "6_at", "4_any", "6_any"), strict=True):
         *_, lookup, offload, _ = (
             attributes_of(it, 0) for _, it in each_attribute(attributes_of(rule.attributes, 0)[4], 0)
         )

@@ -105,10 +105,18 @@ class NftProxy:
         async with create_task_group() as tg:
             tg.start_soon(self._settings.run)
             tg.start_soon(self._count)
+            tg.start_soon(self._follow_repairs)
             problem = ""
             while True:
                 problem = await self._table.problem.wait_for_change(problem)
                 self._notify_all()
+
+    async def _follow_repairs(self) -> None:
+        repairs = 0
+        while True:
+            repairs = await self._table.repairs.wait_for_change(repairs)
+            for served in self._served:
+                served.note_gap()
 
     async def _count(self) -> None:
         limiter, is_refused = CapacityLimiter(1), False

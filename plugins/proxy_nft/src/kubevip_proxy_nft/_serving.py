@@ -101,6 +101,12 @@ class KernelListener:
             self._left_at = current_time()
             self._has_changed.set()
 
+    def note_gap(self) -> None:
+        """Give backends to the clients of UDP that began to send while the kernel lacked the table."""
+        if self._listener.protocol == "udp":
+            self._may_have_refused = True
+            self._has_changed.set()
+
     # Coming and going
 
     async def enter(self) -> None:

@@ -10,6 +10,7 @@ from kubevip_proxy_nft._config import NftConfig, NftOptions
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Iterable, Sequence
+    from pathlib import Path
 
     from kubevip import Description, Finding, Host, Outlook, ProxyProvider
     from kubevip.abc import Proxy
@@ -28,7 +29,7 @@ async def open_nft(config: NftConfig, host: Host) -> AsyncGenerator[Proxy]:
 
     devices = subnet_devices(host.machine()) if config.flowtable else ()
     async with (
-        open_table(host.instance, devices) as table,
+        open_table(host, devices) as table,
         open_pool("kubevip_dataplane.tcp", 1, host.rng) as pool,
         create_task_group() as tg,
     ):
@@ -55,6 +56,13 @@ async def examine_nft(config: NftConfig, outlook: Outlook) -> Sequence[Finding]:
     return await examine(outlook)
 
 
+def cleanup_nft(instance: str, state_dir: Path) -> Sequence[str]:
+    """Remove the table that an instance left behind."""
+    from kubevip_proxy_nft._kernel.table import cleanup
+
+    return cleanup(instance)
+
+
 NFT = Provider(
     name="nft",
     summary="Balance TCP and UDP in the kernel, by nf_tables",
@@ -65,6 +73,7 @@ NFT = Provider(
     checks_backends=True,
     describe=describe_nft,
     examine=examine_nft,
+    cleanup=cleanup_nft,
 )
 
 

@@ -1,33 +1,47 @@
-"""Keeps the table of nf_tables as the listeners want it: many changes at once are one transaction."""
+"""Keeps the table of nf_tables as the listeners want it: many changes at once are one transaction.
+
+At rest it makes no transaction. When another program flushes the table, or loads a copy of it, it is written again.
+"""
 
 from __future__ import annotations
 
 import errno
 import logging
 import os
-from contextlib import asynccontextmanager
+import time
+from collections import Counter
+from contextlib import asynccontextmanager, suppress
 from typing import TYPE_CHECKING
 
-from anyio import CancelScope, CapacityLimiter, Event, create_task_group, sleep, to_thread
+from anyio import CancelScope, CapacityLimiter, Event, create_task_group, move_on_after, sleep, to_thread
 
 from kubevip import Latest
 from kubevip.errors import ProxyError
+from kubevip_netfilter.lock import NameTaken, lock_name
+from kubevip_netfilter.nftables import INET
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
+from kubevip_proxy_nft._kernel import will
 from kubevip_proxy_nft._rules import table as rules
 
 if TYPE_CHECKING:
+    import socket
     from collections.abc import AsyncGenerator, Mapping, Sequence
 
+    from kubevip import Host
+    from kubevip_netfilter.nftables import Change
+    from kubevip_netfilter.nftables_sets import Sizes
     from kubevip_proxy_nft._rules.table import Elements
 
 log = logging.getLogger("kubevip.nft")
 
 #: Elements of one transaction, of more than one listener. The kernel takes some 10 µs for each, and all other programs
-#: that change rules wait meanwhile: a fence, too, whose lease has to be renewed.
+#: that change rules wait meanwhile.
 MOST_ELEMENTS = 4000
 RETRY_SECONDS = 1.0
-#: How long a process that had the table before may take to end.
-_TRIES, _TRY_SECONDS = 20, 0.1
+#: How often the ruleset's generation is read. Clients get no backend for so long after a flush of the firewall. Where
+#: other programs change rules all the time, the pause is so many times as long as the check took.
+CHECK_SECONDS, CHECK_PAUSE = 0.2, 50
 
 #: Where a listener is: its transport, address and port.
 Place = tuple[int, object, int]
@@ -38,12 +52,15 @@ class Table:
     """The table of one instance of kubevip. Made by `open_table`.
 
     :param devices: the devices between which established connections pass through a flowtable, if the kernel has it.
+    :raises OSError: where there is no nf_tables.
     """
 
     def __init__(self, name: str, devices: Sequence[str] = ()) -> None:
         self.name, self._devices = name, devices
         self.has_flowtable = False
-        self._netlink: NftablesSocket | None = None
+        self._netlink, self._is_installed = WriterSocket(name), False
+        self._can_refuse = True
+        self._checked_in, self._pause = 0, CHECK_SECONDS  # the generation of the last check
         self._chains: set[str] = set()
         self._present: dict[Place, Wanted] = {}
         self._wanted: dict[Place, tuple[object, Wanted]] = {}
@@ -52,6 +69,8 @@ class Table:
         self._asked, self._done = 0, Latest(0)
         self.problem = Latest("")
         """The reason why the kernel lacks the wanted rules."""
+        self.repairs = Latest(0)
+        """How often the table was written again because another program had changed it."""
 
     @property
     def listeners(self) -> int:
@@ -85,7 +104,16 @@ class Table:
         """Commit the queued changes, until cancelled."""
         limiter = CapacityLimiter(1)
         while True:
-            await self._wake.wait()
+            with move_on_after(self._pause):
+                await self._wake.wait()
+            is_repair = self._is_installed and await self._was_changed(limiter)
+            if is_repair:
+                log.warning("another program has removed or changed the table %s; writing it again", self.name)
+                self._is_installed = False
+            elif not self._wake.is_set():
+                continue
+            if not self._is_installed:
+                self._due |= dict.fromkeys(self._wanted)
             self._wake = Event()
             asked, due = self._asked, {place: self._wanted.get(place, (None, {}))[1] for place in self._due}
             self._due.clear()
@@ -99,35 +127,65 @@ class Table:
                 log.log(logging.WARNING if problem else logging.INFO, "table %s: %s", self.name, problem or "is whole")
                 self.problem.set(problem)
             self._done.set(asked)
+            if is_repair:
+                self.repairs.set(self.repairs.value + 1)
             if problem:  # retry all listeners, and the removals
                 for place in (*due, *self._wanted):
                     self._due[place] = None
                 self._wake.set()
                 await sleep(RETRY_SECONDS)
 
-    def open(self) -> None:
-        """Make the table, without listeners.
+    async def _was_changed(self, limiter: CapacityLimiter) -> bool:
+        """Return whether another program has changed the table. Needs a thread only after somebody's transaction."""
+        try:
+            generation, self._pause = self._netlink.generation(), CHECK_SECONDS
+            if generation == self._checked_in:
+                return False
+            self._checked_in = generation
+            return not await to_thread.run_sync(self._is_intact, limiter=limiter)
+        except OSError as error:
+            log.debug("table %s cannot be read: %s", self.name, error)
+            return False
 
-        :raises OSError: when the kernel refuses; EPERM also while another process has it.
+    def _is_intact(self) -> bool:
+        began = time.thread_time()
+        is_intact = self._netlink.is_intact(self._sizes)
+        self._pause = max(CHECK_SECONDS, CHECK_PAUSE * (time.thread_time() - began))
+        return is_intact
+
+    def _sizes(self) -> Sizes:
+        sizes = Counter[tuple[int, str]]()
+        for elements in self._present.values():
+            for title, keys in elements.items():
+                sizes[INET, title] += len(keys)
+        return sizes
+
+    def open(self) -> None:
+        """Make the table, without listeners, and find out which optional parts the kernel has.
+
+        :raises OSError: when the kernel refuses.
         """
-        self.close()
-        netlink = NftablesSocket()
+        self._can_refuse = self.has_flowtable = False
+        self._install([])
         try:
-            netlink.commit(rules.install(self.name))
-        except BaseException:
-            netlink.close()
-            raise
-        self._netlink = netlink
-        try:
-            netlink.commit(rules.install_refusals(self.name))
+            self._netlink.commit(rules.install_refusals(self.name))
+            self._can_refuse = True
         except OSError:
             log.warning("the kernel lacks nft_reject_inet: clients that get no backend may reach servers of this node")
         if self._devices:
-            self._add_flowtable(netlink)
+            self._add_flowtable()
 
-    def _add_flowtable(self, netlink: NftablesSocket) -> None:
+    def _install(self, changes: list[Change]) -> None:
+        """Replace any table by a new one with these changes, in one transaction."""
+        refusals = rules.install_refusals(self.name) if self._can_refuse else []
+        self._netlink.install([INET], [*rules.install(self.name), *refusals, *changes])
+        self._is_installed = True
+        if self.has_flowtable:
+            self._add_flowtable()
+
+    def _add_flowtable(self) -> None:
         try:
-            netlink.commit(rules.install_flowtable(self.name, self._devices))
+            self._netlink.commit(rules.install_flowtable(self.name, self._devices))
             self.has_flowtable = True
         except OSError as error:
             self._devices, self.has_flowtable = (), False  # tried and logged once
@@ -137,72 +195,105 @@ class Table:
                 os.strerror(error.errno or 0).lower(),
             )
 
+    def fileno(self) -> int:
+        """Return the descriptor of the table's socket."""
+        return self._netlink.fileno()
+
     def close(self) -> None:
-        """Close the socket; the kernel then removes the table."""
-        if self._netlink is not None:
-            self._netlink.close()
-        self._netlink = None
-        self._present, self._chains = {}, set()
+        """Remove the table, and close the socket."""
+        with self._netlink, suppress(OSError):
+            will.remove(self._netlink, self.name)
 
     def _carry_out(self, due: Mapping[Place, Wanted]) -> None:
-        if self._netlink is None:
-            self.open()
+        if not self._is_installed:
+            self._present, self._chains = {}, set()
         left = list(due.items())
-        while left:
+        while left or not self._is_installed:
             draft, done = rules.TransactionDraft(self.name, self._chains), list[tuple[Place, Wanted]]()
             while left and (not done or draft.size < MOST_ELEMENTS):
                 place, elements = left.pop()
                 draft.replace(self._present.get(place, {}), elements)
                 done.append((place, elements))
-            if changes := draft.changes():
-                assert self._netlink is not None
-                try:
-                    self._netlink.commit(changes)
-                except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it anew
-                    self.close()
-                    raise
+            self._commit(draft.changes())
             self._chains = draft.chains
             self._present.update(done)
             for place, elements in done:
                 if not elements:
                     del self._present[place]
 
+    def _commit(self, changes: list[Change]) -> None:
+        try:
+            if not self._is_installed:
+                self._install(changes)
+            elif changes:
+                self._netlink.commit(changes)
+        except (FileNotFoundError, FileExistsError):  # the table differs from the known one: make it anew
+            self._is_installed = False
+            raise
+
 
 @asynccontextmanager
-async def open_table(instance: str, devices: Sequence[str] = ()) -> AsyncGenerator[Table]:
-    """Keep the table of `instance` while the body runs; it is gone afterwards.
+async def open_table(host: Host, devices: Sequence[str] = ()) -> AsyncGenerator[Table]:
+    """Keep the table of an instance while the body runs; it is gone afterwards, also when the process dies.
 
     :param devices: see `Table`.
     :raises ProxyError: when this machine cannot, naming the remedy.
     """
-    table = Table(rules.table_name(instance), devices)
-    for tries_left in reversed(range(_TRIES)):
+    with lock_table(host.instance):
         try:
-            await to_thread.run_sync(table.open)
-            break
+            table = Table(rules.table_name(host.instance), devices)
         except OSError as error:
-            if error.errno != errno.EPERM or not tries_left:
-                raise ProxyError(explain(error)) from error
-        await sleep(_TRY_SECONDS)
-    try:
-        async with create_task_group() as tg:
-            tg.start_soon(table.run)
+            raise ProxyError(explain(error)) from error
+        let_go = host.keep_open(table.fileno())  # to close it, the kernel waits for other programs' transactions
+        host.will(will.ORDER, will.FUNCTION, table.name.encode())
+        try:
             try:
-                yield table
-            finally:
-                tg.cancel_scope.cancel()
-    finally:
-        with CancelScope(shield=True):  # the kernel needs some 20 ms
-            await to_thread.run_sync(table.close)
+                await to_thread.run_sync(table.open)
+            except OSError as error:
+                raise ProxyError(explain(error)) from error
+            async with create_task_group() as tg:
+                tg.start_soon(table.run)
+                try:
+                    yield table
+                finally:
+                    tg.cancel_scope.cancel()
+        finally:
+            with CancelScope(shield=True):  # the kernel needs some 20 ms
+                await to_thread.run_sync(table.close)
+            host.will(will.ORDER, will.FUNCTION, None)
+            let_go()
+
+
+def cleanup(instance: str) -> Sequence[str]:
+    """Remove the table that a dead process left, or that a saved firewall brought; return a line if there was one.
+
+    :raises ProxyError: when the instance runs in this network namespace.
+    """
+    name = rules.table_name(instance)
+    with lock_table(instance), suppress(OSError), NftablesSocket() as netlink:
+        if will.remove(netlink, name):
+            return [f"nftables table inet {name}"]
+    return []
+
+
+def lock_table(instance: str) -> socket.socket:
+    """Return a socket that locks the instance's table: two processes would write it again and again.
+
+    :raises ProxyError: when another process has the lock.
+    """
+    try:
+        return lock_name(f"kubevip-nft/{instance}")
+    except NameTaken as taken:
+        raise ProxyError(
+            f"instance {instance!r} already balances in this network namespace ({taken}): stop it, or give this one a "
+            "name of its own with --instance"
+        ) from None
 
 
 def explain(error: OSError) -> str:
     """Describe an error and its remedy."""
     if error.errno in (errno.EPERM, errno.EACCES):
-        return (
-            "the packet filter refuses: give kubevip the capability CAP_NET_ADMIN, and end any other kubevip of the "
-            "same instance here"
-        )
+        return "the packet filter refuses: give kubevip the capability CAP_NET_ADMIN"
     if error.errno in (errno.EOPNOTSUPP, errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT, errno.ENOENT, errno.EINVAL):
         return (
             f"the kernel cannot balance in nf_tables ({error.strerror}): it needs Linux 5.12 with nft_nat, nft_masq, "

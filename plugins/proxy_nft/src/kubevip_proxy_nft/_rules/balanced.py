@@ -9,6 +9,7 @@ from attrs import frozen
 
 #: The numbers of the transports that are balanced (RFC 790), by the `type` of a load balancer.
 TRANSPORTS = {"tcp": 6, "udp": 17}
+TRANSPORT_NAMES = {number: name for name, number in TRANSPORTS.items()}
 
 
 @frozen(kw_only=True)

@@ -1,19 +1,25 @@
 """The rules of nf_tables with which the table's chains handle a packet.
 
-Chains that draw a turn are called `draw4_at_random_10_all`: the version of IP, the place of their listeners, how they
-draw, among how many turns, and whose clients are let in. Listeners that agree in all of this share a chain. A listener
-whose backends take turns needs a counter, so it has a chain of its own, with its key behind that name.
+Chains that draw a turn are called `draw4_at_tcp_random_10_all`: the version of IP, the place and the transport of their
+listeners, how they draw, among how many turns, and whose clients are let in. Listeners that agree in all of this share
+a chain. A listener whose backends take turns needs a counter, so it has a chain of its own, with its key behind that
+name.
+
+nft(8) has to list and load every rule. So no rule looks up the result of a map, a rule that reads the ports of a
+connection names its transport first, and the ranges of `sources` have a set for each transport.
 """
 
 from __future__ import annotations
 
 from functools import cache
+from itertools import product
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter import translation as to
+from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
 from kubevip_netfilter.translation import FAMILIES
-from kubevip_proxy_nft._rules.balanced import TRANSPORTS
+from kubevip_proxy_nft._rules.balanced import TRANSPORT_NAMES, TRANSPORTS
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -24,7 +30,7 @@ _SEED = 0x6B766970
 
 def chain_that_draws(version: int, place: str, draws: str, turns: int, *, has_sources: bool, key: bytes) -> str:
     """Return the name of the chain for a listener, whose key is `key`."""
-    name = f"draw{version}_{place}_{draws}_{turns}_{'some' if has_sources else 'all'}"
+    name = f"draw{version}_{place}_{TRANSPORT_NAMES[key[0]]}_{draws}_{turns}_{'some' if has_sources else 'all'}"
     return f"{name}_{key.hex()}" if draws == "turns" else name
 
 
@@ -34,32 +40,33 @@ def is_of_one_listener(chain: str) -> bool:
 
 
 def rules_that_draw(chain: str) -> Sequence[bytes]:
-    """Return the rules of a chain that draws: barred clients end here; others get a backend, which counts them."""
-    start, place, draws, turns, clients = chain.split("_")[:5]
-    return _rules_that_draw(int(start.removeprefix("draw")), place, draws, int(turns), has_sources=clients == "some")
+    """Return the rules of a chain that draws: barred clients end here; others get a backend."""
+    return _rules_that_draw(*chain.removeprefix("draw").split("_")[:6])
 
 
 @cache
-def _rules_that_draw(version: int, place: str, draws: str, turns: int, *, has_sources: bool) -> Sequence[bytes]:
+def _rules_that_draw(ip: str, place: str, transport: str, draws: str, count: str, clients: str) -> Sequence[bytes]:
+    version, turns = int(ip), int(count)
     family = FAMILIES[version]
     loads, word = _load_key(version, place)
-    client = to.load_payload(word, nft.NETWORK, family.source, family.size)
     rules: list[bytes] = []
-    if has_sources:
-        unknown = to.is_not_in(f"sources{version}_{place}")
-        rules.append(to.is_ip(version) + loads + client + unknown + nft.verdict(nft.ACCEPT))
+    if clients == "some":
+        key, last = _load_address_and_port(version, place, 0)
+        key += to.load_payload(last, nft.NETWORK, family.source, family.size)
+        unknown = to.is_not_in(f"sources{version}_{place}_{transport}")
+        rules.append(to.is_ip(version) + key + unknown + nft.verdict(nft.ACCEPT))
     if draws == "source":
         drawn = to.load_payload(word + 1, nft.NETWORK, family.source, family.size)
         drawn += to.digest(word, word + 1, family.size, turns, _SEED)
     else:
         drawn = to.draw(word, turns, is_random=draws == "random")
-    leads = to.look_up(f"backends{version}_{place}", word) + to.is_in(f"connections{version}_{place}")
-    leads += to.lead_to(family.protocol, word, word + family.words)
+    leads = to.look_up(f"backends{version}_{place}", 0) + to.lead_to(family.protocol, 0, family.words)
     return [*rules, to.is_ip(version) + loads + drawn + leads]
 
 
 def rules_of_destinations() -> Iterator[bytes]:
     """Yield the rules that find the listener of a new connection."""
+    yield ACCEPT_IN_A_COPY
     yield to.is_for_others() + nft.verdict(nft.ACCEPT)
     for place in ("at", "any"):
         for version in FAMILIES:
@@ -68,41 +75,46 @@ def rules_of_destinations() -> Iterator[bytes]:
 
 def rules_of_sources() -> Iterator[bytes]:
     """Yield the rules that count new connections as they leave, and make this machine their source if need be."""
-    for version, family in FAMILIES.items():
-        start = to.is_ip(version) + to.is_translated() + to.load_meta(0, nft.META_L4PROTO)
-        original_port = to.CT_DESTINATION_PORT
+    yield to.is_translated(is_so=False) + nft.verdict(nft.ACCEPT)
+    yield ACCEPT_IN_A_COPY
+    for (version, family), transport in product(FAMILIES.items(), TRANSPORTS):
+        start = _is(version, transport)
         for place in ("at", "any"):
             key, word = _load_original_key(version, place)
-            yield to.is_ip(version) + to.is_translated() + key + to.is_in(f"forwarded{version}_{place}")
+            yield start + key + to.is_in(f"forwarded{version}_{place}")
             ends = to.load_payload(word, nft.NETWORK, family.source, family.size)
             ends += to.load_payload(word + family.words, nft.NETWORK, family.destination, family.size)
-            hairpin = to.is_in(f"hairpins{version}_{place}") + to.masquerade()
-            yield to.is_ip(version) + to.is_translated() + key + ends + hairpin
-        at = to.load_original(1, to.CT_DESTINATION[version]) + to.load_original(1 + family.words, original_port)
-        yield start + at + to.is_in(f"masquerade{version}_at") + to.masquerade()
-        backend = to.load_payload(2, nft.NETWORK, family.destination, family.size)
-        backend += to.load_payload(2 + family.words, nft.TRANSPORT, 2, 2)
-        any_ = to.load_original(1, original_port) + backend
-        yield start + any_ + to.is_in(f"masquerade{version}_any") + to.masquerade()
+            yield start + key + ends + to.is_in(f"hairpins{version}_{place}") + to.masquerade()
+            if place == "any":
+                key += _load_backend(version, word)
+            yield start + key + to.is_in(f"masquerade{version}_{place}") + to.masquerade()
 
 
-def rules_that_count(then: bytes = b"") -> Iterator[bytes]:
-    """Yield rules that count the bytes of this table's connections, whichever way they go, and do `then` for them."""
-    for place in ("at", "any"):
-        for version, family in FAMILIES.items():
-            loads, word = _load_original_key(version, place)
-            loads += to.load_answering(word, to.CT_SOURCE[version])
-            loads += to.load_answering(word + family.words, to.CT_SOURCE_PORT)
-            yield to.is_ip(version) + loads + to.is_in(f"bytes{version}_{place}") + then + nft.verdict(nft.ACCEPT)
+def rules_that_count(what: str, then: bytes) -> Iterator[bytes]:
+    """Yield rules that count the packets of this table's connections in the sets `what`, and do `then` for them."""
+    for place, version, transport in product(("at", "any"), FAMILIES, TRANSPORTS):
+        loads, word = _load_original_key(version, place)
+        loads += _load_backend(version, word)
+        yield _is(version, transport) + loads + to.is_in(f"{what}{version}_{place}") + then
 
 
 def rules_that_refuse() -> Iterator[bytes]:
     """Yield the rules that keep clients without a backend away from this machine's own servers on a listener's port."""
-    for version in FAMILIES:
-        unserved = to.is_new() + to.is_translated(is_so=False) + to.is_ip(version)
-        unserved += _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
-        yield unserved + nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS["tcp"],))) + to.reject(is_tcp=True)
-        yield unserved + to.reject(is_tcp=False)
+    unserved = to.is_new() + to.is_translated(is_so=False)
+    yield unserved + ACCEPT_IN_A_COPY
+    for version, transport in product(FAMILIES, TRANSPORTS):
+        has_port = _load_key(version, "at")[0] + to.is_in(f"ports{version}_at")
+        yield unserved + _is(version, transport) + has_port + to.reject(is_tcp=transport == "tcp")
+
+
+def _is(version: int, transport: str) -> bytes:
+    return to.is_ip(version) + nft.meta_is(nft.META_L4PROTO, bytes((TRANSPORTS[transport],)))
+
+
+def _load_backend(version: int, word: int) -> bytes:
+    """Load the address and the port of a connection's backend, from `word` on."""
+    address = to.load_answering(word, to.CT_SOURCE[version])
+    return address + to.load_answering(word + FAMILIES[version].words, to.CT_SOURCE_PORT)
 
 
 def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
@@ -116,10 +128,13 @@ def _load_original_key(version: int, place: str) -> tuple[bytes, int]:
 
 def _load_key(version: int, place: str) -> tuple[bytes, int]:
     """Load the fields of a listener's key; return these expressions, and the next word."""
-    family = FAMILIES[version]
-    loads = to.load_meta(0, nft.META_L4PROTO)
-    word = 1
+    loads, word = _load_address_and_port(version, place, 1)
+    return to.load_meta(0, nft.META_L4PROTO) + loads, word
+
+
+def _load_address_and_port(version: int, place: str, word: int) -> tuple[bytes, int]:
+    family, loads = FAMILIES[version], b""
     if place == "at":
-        loads += to.load_payload(word, nft.NETWORK, family.destination, family.size)
+        loads = to.load_payload(word, nft.NETWORK, family.destination, family.size)
         word += family.words
     return loads + to.load_payload(word, nft.TRANSPORT, 2, 2), word + 1

@@ -4,8 +4,8 @@ The table is called `kubevip_balance_INSTANCE`, of the family inet. For each ver
 
     map listeners4_at    transport, address and port of a listener -> the chain that draws a turn for it
     map backends4_at     the same, and a turn -> a backend and its port
-    set sources4_at      the same, and ranges of clients: the only clients that are let in, if any
-    set masquerade4_at   the same, where backends answer to this machine
+    set sources4_at_tcp  address, port, and ranges of clients: the only clients that are let in, if any
+    set masquerade4_at   transport, address and port, where backends answer to this machine
     set hairpins4_at     the same, and a backend's address twice: without masquerade, a backend that is its own client
     set forwarded4_at    the same: counts new connections that leave this machine
     set ports4_at        the same: clients that got no backend are refused, and reach no server of this machine
@@ -19,8 +19,7 @@ tracking: they survive every change.
 
 Only traffic for this machine is balanced. So a node that loses an address stops balancing for it at once.
 
-The table belongs to the socket that made it (NFT_TABLE_F_OWNER, Linux 5.12): no other program can change or flush it,
-and the kernel removes it with its process, however that ends.
+A saved copy of the table balances nothing; `kubevip_netfilter.nftables_writer` says how.
 """
 
 from __future__ import annotations
@@ -34,9 +33,11 @@ from typing import TYPE_CHECKING
 from attrs import frozen
 
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
 from kubevip_netfilter.nftables import INET, Change
 from kubevip_proxy_nft._rules import chains
+from kubevip_proxy_nft._rules.balanced import TRANSPORT_NAMES, TRANSPORTS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -50,10 +51,10 @@ DESTINATION_PRIORITY = -110
 SOURCE_PRIORITY = 90
 _PREROUTING, _INPUT, _FORWARD, _OUTPUT, _POSTROUTING = 0, 1, 2, 3, 4
 _FLOWTABLE, _NEWFLOWTABLE, _INGRESS = "established", 22, 0  # NFT_MSG_NEWFLOWTABLE, NF_NETDEV_INGRESS
-_OWNER = 0x2  # NFT_TABLE_F_OWNER
 #: After all translations, when the answering end is known.
 COUNTING_PRIORITY = -90
-_PROTOCOL, _PORT, _MARK = 12, 13, 19  # as nft(8) numbers types, so that it can print
+_PROTOCOL, _PORT, _NUMBER = 12, 13, 4  # as nft(8) numbers types, so that it can print
+_ACCEPT = nft.verdict(nft.ACCEPT)
 
 
 @frozen
@@ -73,24 +74,25 @@ def table_name(instance: str) -> str:
 
 
 def install(table: str) -> list[Change]:
-    """Make the table, without listeners."""
-    name = nft.text(1, table)
-    changes = [Change(INET, nft.NEWTABLE, nft.CREATE, name + nft.number(2, _OWNER))]
-    for number, (title, keys, data, more) in enumerate(_sets(), 1):
+    """Fill a new table with its sets and chains, without listeners."""
+    changes: list[Change] = []
+    for title, keys, data, more in _sets():
         flags = nft.SET_MAP if data else nft.SET_INTERVAL | nft.SET_FIELDS if title.startswith("sources") else 0
-        body = name + nft.text(2, title) + nft.number(3, flags)
-        body += nft.number(4, to.type_of(kind for kind, _ in keys)) + nft.number(5, _length(keys))
+        values = b""
         if data == _CHAIN:
-            body += nft.number(6, nft.TYPE_VERDICT) + nft.number(7, 0)
+            values = nft.number(6, nft.TYPE_VERDICT) + nft.number(7, 0)
         elif data:
-            body += nft.number(6, to.type_of(kind for kind, _ in data)) + nft.number(7, _length(data))
-        changes.append(Change(INET, nft.NEWSET, nft.CREATE, body + more + nft.number(10, number)))
+            values = nft.number(6, to.type_of(kind for kind, _ in data)) + nft.number(7, _length(data))
+        key_type = to.type_of(kind for kind, _ in keys)
+        changes.append(sets.add_set(INET, table, title, key_type, _length(keys), flags, values + more))
     for chain, hook in (("prerouting", _PREROUTING), ("output", _OUTPUT)):
         hooked = nft.hook("nat", hook, DESTINATION_PRIORITY)
         changes += nft.add_chain(INET, table, chain, chains.rules_of_destinations(), hooked)
     hooked = nft.hook("nat", _POSTROUTING, SOURCE_PRIORITY)
     changes += nft.add_chain(INET, table, "postrouting", chains.rules_of_sources(), hooked)
-    changes += nft.add_chain(INET, table, "count", chains.rules_that_count())
+    changes += nft.add_chain(INET, table, "count_new", chains.rules_that_count("connections", nft.verdict(nft.RETURN)))
+    counting = [to.is_first() + nft.verdict(nft.JUMP, "count_new"), *chains.rules_that_count("bytes", _ACCEPT)]
+    changes += nft.add_chain(INET, table, "count", counting)
     for chain, hook in (("count_received", _PREROUTING), ("count_sent", _OUTPUT)):
         rule = to.is_translated() + nft.verdict(nft.GOTO, "count")
         changes += nft.add_chain(INET, table, chain, [rule], nft.hook("filter", hook, COUNTING_PRIORITY))
@@ -110,7 +112,7 @@ def install_flowtable(table: str, devices: Iterable[str]) -> list[Change]:
     hooked = nft.nested(3, *(nft.text(1, device) for device in devices))
     hook = nft.nested(3, nft.number(1, _INGRESS), nft.number(2, 0), hooked)
     offload = nft.expression("flow_offload", nft.text(1, _FLOWTABLE))
-    rules = [to.is_translated() + rule for rule in chains.rules_that_count(offload)]
+    rules = [to.is_translated() + rule for rule in chains.rules_that_count("bytes", offload + _ACCEPT)]
     return [
         Change(INET, _NEWFLOWTABLE, nft.CREATE, nft.text(1, table) + nft.text(2, _FLOWTABLE) + hook),
         *nft.add_chain(INET, table, _FLOWTABLE, rules, nft.hook("filter", _FORWARD, 0)),
@@ -189,8 +191,8 @@ def elements_of(balanced: Balanced, order: Callable[[Sequence[Target]], Sequence
             key + struct.pack("=I", turn): ends[index] for turn, index in enumerate(turns)
         }
         if balanced.sources:
-            found[f"sources{version}_{place}"] = {
-                key + first: RangeEnd(key + last) for first, last in _ranges(balanced.sources, version)
+            found[f"sources{version}_{place}_{TRANSPORT_NAMES[balanced.transport]}"] = {
+                key[4:] + first: RangeEnd(key[4:] + last) for first, last in _ranges(balanced.sources, version)
             }
         if balanced.is_masqueraded:
             keys = [key] if balanced.address is not None else [key + end for end in ends]
@@ -239,8 +241,12 @@ def _sets() -> Iterator[tuple[str, _Fields, _Fields, bytes]]:
         for place, key in (("at", [(_PROTOCOL, 1), address, port]), ("any", [(_PROTOCOL, 1), port])):
             ends = [*key, address, port]
             yield f"listeners{version}_{place}", key, _CHAIN, b""
-            yield f"backends{version}_{place}", [*key, (_MARK, 4)], (address, port), b""
-            yield f"sources{version}_{place}", [*key, address], (), to.fields_of(size for _, size in [*key, address])
+            end = [sets.OF_ADDRESS[version], sets.OF_PORT]
+            typeof = sets.typeof([sets.OF_TRANSPORT, *(end if place == "at" else end[1:]), sets.OF_NUMBER], end)
+            yield f"backends{version}_{place}", [*key, (_NUMBER, 4)], (address, port), typeof
+            for transport in TRANSPORTS:
+                fields = [*key[1:], address]
+                yield f"sources{version}_{place}_{transport}", fields, (), to.fields_of(size for _, size in fields)
             yield f"masquerade{version}_{place}", key if place == "at" else ends, (), b""
             yield f"hairpins{version}_{place}", [*key, address, address], (), b""
             yield f"forwarded{version}_{place}", key, (), to.counts()
