@@ -2,8 +2,8 @@
 
 CPU times, those of the kernel and of the tools included. Runs in a network namespace of its own.
 `make bench-starboard`, or python benchmarks/starboard.py [--json FILE] [--rounds N] [--ranges N ...]. A "look" is what
-it does every 5 s (iptables: 30 s): `idle` while nobody has changed any rule on the machine, `busy` after somebody did,
-as kube-proxy does whenever a Service changes.
+it does every 0.5 s (iptables: 30 s): `idle` while nobody has changed any rule on the machine, `busy` after somebody
+did, as kube-proxy does whenever a Service changes.
 """
 
 from __future__ import annotations

@@ -114,7 +114,9 @@ def test_kernel_translates_and_filters_as_configured(at):
             run(node, "nft", "flush", "set", "inet", "kubevip_test", "alive")  # as when it times out
             seen["server"].append(seen_as(server, node, at["vip"], 22))
             with node.entered():
-                assert not agent._renew()
+                assert agent._renew()
+            assert seen_as(server, node, at["vip"], 22, 0.3) is None
+            with node.entered():
                 assert [remove_table("kubevip_test"), remove_table("kubevip_test")] == [True, False]
         return seen
 

@@ -177,7 +177,7 @@ def test_backend_keeps_traffic_on_the_virtual_ip(kind: BackendKind, tool: str) -
         "without": ["a Pod", "a Pod"],
         "changed": [True, False],
         "kept": ["kubevip", "kubevip"],
-        "after a crash": [False, True],
+        "after a crash": [kind is BackendKind.NFTABLES, True],
         "still kept": ["kubevip", "kubevip"],
         "removed": [True, False],
         "after that": ["a Pod", "a Pod"],

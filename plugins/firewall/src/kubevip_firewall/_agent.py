@@ -13,20 +13,23 @@ from kubevip.errors import AgentError
 from kubevip_firewall import _rules
 from kubevip_netfilter import nftables
 from kubevip_netfilter.nftables import INET
+from kubevip_netfilter.nftables_orders import OrderSocket, new_secret
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
 
 if TYPE_CHECKING:
     from collections.abc import AsyncGenerator, Callable, Sequence
 
     from kubevip import Host
     from kubevip_netfilter.nftables import Change
+    from kubevip_netfilter.nftables_sets import Sizes
 
 ConfigT = TypeVar("ConfigT")
 
 log = logging.getLogger("kubevip.firewall")
 
-#: Several renewals may fail before the rules time out. A table that another program removed is back after this time.
-RENEW_SECONDS = _rules.ALIVE_SECONDS / 5
+#: How often the table is renewed. One that another program removed or replaced is back after this time.
+RENEW_SECONDS = 0.5
 
 
 def table_name(agent: str, instance: str) -> str:
@@ -56,12 +59,14 @@ async def open_agent(
 class TableAgent(Generic[ConfigT]):
     """Replaces the whole table in one transaction at the start and after each change, and renews it.
 
-    :param make: returns the changes that make the table of a configuration; none: it needs no table.
+    :param make: returns the changes that fill the table of a configuration; none: it needs no table.
     """
 
     def __init__(self, table: str, make: Callable[[str, ConfigT], Sequence[Change]], config: ConfigT) -> None:
         self._table, self._make, self._config = table, make, Latest(config)
         self._limiter = CapacityLimiter(1)
+        self._sockets: tuple[WriterSocket, OrderSocket] | None = None
+        self._sizes: Sizes = {}
 
     def reconfigure(self, config: ConfigT) -> bool:
         """Take a changed section."""
@@ -83,20 +88,24 @@ class TableAgent(Generic[ConfigT]):
                         await self._config.wait_for_change(config)
                         break
                     if not await to_thread.run_sync(self._renew, limiter=self._limiter):
-                        log.warning("table=%s was removed or has timed out; writing it again", self._table)
+                        log.warning("another program has removed or changed table=%s; writing it again", self._table)
                         break
         finally:
             with CancelScope(shield=True):  # bounded: one transaction
-                await to_thread.run_sync(remove_table, self._table, limiter=self._limiter)
+                await to_thread.run_sync(self._remove, limiter=self._limiter)
 
     def _replace(self, config: ConfigT) -> bool:
         """Write the table of a configuration; return whether it needs one."""
         if not (changes := self._make(self._table, config)):
-            remove_table(self._table)
+            self._remove()
             return False
         try:
-            with NftablesSocket() as netlink:
-                netlink.commit([*nftables.remove_table(INET, self._table), *changes])
+            if self._sockets is None:
+                self._sockets = WriterSocket(self._table), OrderSocket(INET)
+            (netlink, orders), secret = self._sockets, new_secret()
+            orders.use(secret)
+            netlink.install([INET], [*changes, *_rules.take_orders(self._table, secret)])
+            self._sizes = _rules.sizes_of(changes)
         except OSError as error:
             raise AgentError(
                 f"table {self._table} cannot be written: {error.strerror}; it needs CAP_NET_ADMIN, and nf_tables of "
@@ -105,9 +114,16 @@ class TableAgent(Generic[ConfigT]):
         return True
 
     def _renew(self) -> bool:
+        assert self._sockets is not None
+        netlink, orders = self._sockets
         try:
-            with NftablesSocket() as netlink:
-                netlink.commit(_rules.renew(self._table))
+            orders.order(b"")
+            return netlink.is_intact(lambda: self._sizes)
         except OSError:
             return False
-        return True
+
+    def _remove(self) -> None:
+        remove_table(self._table)
+        for sock in self._sockets or ():
+            sock.close()
+        self._sockets = None

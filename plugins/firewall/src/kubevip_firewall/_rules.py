@@ -1,19 +1,22 @@
 """The contents of the agents' tables, as changes of nf_tables. Pure.
 
 Every table has the set `alive` with one element that times out. Its rules have no effect without that element, so the
-table of a process that was killed or hangs does no harm for long.
+table of a process that was killed or hangs does no harm for long, and neither does a saved copy. An order renews the
+element without a transaction (`kubevip_netfilter.nftables_orders`).
 """
 
 from __future__ import annotations
 
 import struct
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from kubevip_firewall._config import read_port
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter import translation as to
-from kubevip_netfilter.netlink import attribute
-from kubevip_netfilter.nftables import Change
+from kubevip_netfilter.netlink import attribute, attributes_of
+from kubevip_netfilter.nftables_orders import is_order
 from kubevip_netfilter.translation import FAMILIES
 
 if TYPE_CHECKING:
@@ -22,25 +25,40 @@ if TYPE_CHECKING:
 
     from kubevip import IPAddress
     from kubevip_firewall._config import EgressConfig, EgressRule, PortFilterConfig
+    from kubevip_netfilter.nftables import Change
+    from kubevip_netfilter.nftables_sets import Sizes
 
 #: How long the rules work after the last renewal.
 ALIVE_SECONDS = 10
 
-_JUMP, _RETURN = -3, -5
-_INPUT, _POSTROUTING = 1, 4
+_INPUT, _OUTPUT, _POSTROUTING = 1, 3, 4
+#: Before connection tracking, and before any firewall.
+_ORDERS_PRIORITY = -400
 #: Before the masquerading of kube-proxy and of network plugins, at 100: the first chain that translates decides.
 _EGRESS_PRIORITY = 90
 _TYPE_TRANSPORT, _TYPE_PORT = 12, 13
 _ALIVE = struct.pack("=I", 1)
 
 
-def renew(table: str) -> list[Change]:
-    """Return the changes that keep a table's rules working; they fail if the table is gone or has timed out."""
-    return [*_elements(table, "alive", [_ALIVE], nft.DELSETELEM), *_elements(table, "alive", [_ALIVE])]
+def take_orders(table: str, secret: bytes) -> list[Change]:
+    """Return the chain that renews `alive` at each order."""
+    renews = is_order(nft.INET, secret) + nft.constant(1) + sets.change_set(sets.UPDATE, "alive")
+    hooked = nft.hook("filter", _OUTPUT, _ORDERS_PRIORITY)
+    return nft.add_chain(nft.INET, table, "orders", [renews + nft.verdict(nft.DROP)], hooked)
+
+
+def sizes_of(changes: Iterable[Change]) -> Sizes:
+    """Return how many elements the changes that fill a table give each set."""
+    sizes = Counter[tuple[int, str]]()
+    for change in changes:
+        if change.kind == nft.NEWSETELEM:
+            found = attributes_of(change.attributes, 0)
+            sizes[change.family, found[2][:-1].decode()] += len([*nft.keys_of(found[3])])
+    return sizes
 
 
 def egress_table(table: str, config: EgressConfig) -> list[Change]:
-    """Return the changes that make the table of the agent `egress`; none if it has no rules."""
+    """Return the changes that fill the table of the agent `egress`; none if it has no rules."""
     if not config.rules:
         return []
     changes = _begin(table)
@@ -51,12 +69,12 @@ def egress_table(table: str, config: EgressConfig) -> list[Change]:
     first = [_is_from_this_host() + nft.verdict(nft.ACCEPT)]
     for position, rule in enumerate(config.rules):
         changes += nft.add_chain(nft.INET, table, chain := f"rule{position}", _egress_rules(rule))
-        first += (_comes_from(source) + nft.verdict(_JUMP, chain) for source in rule.sources)
+        first += (_comes_from(source) + nft.verdict(nft.JUMP, chain) for source in rule.sources)
     return changes + _hooked(table, first, nft.hook("nat", _POSTROUTING, _EGRESS_PRIORITY))
 
 
 def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
-    """Return the changes that make the table of the agent `port-filter`; none if it has no addresses."""
+    """Return the changes that fill the table of the agent `port-filter`; none if it has no addresses."""
     if not config.open:
         return []
     changes, rules = _begin(table), list[bytes]()
@@ -68,8 +86,8 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
             for transport, port in map(read_port, ports)
         }
         kind = to.type_of((_TYPE_TRANSPORT, _TYPE_PORT, address_kind))
-        changes += _set(table, f"addresses{version}", version, address_kind, size, list(opened))
-        changes += _set(table, f"open{version}", 10 + version, kind, 8 + size, sorted(keys))
+        changes += _set(table, f"addresses{version}", address_kind, size, list(opened))
+        changes += _set(table, f"open{version}", kind, 8 + size, sorted(keys))
         is_open = to.load_meta(0, nft.META_L4PROTO) + to.load_payload(1, nft.TRANSPORT, 2, 2)
         is_open += to.load_payload(2, nft.NETWORK, destination, size) + to.is_in(f"open{version}")
         is_filtered = nft.load(nft.NETWORK, destination, size) + nft.is_in(f"addresses{version}")
@@ -81,9 +99,9 @@ def port_filter_table(table: str, config: PortFilterConfig) -> list[Change]:
 
 def _egress_rules(rule: EgressRule) -> Iterator[bytes]:
     if not rule.internal:
-        yield nft.verdict(_JUMP, "inside")
+        yield nft.verdict(nft.JUMP, "inside")
     for network in rule.denied:
-        yield _goes_to(network) + nft.verdict(_RETURN)
+        yield _goes_to(network) + nft.verdict(nft.RETURN)
     networks = [_goes_to(it) for it in rule.allowed] or [b""]
     ports = [_goes_to_port(*read_port(it)) for it in rule.ports] or [b""]
     source = nft.expression("immediate", nft.number(1, 1), nft.nested(2, attribute(1, rule.address.packed)))
@@ -117,9 +135,7 @@ def _goes_to_port(transport: int, port: int) -> bytes:
 
 
 def _begin(table: str) -> list[Change]:
-    made = Change(nft.INET, nft.NEWTABLE, nft.CREATE, nft.text(1, table))
-    lifetime = nft.number(3, nft.SET_TIMEOUT) + attribute(11, struct.pack("!Q", ALIVE_SECONDS * 1000))
-    return [made, *_set(table, "alive", 1, nft.TYPE_MARK, 4, [_ALIVE], lifetime)]
+    return _set(table, "alive", nft.TYPE_MARK, 4, [_ALIVE], sets.DYNAMIC, sets.lasting(ALIVE_SECONDS * 1000))
 
 
 def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
@@ -127,16 +143,12 @@ def _hooked(table: str, rules: Iterable[bytes], hooked: bytes) -> list[Change]:
     if_alive = nft.constant(1) + nft.is_in("alive") + nft.verdict(nft.GOTO, "rules")
     return [
         *nft.add_chain(nft.INET, table, "rules", rules),
-        *nft.add_chain(nft.INET, table, "hook", [if_alive], hooked),
+        *nft.add_chain(nft.INET, table, "entry", [if_alive], hooked),
     ]
 
 
 def _set(
-    table: str, name: str, identity: int, kind: int, size: int, keys: Sequence[bytes], more: bytes = b""
+    table: str, name: str, kind: int, size: int, keys: Sequence[bytes], flags: int = 0, more: bytes = b""
 ) -> list[Change]:
-    body = nft.text(1, table) + nft.text(2, name) + nft.number(4, kind) + nft.number(5, size) + nft.number(10, identity)
-    return [Change(nft.INET, nft.NEWSET, nft.CREATE, body + more), *_elements(table, name, keys)]
-
-
-def _elements(table: str, name: str, keys: Sequence[bytes], kind: int = nft.NEWSETELEM) -> list[Change]:
-    return nft.change_elements(kind, nft.INET, table, name, [nft.element(key) for key in keys])
+    elements = nft.change_elements(nft.NEWSETELEM, nft.INET, table, name, [nft.element(key) for key in keys])
+    return [sets.add_set(nft.INET, table, name, kind, size, flags, more), *elements]

@@ -59,16 +59,18 @@ class Starboard:
         async with create_task_group() as tg:
             if self._pools is not None:
                 tg.start_soon(self._pools.run, self._on_pools)
-            check_at = -math.inf
+            check_at = read_at = -math.inf
+            read: Ranges | None = None
+            wanted: Ranges = {}
             while True:
                 ranges = await self._ranges.wait_until(lambda ranges: ranges is not None)
-                began = current_time()
-                wanted = await to_thread.run_sync(self._read_wanted, ranges or {}, limiter=self._limiter)
-                pause = max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
+                if (began := current_time()) >= read_at or ranges is not read:
+                    wanted = await to_thread.run_sync(self._read_wanted, ranges, limiter=self._limiter)
+                    read, read_at = ranges, began + max(POLL_SECONDS, PAUSE_PER_WORK * (current_time() - began))
                 if wanted != self._kept or current_time() >= check_at:
                     await self._keep(wanted, report)
                     self._kept, check_at = wanted, current_time() + self._backend.look_seconds
-                with move_on_after(min(pause, check_at - current_time())):
+                with move_on_after(min(read_at, check_at) - current_time()):
                     await self._ranges.wait_for_change(ranges)
 
     def status(self) -> Mapping[str, object]:
@@ -86,8 +88,8 @@ class Starboard:
         if (ranges := {key: pool.networks for key, pool in pools.pools.items()}) != self._ranges.value:
             self._ranges.set(ranges)
 
-    def _read_wanted(self, ranges: Ranges) -> Ranges:
-        return self._choose(ranges, self._machine())
+    def _read_wanted(self, ranges: Ranges | None) -> Ranges:
+        return self._choose(ranges or {}, self._machine())
 
     async def remove(self) -> None:
         """Remove all rules, also when cancelled; a problem is logged."""

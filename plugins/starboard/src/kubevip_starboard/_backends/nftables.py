@@ -6,8 +6,8 @@ import errno
 from typing import TYPE_CHECKING
 
 from kubevip.errors import AgentError
-from kubevip_netfilter.nftables import INET
-from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables import INET, remove_table
+from kubevip_netfilter.nftables_writer import WriterSocket
 from kubevip_starboard._backends.backend import NotSupported
 from kubevip_starboard._rules import nftables as rules
 
@@ -29,11 +29,11 @@ _UNSUPPORTED = (
 class NftablesBackend:
     """The table of one instance of kubevip."""
 
-    name, look_seconds = "nftables", 5.0
+    name, look_seconds = "nftables", 0.5
 
     def __init__(self, instance: str) -> None:
         self._table = rules.table_name(instance)
-        self._netlink: NftablesSocket | None = None
+        self._netlink: WriterSocket | None = None
         self._ranges: Ranges | None = None
         self._kept: rules.Intervals | None = None
         self._generation = 0
@@ -43,7 +43,7 @@ class NftablesBackend:
         """See `Backend.keep`. Costs one request to the kernel while no other program has changed a rule."""
         try:
             netlink = self._open()
-            generation = netlink.generation() - netlink.commits
+            generation = netlink.generation()
             if ranges == self._ranges and generation == self._generation:
                 return False
             wanted = rules.intervals(network for networks in ranges.values() for network in networks)
@@ -62,7 +62,7 @@ class NftablesBackend:
             netlink = self._open()
             if not netlink.has_table(INET, self._table):
                 return False
-            netlink.commit(rules.remove(self._table))
+            netlink.commit(remove_table(INET, self._table))
         except OSError as error:
             self.close()
             if isinstance(explained := _explain(error), NotSupported):
@@ -77,15 +77,15 @@ class NftablesBackend:
         self._netlink = self._ranges = self._kept = None
         self._listed = []
 
-    def _open(self) -> NftablesSocket:
+    def _open(self) -> WriterSocket:
         if self._netlink is None:
-            self._netlink = NftablesSocket()
+            self._netlink = WriterSocket(self._table)
         return self._netlink
 
-    def _keep(self, netlink: NftablesSocket, wanted: rules.Intervals, *, is_untouched: bool) -> bool:
+    def _keep(self, netlink: WriterSocket, wanted: rules.Intervals, *, is_untouched: bool) -> bool:
         """Bring the table to the wanted state; return whether it had to change.
 
-        :param is_untouched: no other program has changed a rule since the last call.
+        :param is_untouched: no program has changed a rule since the last call.
         """
         before = self._kept if self._kept is not None else wanted
         if (is_untouched and self._kept is not None) or self._has(netlink, before):
@@ -94,15 +94,15 @@ class NftablesBackend:
             try:
                 netlink.commit(rules.change(self._table, before, wanted))
             except (FileNotFoundError, FileExistsError):  # another program has just changed the table
-                netlink.commit(rules.install(self._table, wanted))
+                netlink.install([INET], rules.install(self._table, wanted))
         else:
-            netlink.commit(rules.install(self._table, wanted))
+            netlink.install([INET], rules.install(self._table, wanted))
         self._listed = []
         return True
 
-    def _has(self, netlink: NftablesSocket, expected: rules.Intervals) -> bool:
-        """Return whether the table has all its rules and these ranges."""
-        if any(netlink.rules_in_chain(INET, self._table, chain) != rules.RULES_IN_CHAIN for chain in rules.CHAINS):
+    def _has(self, netlink: WriterSocket, expected: rules.Intervals) -> bool:
+        """Return whether the table is the one that this process wrote, with these ranges."""
+        if not netlink.is_intact():
             return False
         try:
             listed = [netlink.elements(INET, self._table, pools) for pools, *_ in rules.SETS.values()]

@@ -10,6 +10,8 @@ The kernel gives a connection one destination only. It asks all chains of the ty
 those of iptables among them, until one has decided (nf_nat_inet_fn). So these rules keep kube-proxy's from choosing
 another address, in its iptables mode and in its nftables mode. Accepting the packet would not do that: it ends one
 chain, and the kernel asks the next one.
+
+A saved copy of the table has no effect; `kubevip_netfilter.nftables_writer` says how.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
 from kubevip_netfilter.nftables import INET, Change
+from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY, add_set
 from kubevip_starboard._rules.ranges import intervals_of
 
 if TYPE_CHECKING:
@@ -28,9 +31,7 @@ if TYPE_CHECKING:
 
 #: One place before kube-proxy and `iptables -t nat`, which have the priority "dstnat".
 PRIORITY = -105
-#: Each chain has a rule for IPv4 and one for IPv6.
 CHAINS = {"prerouting": 0, "output": 3}
-RULES_IN_CHAIN = 2
 #: The set of each family: the size of its keys, nft's number of their type, offset of the destination in the packet.
 SETS = {4: ("pools4", 4, nft.TYPE_IPV4, 16, b"\x02"), 6: ("pools6", 16, nft.TYPE_IPV6, 24, b"\x0a")}
 #: An attribute holds 64 KB.
@@ -54,20 +55,15 @@ def intervals(networks: Iterable[Network]) -> Intervals:
 
 
 def install(table: str, wanted: Intervals) -> list[Change]:
-    """Replace the table by a new one with these ranges, in one transaction."""
-    name = nft.text(1, table)
-    changes = [*remove(table), Change(INET, nft.NEWTABLE, nft.CREATE, name)]
-    for number, (pools, size, kind, _, _) in enumerate(SETS.values(), 1):
-        body = name + nft.text(2, pools) + nft.number(3, nft.SET_INTERVAL) + nft.number(4, kind) + nft.number(5, size)
-        changes.append(Change(INET, nft.NEWSET, nft.CREATE, body + nft.number(10, number)))
+    """Fill a new table with its sets and chains, and with these ranges."""
+    changes = [add_set(INET, table, pools, kind, size, nft.SET_INTERVAL) for pools, size, kind, _, _ in SETS.values()]
     changes += change(table, {version: frozenset() for version in SETS}, wanted)
+    rules = [ACCEPT_IN_A_COPY]
+    for pools, size, _, offset, protocol in SETS.values():
+        is_kept = nft.meta_is(nft.META_NFPROTO, protocol) + nft.load(nft.NETWORK, offset, size) + nft.is_in(pools)
+        rules.append(is_kept + nft.load(nft.NETWORK, offset, size) + nft.destination(protocol[0]))
     for chain, hook in CHAINS.items():
-        hooked = nft.nested(4, nft.number(1, hook), nft.number(2, PRIORITY)) + nft.text(7, "nat")
-        changes.append(Change(INET, nft.NEWCHAIN, nft.CREATE, name + nft.text(3, chain) + hooked))
-        for pools, size, _, offset, protocol in SETS.values():
-            rule = nft.meta_is(nft.META_NFPROTO, protocol) + nft.load(nft.NETWORK, offset, size) + nft.is_in(pools)
-            body = name + nft.text(2, chain) + nft.nested(4, rule + nft.destination(protocol[0]))
-            changes.append(Change(INET, nft.NEWRULE, nft.CREATE | nft.APPEND, body))
+        changes += nft.add_chain(INET, table, chain, rules, nft.hook("nat", hook, PRIORITY))
     return changes
 
 
@@ -83,12 +79,6 @@ def change(table: str, before: Intervals, after: Intervals) -> list[Change]:
                 body = where + nft.nested(3, *elements[start : start + _CHUNK])
                 changes.append(Change(INET, kind, flags, body))
     return changes
-
-
-def remove(table: str) -> list[Change]:
-    """Return the changes that remove the table, whether it exists or not."""
-    name = nft.text(1, table)
-    return [Change(INET, nft.NEWTABLE, nft.CREATE, name), Change(INET, nft.DELTABLE, 0, name)]
 
 
 def ends_of(found: Iterable[tuple[int, int]], version: int) -> Iterator[End]:
