@@ -15,14 +15,14 @@ from report import Row, arguments, enter_network_namespace, measure, publish, ro
 
 from kubevip_announce_arp._fence.fence import Fence
 from kubevip_announce_arp._fence.keys import TICK_SECONDS
-from kubevip_announce_arp._fence.tables import FenceTables, table_name
+from kubevip_announce_arp._fence.tables import table_name
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
 from kubevip_announce_arp._upkeep.kernel import Kernel, Work
-from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
 
 
 def make_fence(groups: int, addresses: int) -> Fence:
-    fence = Fence(FenceTables(table_name("bench")), NftablesSocket())
+    fence = Fence(WriterSocket(table_name("bench")))
     fence.install()
     members = [(f"g{n % groups}", IPv4Address(0x0A140000 + n).packed) for n in range(addresses)]
     fence.add(members)
@@ -44,7 +44,7 @@ def run(rounds: int) -> list[Row]:
         results.append(measure(f"  look whether the tables are there ({addresses})", rounds, fence.check))
         if groups == 1:
             results.append(measure(f"  put the tables in place ({addresses})", max(rounds // 50, 5), fence.install))
-        fence.close_socket()
+        fence.close_sockets()
     with tempfile.TemporaryDirectory() as state_dir:
         for addresses in (1, 1000):
             results += takeover(addresses, max(rounds // addresses, 5), Path(state_dir))

@@ -65,7 +65,7 @@ def status(subject: Kubevip, node: str) -> Any:
 
 
 @contextmanager
-def lab_of(nodes: int, folder: Path) -> Generator[tuple[Lab, Kubevip]]:
+def lab_of(nodes: int, folder: Path, vips: int = 1) -> Generator[tuple[Lab, Kubevip]]:
     """Run nodes with the version that `folder / "current"` leads to: "old" at first."""
     use(folder / "current", folder / "old")
     os.environ["PYTHONPATH"] = str(folder / "current")
@@ -77,7 +77,7 @@ def lab_of(nodes: int, folder: Path) -> Generator[tuple[Lab, Kubevip]]:
             file.write_text(file.read_text() + "  drain: 10m\n")
         return subject[0]
 
-    with open_lab(lab_plan(nodes=nodes, backends=2), make) as lab:
+    with open_lab(lab_plan(nodes=nodes, backends=2, vips=vips), make) as lab:
         yield lab, subject[0]
 
 
@@ -142,6 +142,55 @@ def test_no_client_notices_an_upgrade_of_the_holder(tmp_path: Path) -> None:
         "refused": 0,
         "ended": 0,
         "holders": True,
+    }
+
+
+@pytest.mark.parametrize(("nodes", "vips"), [(1, 1), (3, 20)], ids=["own chains", "shared chains"])
+def test_fence_of_9db9d400_stays_open_in_an_upgrade(tmp_path: Path, nodes: int, vips: int) -> None:
+    """Transactions renewed that fence. Going back replaces the tables, and takes the address anew."""
+    archive = subprocess.run(["git", "-C", ROOT, "archive", "9db9d400", "core", "plugins"], capture_output=True)
+    if archive.returncode:
+        pytest.skip("this checkout lacks the commit 9db9d400")
+    subprocess.run(["tar", "-xC", tmp_path], input=archive.stdout, check=True)
+    for source in (tmp_path / "core" / "src", *tmp_path.glob("plugins/*/src")):
+        shutil.copytree(source, tmp_path / "old", dirs_exist_ok=True)
+    install(tmp_path / "new", "1.1.0")
+
+    def body() -> dict[str, Any]:
+        with lab_of(nodes, tmp_path, vips) as (lab, subject), open_watch(lab, 0.005) as watch:
+            holder = wait_until_ready(lab, watch, READY_SECONDS)
+            node, log = lab.network.hosts[holder], subject.daemons[holder].log
+
+            def tables() -> list[str]:
+                return [
+                    line
+                    for line in looking.output(node, "nft", "-a", "list", "ruleset").split("\n")
+                    if "_fence_" in line
+                ]
+
+            seen: dict[str, Any] = {"before": looking.output(node, "nft", "list", "ruleset").count("set active")}
+            before, logged = tables(), len(log.read_text())
+            use(tmp_path / "current", tmp_path / "new")
+            seen["there"] = reload(lab, subject, holder).returncode
+            seen["after"] = looking.output(node, "nft", "list", "ruleset").count("set active")
+            seen["same tables"] = tables() == before
+            seen["said"] = [
+                line for line in log.read_text()[logged:].splitlines() if "fence:" in line or "leftover" in line
+            ]
+            use(tmp_path / "current", tmp_path / "old")
+            seen["back"] = reload(lab, subject, holder).returncode
+            wait_until_ready(lab, watch, READY_SECONDS)
+            seen["again"] = looking.output(node, "nft", "list", "ruleset").count("set active")
+            return seen
+
+    assert sandbox.call(body) == {
+        "before": 2,
+        "there": 0,
+        "after": 0,
+        "same tables": True,
+        "said": [],
+        "back": 0,
+        "again": 2,
     }
 
 

@@ -138,9 +138,9 @@ async def test_will_closes_the_fence_and_removes_the_addresses(wire: Wire, shell
             assert payload is not None
             carried_out = will.withdraw(payload)  # without the loop running: only the kernel's state counts
             next(carried_out)  # from here on others may take over
-            assert "elements" not in shell("nft list set inet kubevip_fence_test active")
+            assert "elements" not in shell("nft list set inet kubevip_fence_test open")
             assert not list(carried_out)
-            text = shell("ip address show dev e0; nft list set inet kubevip_fence_test active")
+            text = shell("ip address show dev e0; nft list set inet kubevip_fence_test open")
             assert "10.9.0.100" not in text
             assert "2001:db8:9::100" not in text
             assert "elements" not in text
@@ -178,7 +178,7 @@ async def test_cleanup_removes_what_a_dead_instance_left(wire: Wire, shell: Shel
 
     fence, _ = open_fence("dead-1", FencePolicy.REQUIRED)
     assert fence is not None
-    fence.close_socket()
+    fence.close_sockets()
     shell("ip address add 10.9.0.100/32 dev e0 valid_lft 100 preferred_lft 0")
     write_owned(tmp_path, [Ownership("10.9.0.100", "e0")])
     assert list(await run_sync(cleanup, "dead-1", tmp_path)) == [

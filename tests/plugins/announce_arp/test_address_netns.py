@@ -138,7 +138,7 @@ async def test_holder_withdraws_before_it_ends_when_cancelled(wire: Wire, shell:
             await recorded.has_reported(lambda health: health == Health())
             tg.cancel_scope.cancel()
         assert "10.9.0.100" not in await addresses(shell)
-        assert "elements" not in await run_sync(shell, "nft list set inet kubevip_fence_test active")
+        assert "elements" not in await run_sync(shell, "nft list set inet kubevip_fence_test open")
 
 
 async def test_announcer_refuses_an_address_of_the_machine(wire: Wire, shell: Shell, tmp_path: Path) -> None:
@@ -165,7 +165,7 @@ async def test_keeper_holds_the_fence_socket_until_it_closes(wire: Wire, tmp_pat
         return let_go
 
     async with ADDRESS.open(QUIET, attrs.evolve(make_host(tmp_path), keep_open=keep_open)):
-        assert len(held) == 1
+        assert len(held) == 3
     assert held == []
 
 

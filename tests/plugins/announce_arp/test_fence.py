@@ -5,6 +5,8 @@ from __future__ import annotations
 import errno
 import itertools
 import json
+import math
+import struct
 from typing import TYPE_CHECKING, Any, cast
 
 import pytest
@@ -12,129 +14,144 @@ from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 from tests.plugins.announce_arp.test_kernel import Slow
 
-from kubevip_announce_arp._fence.fence import Fence, FenceError
-from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, TICK_SECONDS, Renewal, _lifetime_ms
+from kubevip_announce_arp._fence import keys
+from kubevip_announce_arp._fence.fence import GATE_NAMES, Fence, FenceError
+from kubevip_announce_arp._fence.keys import MARGIN_SECONDS, Keys, Renewal
+from kubevip_announce_arp._fence.orders import Orders
+from kubevip_announce_arp._fence.tables import DELETE_KEY, FAMILIES, LIFETIMES_MS, TICK_SECONDS, key_in_set, order
 from kubevip_announce_arp._upkeep.kernel import Kernel, Work
+from kubevip_netfilter import nftables as nft
+from kubevip_netfilter.netlink import attribute
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Mapping
+    from collections.abc import Callable, Iterable, Iterator
 
-Step = tuple[Any, ...]
-Key = tuple[int, int]
+LOST = math.inf
 
 
 class Model:
-    """Tables, socket and clock in one. `delays` yields how long each look at the clock and each commit takes.
+    """The kernel, its sockets and the clock in one.
 
-    An element is judged by the time at which its transaction began and added by the time at which it is reached, as
-    Linux does from 6.8 on: the worse of all orders for a fence.
+    The process stands still for the next of `delays` before and after each thing that it does. Each order to the table
+    of ARP is on its way for the next of `transits`, so orders arrive late, out of order, or never.
     """
 
-    name = "model"
+    table = "model"
 
-    def __init__(self, delays: Iterator[float]) -> None:
-        self._delays = delays
-        self.now = 100.0
-        self.commits = 0
-        self.rules = 0
-        self.alive: dict[tuple[int, int], float] = {}
-        self.active: set[tuple[int, int]] = set()
-        self.opened: list[tuple[float, float]] = []  # from when until when something passes, as far as known
-        self.before_commit: Callable[[], None] = lambda: None
+    def __init__(self) -> None:
+        self.delays: Iterator[float] = iter(())
+        self.transits: Iterator[float] = iter(())
+        self.now, self.transactions = 100.0, 0
+        self.secret: bytes | None = None  # None: the tables are gone
+        self.keys: dict[int, dict[bytes, float]] = {family: {} for family in FAMILIES}
+        self.counted = dict.fromkeys(FAMILIES, 0)
+        self.under_way: list[tuple[float, int, bytes, bytes]] = []
+        self.after_change: Callable[[], None] = lambda: None
+        self.refusals: list[OSError] = []
+
+    def sleep(self, seconds: float) -> None:
+        end = self.now + seconds
+        while self.under_way and (first := min(self.under_way))[0] <= end:
+            self.under_way.remove(first)
+            self.now = first[0]
+            self._arrive(*first[1:])
+        self.now = end
+
+    def stall(self) -> None:
+        self.sleep(next(self.delays, 0.00001))
 
     def clock(self) -> float:
+        self.stall()
         now = self.now
-        self.now += next(self._delays)
+        self.stall()
         return now
 
-    # the socket
-    def generation(self) -> int:
-        return self.rules
+    def send(self, family: int, secret: bytes, body: bytes) -> None:
+        self.stall()
+        transit = next(self.transits, 0.0) if family == nft.ARP else 0.0
+        self.under_way.append((self.now + transit, family, secret, body))
+        self.stall()
 
-    def rules_in_chain(self, family: int, table: str, chain: str) -> int:
-        from kubevip_announce_arp._fence.tables import base_rules
+    def _arrive(self, family: int, secret: bytes, body: bytes) -> None:
+        if self.secret is None or secret[4:8] not in self.secret:
+            return
+        what, key = int.from_bytes(body[:4], "big"), body[4:]
+        if what == DELETE_KEY:
+            self.keys[family].pop(key, None)
+        elif what in LIFETIMES_MS:
+            self.keys[family][key] = math.inf  # the rule first gives it the longest timeout
+            self.after_change()
+            self.keys[family][key] = self.now + what / 1000 + TICK_SECONDS
+        self.counted[family] += 1
+        self.after_change()
 
-        return base_rules(family)[chain] if self.rules >= 0 else 0
-
-    def commit(self, changes: Iterable[Step]) -> None:
-        self.now += next(self._delays)
-        self.before_commit()
-        began = self.now
-        alive, active = dict(self.alive), set(self.active)
-        gone = self.rules < 0
-        for what, *arguments in changes:
-            self.now += next(self._delays) / 50
-            if what == "install":
-                gone = False
-                alive.clear()
-                active.clear()
-            elif gone:
-                raise OSError(errno.ENOENT, "no table")
-            elif what == "begin":
-                key, milliseconds = arguments
-                assert alive.get(key, 0) <= began, "an element that lives is not replaced"
-                alive[key] = self.now + milliseconds / 1000
-            elif what == "discard":
-                alive.pop(arguments[0], None)
-            elif what == "delete":
-                if alive.pop(arguments[0], 0) <= began:
-                    raise OSError(errno.ENOENT, "ran out")
-            elif what == "activate":
-                active.add(arguments[0])
-            elif what == "deactivate":
-                active.discard(arguments[0])
-        self.alive, self.active = alive, active
-        if gone is False and self.rules < 0:
-            self.rules = 0
-        self.commits += 1
-        self.rules += 1
-        self.now += next(self._delays)
+    def ends(self, group: int) -> list[float]:
+        """When the group ceases to pass each table if nothing arrives any more; 0 = it does not pass now."""
+        ends = [min(found.get(key_in_set(group, slot), 0.0) for slot in (0, 1)) for found in self.keys.values()]
+        return [end if end > self.now else 0.0 for end in ends]
 
     def passes_until(self, group: int) -> float:
-        """When the group ceases to pass if nothing is done any more; 0 = it does not pass now."""
-        ends = [self.alive[key] for key in self.active if key[0] == group and self.alive.get(key, 0) > self.now]
-        return max(ends, default=0.0)
+        return min(self.ends(group))
 
-    # the tables
-    def install(self) -> list[Step]:
-        return [("install",)]
+    def remove_tables(self) -> None:
+        self.secret, self.keys, self.counted = None, {family: {} for family in FAMILIES}, dict.fromkeys(FAMILIES, 0)
 
-    def add_group(self, group: int) -> list[Step]:
-        return [("group", group)]
+    # the socket of nf_tables
+    def install(self, families: object, changes: list[nft.Change], clearing: object) -> None:
+        self.stall()
+        self.remove_tables()
+        self.secret = b"".join(change.attributes for change in changes if b"output" in change.attributes)
+        self.commit(())
 
-    def add_addresses(self, members: Iterable[tuple[int, bytes]], parked: object) -> list[Step]:
-        return [("address", *member) for member in members]
+    def commit(self, changes: object) -> None:
+        if self.secret is None:
+            raise OSError(errno.ENOENT, "no table")
+        self.transactions += 1
+        self.stall()
 
-    remove_addresses = add_addresses
+    def rules(self, family: int, table: str, chain: str) -> list[dict[int, bytes]]:
+        if self.refusals:
+            raise self.refusals.pop()
+        self.stall()
+        counter = nft.expression("counter", attribute(2, struct.pack("!Q", self.counted[family])))
+        self.stall()
+        return [] if self.secret is None else [{4: counter}]
 
-    def begin(self, lifetimes_ms: dict[Key, int]) -> list[Step]:
-        return [("begin", key, lifetime) for key, lifetime in lifetimes_ms.items()]
+    def has_element(self, family: int, table: str, name: str, key: bytes) -> bool:
+        return self.keys[family].get(key, 0.0) > self.now
 
-    def discard(self, keys: list[Key]) -> list[Step]:
-        return [("discard", key) for key in keys]
+    def is_intact(self, sizes: object) -> bool:
+        return self.secret is not None
 
-    def switch(self, keys: Iterable[Key], instead_of: Iterable[Key]) -> list[Step]:
-        old = list(instead_of)
-        return [
-            *(("delete", key) for key in old),
-            *(("deactivate", key) for key in old),
-            *(("activate", key) for key in keys),
-        ]
+    def describe(self) -> None: ...
 
-    def close(self, groups: Iterable[int]) -> list[Step]:
-        return [("deactivate", (group, slot)) for group in groups for slot in (0, 1)]
+    def adopt(self, described: None) -> None: ...
 
 
-def make(delays: Iterable[float] = (), kind: type[Fence] = Fence) -> tuple[Fence, Model]:
-    def endless() -> Iterator[float]:
-        yield from delays
-        while True:
-            yield 0.00001
+class Sender:
+    """The model's `OrderSocket`."""
 
-    model = Model(endless())
-    fence = kind(cast("Any", model), cast("Any", model), model.clock)
+    def __init__(self, model: Model, family: int) -> None:
+        self._model, self._family, self._secret = model, family, b""
+
+    def use(self, secret: bytes) -> None:
+        self._secret = secret
+
+    def order(self, body: bytes) -> None:
+        self._model.send(self._family, self._secret, body)
+
+
+def fence_on(model: Any) -> Fence:
+    orders = Orders(model, model.table, model.sleep, lambda family: cast("Any", Sender(model, family)))
+    return Fence(model, orders, model.clock)
+
+
+def make(delays: Iterable[float] = ()) -> tuple[Fence, Model]:
+    model = Model()
+    fence = fence_on(model)
     fence.install()
     fence.add([("a", b"\1\1\1\1"), ("b", b"\2\2\2\2")])
+    model.delays = iter(delays)
     return fence, model
 
 
@@ -142,7 +159,7 @@ def test_renewed_group_passes_until_shortly_before_its_time() -> None:
     fence, model = make()
     until = model.now + 0.15
     assert fence.renew({"a": until}).opened == {"a"}
-    assert until - MARGIN_SECONDS - 0.002 <= model.passes_until(0) <= until - TICK_SECONDS
+    assert until - MARGIN_SECONDS - 0.01 <= model.passes_until(0) <= until
 
 
 def test_renewal_in_time_leaves_no_gap() -> None:
@@ -160,17 +177,17 @@ def test_fence_goes_on_with_tables_of_another_version() -> None:
     until = model.now + 8.0
     assert before.renew({"a": until}, longest_seconds=20.0).opened == {"a"}
     described = json.loads(json.dumps(before.describe()))
-    after = Fence(cast("Any", model), cast("Any", model), model.clock)
+    after = fence_on(model)
     assert after.adopt(described)
-    assert until - 1.0 < model.passes_until(0) <= until - TICK_SECONDS
-    model.now += 7.0
+    assert until - 1.2 < model.passes_until(0) <= until
+    model.now += 6.5
     assert after.renew({"a": model.now + 0.15}) == Renewal(opened=frozenset("a"))
     assert 0 < model.passes_until(0) < model.now + 0.15
     assert not after.adopt({**described, "layout": 0}), "whoever does not know the tables replaces them"
 
 
 def test_fence_asks_a_slow_kernel_for_shorter_lifetimes() -> None:
-    fence, model = make(itertools.repeat(0.007))
+    fence, model = make(itertools.repeat(0.001))
     renewal = fence.renew({"a": model.now + 0.15})
     assert renewal.opened == {"a"}
     assert model.passes_until(0) > model.now + 0.03
@@ -186,7 +203,7 @@ def test_fence_closes_when_the_time_is_in_the_past() -> None:
 def test_fence_gives_every_element_an_end() -> None:
     fence, model = make()
     assert fence.renew({"a": float("inf")}).opened == {"a"}
-    assert model.passes_until(0) <= model.now + 5
+    assert model.passes_until(0) <= model.now + 5 + TICK_SECONDS
 
 
 def test_fence_renews_other_groups_when_one_ran_out() -> None:
@@ -198,21 +215,50 @@ def test_fence_renews_other_groups_when_one_ran_out() -> None:
     assert renewal.lapsed == {"a"}
 
 
-def test_late_renewal_sends_nothing_that_the_kernel_refuses() -> None:
+def test_fence_opens_renews_and_closes_without_a_transaction() -> None:
     fence, model = make()
-    fence.renew({"a": model.now + 0.15})
-    model.now += 0.2
-    before, sent = model.commits, []
-    model.before_commit = lambda: sent.append(True)
-    assert fence.renew({"a": model.now + 0.15}) == Renewal(opened=frozenset("a"), lapsed=frozenset("a"))
-    assert model.commits - before == len(sent)
+    before = model.transactions
+    for _ in range(3):
+        fence.lead({"b": GATE_NAMES[0]})
+        assert len(fence.renew(dict.fromkeys(("a", GATE_NAMES[0]), model.now + 0.15)).opened) == 2
+        model.sleep(0.05)
+        fence.check()
+    fence.close(["a", "b"])
+    assert (model.transactions, model.ends(0)) == (before, [0, 0])
+
+
+def test_fence_sends_nothing_for_a_lease_that_is_unchanged() -> None:
+    fence, model = make()
+    until = model.now + 3
+    fence.renew({"a": until, "b": until})
+    before = model.counted[nft.ARP]
+    assert fence.renew({"a": until, "b": until + 1}).opened == {"a", "b"}
+    assert model.counted[nft.ARP] == before + 2
+
+
+@pytest.mark.parametrize(("transit", "installs"), [(0.004, 1), (LOST, 2)])
+def test_fence_waits_for_a_late_order_and_outlives_a_lost_one(transit: float, installs: int) -> None:
+    fence, model = make()
+    model.transits = iter([transit])
+    assert fence.renew({"a": model.now + 1}).opened == {"a"}
+    assert model.passes_until(0) > model.now + 0.5
+    assert (fence.installs, fence.restores) == (installs, 0)
+
+
+def test_fence_names_lo_when_no_order_arrives() -> None:
+    fence, model = make()
+    model.transits = itertools.repeat(LOST)
+    with pytest.raises(OSError, match="ip link set lo up"):
+        fence.renew({"a": model.now + 1})
+    model.transits = iter(())
+    assert fence.renew({"a": model.now + 1}).opened == {"a"}
 
 
 def test_fence_restores_removed_tables() -> None:
     fence, model = make()
-    fence.renew({"a": model.now + 5})
+    fence.renew({"a": model.now + 1})
     for act in (lambda: fence.renew({"a": model.now + 5}), fence.check, lambda: fence.close(["a"])):
-        model.rules, model.alive, model.active = -1, {}, set()
+        model.remove_tables()
         installs, restores = fence.installs, fence.restores
         act()
         assert (fence.installs, fence.restores) == (installs + 1, restores + 1)
@@ -221,20 +267,14 @@ def test_fence_restores_removed_tables() -> None:
 @pytest.mark.parametrize("is_removed", [False, True])
 @pytest.mark.parametrize("is_renewal", [False, True])
 def test_kernel_blames_others_only_for_removed_tables(is_renewal, is_removed, tmp_path) -> None:
-    """After two refusals the fence makes new tables by itself."""
+    """After a refusal the fence makes new tables by itself."""
     fence, model = make()
     kernel, until = Kernel(cast("Any", Slow()), fence, 2, tmp_path), {"b": model.now + 5}
-    fence.renew({"a": model.now + 5, **until})
-    refusals = [OSError(errno.ENOMEM, "no memory")] * 2
-
-    def refuse() -> None:
-        if refusals:
-            raise refusals.pop()
-
+    fence.renew({"a": model.now + 1, "b": model.now + 1})
     if is_removed:
-        model.rules, model.alive, model.active = -1, {}, set()
+        model.remove_tables()
     else:
-        model.before_commit = refuse
+        model.refusals = [OSError(errno.ENOMEM, "no memory")]
         with pytest.raises(OSError, match="no memory"):
             fence.close(["a"])
     outcome = kernel.renew(until) if is_renewal else kernel.carry_out(Work(until=until, renew=("b",)))
@@ -242,113 +282,93 @@ def test_kernel_blames_others_only_for_removed_tables(is_renewal, is_removed, tm
 
 
 def test_probe_detects_a_kernel_whose_elements_never_end() -> None:
-    fence, model = make()
-
-    def linger() -> None:
-        model.alive = {key: end + 60 for key, end in model.alive.items()}
-
-    model.before_commit = linger
-
-    def sleep(seconds: float) -> None:
-        model.now += seconds
-
+    fence, _ = make()
     with pytest.raises(FenceError, match="does not run out"):
-        fence.probe(sleep)
+        fence.probe(lambda seconds: None)
 
 
-def test_probe_accepts_a_good_kernel() -> None:
-    fence, model = make()
-
-    def sleep(seconds: float) -> None:
-        model.now += seconds
-
-    fence.probe(sleep)
-    assert model.active == set()
-
-
-def test_probe_accepts_a_good_kernel_on_a_busy_machine() -> None:
+@pytest.mark.parametrize("delays", [[], [0.01] * 300], ids=["idle", "busy"])
+def test_probe_accepts_a_good_kernel(delays: list[float]) -> None:
     """A node that takes its kernel for a bad one runs unfenced until its next start."""
-    fence, model = make([0.06] * 100)
-
-    def sleep(seconds: float) -> None:
-        model.now += seconds
-
-    fence.probe(sleep)
-    assert model.active == set()
+    fence, model = make(delays)
+    fence.probe(model.sleep)
+    assert model.ends(2) == [0, 0]
 
 
-DELAYS = st.lists(
-    st.one_of(st.just(0.0), st.floats(0, 0.005), st.floats(0, 0.3), st.just(30.0)), min_size=1, max_size=60
-)
-
-
+#: Most steps take no time, so that a long stop falls on any one of the steps of a play.
+DELAYS = st.dictionaries(
+    st.integers(0, 120), st.one_of(st.floats(0, 0.005), st.floats(0, 0.3), st.just(30.0)), max_size=12
+).map(lambda stops: [stops.get(step, 0.0) for step in range(121)])
+TRANSITS = st.lists(st.one_of(st.just(0.0), st.floats(0, 0.005), st.floats(0, 0.5), st.just(LOST)), max_size=12)
 RENEWALS = st.lists(st.tuples(st.floats(0, 0.3), st.floats(-0.05, 0.4)), min_size=1, max_size=10)
+STEADY = [(0.05, 0.15)] * 4
 
 
-def play(kind: type[Fence], delays: list[float], renewals: list[tuple[float, float]]) -> None:
+def play(delays: list[float], transits: list[float], renewals: list[tuple[float, float]]) -> None:
     """Renew a group after each pause for so many seconds, and make sure that nothing passes after its time.
 
-    The model commits to the end of each element as soon as it counts, so this holds also if nothing follows.
+    The model looks at the group's end after every change in the kernel, so this holds if the process never goes on.
     """
-    fence, model = make(delays, kind)
-    latest = 0.0
+    fence, model = make(delays)
+    model.transits, latest = iter(transits), 0.0
 
-    def hold() -> None:  # at each commit: the key that counts now must end by the latest time that was ever promised
-        for end in (model.alive.get(key, 0.0) for key in model.active):
-            assert end <= latest, "passes after its time"
+    def hold() -> None:
+        assert max(model.ends(0)) <= latest, "passes after its time"
 
-    model.before_commit = hold
+    model.after_change = hold
     for pause, seconds in renewals:
-        model.now += pause
-        latest = max(latest, model.now + seconds)
-        fence.renew({"a": model.now + seconds})
+        model.sleep(pause)
+        until = model.now + seconds
+        latest = max(latest, until)
+        try:
+            fence.renew({"a": until})
+        except OSError:  # the first order to new tables was lost, too
+            continue
+        latest = until  # a shorter lease counts as soon as the renewal has returned
         hold()
+    model.sleep(1.0)  # orders that are still under way
 
 
-@settings(max_examples=400)
-@given(DELAYS, RENEWALS)
-def test_fence_passes_nothing_late_whatever_is_delayed(
-    delays: list[float], renewals: list[tuple[float, float]]
-) -> None:
-    play(Fence, delays, renewals)
+@settings(max_examples=300, deadline=None)
+@given(DELAYS, TRANSITS, RENEWALS)
+def test_fence_passes_nothing_late_whatever_is_delayed(delays, transits, renewals) -> None:
+    play(delays, transits, renewals)
 
 
-class _RenewsWhatRanOut(Fence):
-    """One element a group, made anew whether the one before lives or not; a late element is closed afterwards."""
-
-    def renew(self, until: Mapping[str, float]) -> Renewal:
-        ((name, end),) = until.items()
-        group, lifetime = self._groups[name], _lifetime_ms(end - self._clock())
-        if lifetime:
-            key = (group.number, 0)
-            anew = self._tables.discard([key]) + self._tables.begin({key: lifetime})
-            self._netlink.commit(anew + self._tables.switch([key], []))
-            if self._clock() + lifetime / 1000 + TICK_SECONDS <= end:
-                return Renewal(opened=frozenset(until))
-        self._keys.close(until)
-        return Renewal(opened=frozenset())
+@pytest.mark.parametrize("stop", [0.02, 0.11, 30.0])
+def test_fence_passes_nothing_late_after_a_stop_at_any_step(stop: float) -> None:
+    for step in range(100):
+        play([0.0] * step + [stop], [], STEADY)
 
 
-class _LooksAtTheClockOnce(Fence):
-    """A new key is made to count without another reading of the clock."""
+def write_both_keys_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    def write(self: Keys, lifetimes_ms: dict[str, int]) -> bool:
+        return self._carry_out([order(ms, 0, slot) for ms in lifetimes_ms.values() for slot in (0, 1)])
 
-    def renew(self, until: Mapping[str, float]) -> Renewal:
-        now = self._clock()
-        lifetimes = {name: ms for name, end in until.items() if (ms := _lifetime_ms(end - now))}
-        opened = self._keys._switch(list(lifetimes)) if lifetimes and self._keys._begin(lifetimes) else []
-        self._keys.close(name for name in until if name not in opened)
-        return Renewal(opened=frozenset(opened))
+    monkeypatch.setattr(Keys, "_write_spares", write)
 
 
-@pytest.mark.parametrize("broken", [_RenewsWhatRanOut, _LooksAtTheClockOnce])
-def test_model_finds_a_fence_that(broken: type[Fence]) -> None:
-    """Each design works without delays, and fails when the process stands still at the wrong moment."""
-    play(broken, [0.0], [(0.05, 0.15)] * 10)
+def look_at_the_clock_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(keys, "ends_by", lambda now, lifetime_ms: 1.0)
 
-    @settings(max_examples=400, derandomize=True, database=None, phases=[Phase.generate], report_multiple_bugs=False)
-    @given(DELAYS, RENEWALS)
-    def search(delays: list[float], renewals: list[tuple[float, float]]) -> None:
-        play(broken, delays, renewals)
+
+def wait_for_no_order(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Orders, "_wait_for", lambda self, sent, patience_seconds: True)
+
+
+def keep_the_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("kubevip_announce_arp._fence.fence.new_secret", lambda: b"twelve bytes")
+
+
+@pytest.mark.parametrize("fault", [write_both_keys_at_once, look_at_the_clock_once, wait_for_no_order, keep_the_secret])
+def test_model_finds_a_fence_that_would(fault, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each part of the protocol is needed: without it a stop or a late order at the wrong moment opens the fence."""
+    fault(monkeypatch)
+
+    @settings(max_examples=3000, derandomize=True, database=None, phases=[Phase.generate], deadline=None)
+    @given(DELAYS, TRANSITS, RENEWALS)
+    def search(delays, transits, renewals) -> None:
+        play(delays, transits, renewals)
 
     with pytest.raises(AssertionError, match="passes after its time"):
         search()

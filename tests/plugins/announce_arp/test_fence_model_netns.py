@@ -9,14 +9,14 @@ from random import Random
 import pytest
 
 from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
-from kubevip_announce_arp._fence.tables import FenceTables, table_name
-from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_announce_arp._fence.tables import table_name
+from kubevip_netfilter.nftables_writer import WriterSocket
 
 pytestmark = pytest.mark.netns
 
 ADDRESSES = [f"10.9.0.{number}" for number in range(100, 104)]
 GROUPS = ["a", "b", "c", "d"]
-LONG_SECONDS = 600
+LONG_SECONDS = 40
 
 
 def answers(address: str, patience: float) -> bool:
@@ -31,7 +31,7 @@ def answers(address: str, patience: float) -> bool:
 
 
 def new_fence() -> Fence:
-    return Fence(FenceTables(table_name("test")), NftablesSocket())
+    return Fence(WriterSocket(table_name("test")))
 
 
 @pytest.mark.parametrize("seed", range(3))
@@ -74,7 +74,7 @@ def test_fence_passes_what_its_model_passes(wire, shell, seed: int) -> None:
             case "adopt":
                 before, fence = fence, new_fence()
                 assert fence.adopt(before.describe())
-                before.close_socket()
+                before.close_sockets()
                 if GATE_NAMES[1] in gate_of.values():  # the next version calls the gate in use its first
                     other = dict(zip(GATE_NAMES, reversed(GATE_NAMES), strict=True))
                     gate_of = {name: other[it] for name, it in gate_of.items()}

@@ -16,8 +16,10 @@ import pytest
 
 from kubevip_announce_arp._fence.fence import GATE_NAMES, GROUPS_WITH_CHAINS, Fence
 from kubevip_announce_arp._fence.keys import Renewal
-from kubevip_announce_arp._fence.tables import GATES, FenceTables, table_name
+from kubevip_announce_arp._fence.orders import Orders
+from kubevip_announce_arp._fence.tables import GATES, table_name
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
 
 pytestmark = pytest.mark.netns
 
@@ -133,18 +135,17 @@ with_own_and_shared_chains = pytest.mark.parametrize("others", [0, GROUPS_WITH_C
 
 
 def make_fence(instance: str = "test", others: int = 0) -> Fence:
-    fence = Fence(FenceTables(table_name(instance)), NftablesSocket())
+    fence = Fence(WriterSocket(table_name(instance)))
     fence.install()
     fence.add((f"other{n}", b"") for n in range(others))
     fence.add([("api", PACKED["10.9.0.100"]), ("api", PACKED["2001:db8:9::100"])])
     return fence
 
 
-def test_kernel_refuses_a_late_renewal(wire: Wire, shell: Shell) -> None:
+def test_fence_reports_a_late_renewal(wire: Wire, shell: Shell) -> None:
     fence = make_fence()
     assert fence.renew({"api": time.monotonic() + 0.08}).opened == {"api"}
     time.sleep(0.12)  # noqa: TID251 this tests the kernel's own clock
-    fence._keys._ends.clear()  # as if the process had been frozen after its last look at the clock
     renewal = fence.renew({"api": time.monotonic() + 0.5})
     assert renewal == Renewal(opened=frozenset({"api"}), lapsed=frozenset({"api"}))
 
@@ -227,7 +228,6 @@ def test_kernel_renews_other_groups_when_one_ran_out(wire: Wire) -> None:
     now = time.monotonic()
     fence.renew({"api": now + 0.06, "web": now + 5})
     time.sleep(0.1)  # noqa: TID251 this tests the kernel's own clock
-    fence._keys._ends.clear()
     now = time.monotonic()
     renewal = fence.renew({"api": now + 5, "web": now + 5})
     assert renewal == Renewal(opened=frozenset({"api", "web"}), lapsed=frozenset({"api"}))
@@ -304,7 +304,7 @@ def test_next_version_closes_a_parked_address_of_a_gate(wire: Wire, shell: Shell
     before.park({PACKED["10.9.0.100"]: True})
     before.lead({"api": GATE})
     before.renew({GATE: time.monotonic() + 5})
-    after = Fence(FenceTables(table_name("test")), NftablesSocket())
+    after = Fence(WriterSocket(table_name("test")))
     assert after.adopt(before.describe())
     assert "arp" in wire.answers("10.9.0.100")
     after.close(["api"])
@@ -328,15 +328,21 @@ def test_address_stays_fenced_when_it_changes_its_group(wire: Wire, shell: Shell
 
 @contextmanager
 def refused_commit(is_applied):
-    """Expect the body to fail at its first transaction; if that `is_applied`, only the kernel's answer is lost."""
+    """Expect the body to fail at its first order or transaction; if that `is_applied`, only the answer is lost."""
 
-    def refuse(netlink, changes, commit=NftablesSocket.commit):
-        if is_applied:
-            commit(netlink, changes)
-        raise OSError("no memory")
+    def refusing(real):
+        def refuse(owner, steps):
+            if not steps:
+                return True
+            if is_applied:
+                real(owner, steps)
+            raise OSError("no memory")
+
+        return refuse
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(NftablesSocket, "commit", refuse)
+        patch.setattr(NftablesSocket, "commit", refusing(NftablesSocket.commit))
+        patch.setattr(Orders, "carry_out", refusing(Orders.carry_out))
         with pytest.raises(OSError, match="no memory"):
             yield
 

@@ -6,8 +6,7 @@ import errno
 import logging
 import os
 import socket
-import struct
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, suppress
 from functools import partial
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any
@@ -20,6 +19,7 @@ from kubevip_announce_arp._address.conflict_probe import ConflictProbe
 from kubevip_announce_arp._address.local_conflicts import other_instances
 from kubevip_announce_arp._address.lost import LostAddresses
 from kubevip_announce_arp._address.parked import is_parked
+from kubevip_announce_arp._capabilities import CAP_NET_RAW, find_missing
 from kubevip_announce_arp._config import UNFENCED_LIFETIME_SECONDS, UNFENCED_RENEW_SECONDS, FencePolicy
 from kubevip_announce_arp._fence.fence import Fence, FenceError, fenced_addresses
 from kubevip_announce_arp._fence.layouts import PLACES_KEYS
@@ -30,17 +30,18 @@ from kubevip_announce_arp._upkeep import records, will
 from kubevip_announce_arp._upkeep.addresses import AddressSocket, Place
 from kubevip_announce_arp._upkeep.kernel import Kernel
 from kubevip_netfilter.devices import read_devices
+from kubevip_netfilter.lock import NameTaken, lock_name
 from kubevip_netfilter.nftables_socket import NftablesSocket
+from kubevip_netfilter.nftables_writer import WriterSocket
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Generator, Iterable, Mapping, Sequence
+    from collections.abc import AsyncGenerator, Iterable, Mapping, Sequence
     from pathlib import Path
 
     from kubevip import Host, IPAddress
     from kubevip_announce_arp._config import AddressConfig
 
 _logger = logging.getLogger("kubevip.address")
-_CREDENTIALS = struct.Struct("iII")  # struct ucred: pid, uid, gid
 
 
 @asynccontextmanager
@@ -63,7 +64,7 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
         fenced = await to_thread.run_sync(fenced_before, host.instance)
         parked = [it for it in fenced if any(is_parked(devices, entry) for entry in devices.where(it))]
         fence, reason = await to_thread.run_sync(open_fence, host.instance, config.fence, parked, before.get("fence"))
-        let_go = host.keep_open(fence.fileno()) if fence is not None else lambda: None
+        kept_open = [host.keep_open(descriptor) for descriptor in (fence.descriptors() if fence is not None else ())]
         try:
             if adopted and (fence is None or fence.installs):  # new tables know nothing of these addresses
                 adopted, kept = list[Place](), frozenset[records.Ownership]()
@@ -110,9 +111,10 @@ async def open_instance(config: AddressConfig, host: Host) -> AsyncGenerator[Add
                 if lost is not None:
                     await lost.end_all()
         finally:
-            let_go()
+            for let_go in kept_open:
+                let_go()
             if fence is not None:
-                fence.close_socket()
+                fence.close_sockets()
 
 
 async def _clear(kernel: Kernel, host: Host) -> None:
@@ -146,28 +148,41 @@ def open_fence(
     :raises AnnounceError: when it is required and there is none.
     """
     if policy is FencePolicy.OFF:
+        with suppress(AnnounceError):  # a saved firewall may have brought them
+            _remove_tables(table_name(instance))
         return None, "switched off by the configuration"
-    tables = FenceTables(table_name(instance))
+    if find_missing(CAP_NET_RAW):
+        return _unfenced("no right to send its packets on lo (CAP_NET_RAW)", policy)
+    if before is not None and (adopted := _adopt_fence(instance, before)) is not None:
+        return adopted, ""
+    fence: Fence | None = None
     try:
-        netlink = NftablesSocket()
-    except OSError as error:
-        return _unfenced(_explain(error), policy)
-    fence = Fence(tables, netlink)
-    try:
-        if before is not None and fence.adopt(before):
-            return fence, ""
+        fence = Fence(WriterSocket(table_name(instance)))
         fence.inherit(key_of(address) for address in parked)
         fence.install()
         fence.probe()
         fence.install()  # without the group of the probe
     except (OSError, FenceError) as error:
-        try:
-            netlink.commit(tables.remove())
-        except OSError as removal:
-            _logger.debug("fence: tables cannot be removed: %s", removal)
-        netlink.close()
+        if fence is not None:
+            fence.close_sockets()
+        with suppress(AnnounceError):
+            _remove_tables(table_name(instance))
         return _unfenced(_explain(error) if isinstance(error, OSError) else str(error), policy)
     return fence, ""
+
+
+def _adopt_fence(instance: str, before: Mapping[str, object]) -> Fence | None:
+    """Return the fence that the previous process left open; None if it has to be replaced."""
+    fence: Fence | None = None
+    try:
+        fence = Fence(WriterSocket(table_name(instance)))
+        if fence.adopt(before):
+            return fence
+    except OSError as error:
+        _logger.warning("fence: the tables of the version before cannot be taken over: %s", error)
+    if fence is not None:
+        fence.close_sockets()
+    return None
 
 
 def _unfenced(reason: str, policy: FencePolicy) -> tuple[None, str]:
@@ -180,8 +195,8 @@ def _explain(error: OSError) -> str:
     if error.errno in (errno.EPERM, errno.EACCES):
         return "no right to use nf_tables (CAP_NET_ADMIN)"
     if error.errno in (errno.EPROTONOSUPPORT, errno.EAFNOSUPPORT, errno.EOPNOTSUPP, errno.ENOENT, errno.EINVAL):
-        return f"the kernel lacks nf_tables or a part of it ({error.strerror})"
-    return f"nf_tables: {error.strerror}"
+        return f"the kernel lacks nf_tables or a part of it ({error.strerror}): Linux 5.4 with nft_hash is needed"
+    return f"{'the fence' if error.errno == errno.ETIME else 'nf_tables'}: {error.strerror}"
 
 
 def remove_leftovers(
@@ -252,35 +267,23 @@ def _remove_tables(name: str) -> list[str]:
     return []
 
 
-@contextmanager
-def lock_instance(instance: str) -> Generator[socket.socket]:
-    """Lock `instance` in this network namespace while the body runs; yield the lock's socket.
+def lock_instance(instance: str) -> socket.socket:
+    """Return a socket that locks `instance` in this network namespace.
 
     Two would share a fence, and take each other's addresses for leftovers. The lock of the state directory does not
-    see a process that was given another directory. An abstract Unix socket does: its name belongs to the network
-    namespace, as addresses and tables do, and goes with the process.
+    see a process that was given another directory.
 
     :raises AnnounceError: when another process has the lock.
     """
-    name = f"\0kubevip-address/{instance}"
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as lock:
-        try:
-            lock.bind(name)
-            lock.listen(1)
-        except OSError as error:
-            if error.errno != errno.EADDRINUSE:
-                raise AnnounceError(f"instance {instance!r}: its name cannot be taken: {error.strerror}") from error
-            pid, uid = _find_lock_holder(name)
-            if uid in (0, os.geteuid()):
-                who = f"pid {pid}" if pid else "pid unknown"
-                raise AnnounceError(
-                    f"instance {instance!r} already runs in this network namespace ({who}), with another state "
-                    "directory: stop it, or give this one a name of its own with --instance"
-                ) from None
-            # Any user may take the name. That user cannot manage addresses, so this process goes on.
-            _logger.warning("user %d holds the name of instance=%s (pid %d)", uid, instance, pid)
-        lock.setblocking(False)
-        yield lock
+    try:
+        return lock_name(f"kubevip-address/{instance}")
+    except NameTaken as taken:
+        raise AnnounceError(
+            f"instance {instance!r} already runs in this network namespace ({taken}), with another state "
+            "directory: stop it, or give this one a name of its own with --instance"
+        ) from None
+    except OSError as error:
+        raise AnnounceError(f"instance {instance!r}: its name cannot be taken: {error.strerror}") from error
 
 
 async def _answer_callers(lock: socket.socket) -> None:
@@ -289,16 +292,3 @@ async def _answer_callers(lock: socket.socket) -> None:
         await wait_readable(lock)
         with suppress(OSError):
             lock.accept()[0].close()
-
-
-def _find_lock_holder(name: str) -> tuple[int, int]:
-    """Return pid and user of the process that listens on a name; 0 and root where none listens any more."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as caller:
-        caller.setblocking(False)
-        try:
-            caller.connect(name)
-            credentials = caller.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        except OSError:
-            return 0, 0
-    pid, uid, _ = _CREDENTIALS.unpack(credentials)
-    return pid, uid

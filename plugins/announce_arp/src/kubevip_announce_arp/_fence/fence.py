@@ -1,25 +1,46 @@
 """The fence of one instance: which groups it lets through, until when. Synchronous; runs in a thread of its own.
 
-Guarantee: an element that counts never outlives the `valid_until` it was made for, whatever stops the process and for
-how long; `tables.py` says how. Not guaranteed: that it lives until then. It ends early by up to `MARGIN_SECONDS`.
-When another program removes the tables, nothing is fenced until `check` or the next renewal has put them back.
+Guarantee: no group is open after the `valid_until` it was renewed for, whatever stops the process and for how long;
+`keys.py` says how. Not guaranteed: that it is open until then. It closes early by `MARGIN_SECONDS`, and by up to a
+fifteenth of its lifetime, or a seventh of one above a second. When another program removes the tables or loads a copy
+of them, nothing is fenced until `check` or the next renewal has put them back.
 """
 
 from __future__ import annotations
 
+import errno
+import logging
 import time
 from typing import TYPE_CHECKING, Any
 
-from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, TICK_SECONDS, FencedGroup, Keys, Renewal
-from kubevip_announce_arp._fence.layouts import FIRST_LAYOUT, SHARING_LAYOUT, describe_fence, read_group
-from kubevip_announce_arp._fence.tables import FAMILIES, GATES, FenceTables, base_rules
+from kubevip_announce_arp._fence import layouts
+from kubevip_announce_arp._fence.keys import LONGEST_SECONDS, MARGIN_SECONDS, FencedGroup, Keys, Renewal
+from kubevip_announce_arp._fence.orders import Orders
+from kubevip_announce_arp._fence.tables import (
+    CLOSED,
+    DELETE_KEY,
+    FAMILIES,
+    GATES,
+    JOIN_GATE,
+    LEAVE_GATE,
+    OPEN,
+    TICK_SECONDS,
+    FenceTables,
+    key_in_set,
+    order,
+    sizes_of,
+)
 from kubevip_netfilter.nftables import ARP, INET, keys_of
+from kubevip_netfilter.nftables_orders import new_secret
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Collection, Iterable, Mapping
+    from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
     from kubevip_netfilter.nftables import Change
     from kubevip_netfilter.nftables_socket import NftablesSocket
+    from kubevip_netfilter.nftables_writer import WriterSocket
+
+_logger = logging.getLogger("kubevip.address")
 
 #: The gates, as `renew` and `lead` know them.
 GATE_NAMES = ("lease #1", "lease #2")
@@ -30,6 +51,7 @@ _PROBE = "probe"
 #: name.
 _LEFT = "left #1"
 _PROBE_SECONDS = (0.022, 0.1, 0.5, 2.0)
+_FIRST_ORDER_SECONDS = 2.0  # a busy machine must not be taken for one without a fence
 
 
 class FenceError(Exception):
@@ -40,23 +62,24 @@ class Fence:
     """The fence of one instance of kubevip. Groups and addresses are closed until they are renewed.
 
     :param clock: a reading in seconds of the clock that `valid_until` is given in; time.monotonic but in tests.
+    :raises OSError: EPERM without CAP_NET_RAW.
     """
 
     def __init__(
-        self, tables: FenceTables, netlink: NftablesSocket, clock: Callable[[], float] = time.monotonic
+        self, netlink: WriterSocket, orders: Orders | None = None, clock: Callable[[], float] = time.monotonic
     ) -> None:
-        self._tables, self._netlink, self._clock = tables, netlink, clock
+        self._tables, self._netlink, self._clock = FenceTables(netlink.table), netlink, clock
+        self._orders, self._secret = orders or Orders(netlink, netlink.table), b""
         self._groups = _gates()
-        self._keys = Keys(self._groups, tables, netlink, clock, self._restore)
+        self._keys = Keys(self._groups, self._carry_out, clock)
         self._group_of: dict[bytes, FencedGroup] = {}  # the tables have each address once
         self._unclosed: Collection[str] = ()  # groups that may be open because the kernel refused a change
         self._has_shared_chains = False
         self._parked: set[bytes] = set()
-        self._generation = 0
         self.installs = 0
-        """How often the tables were put in place. New tables are closed for all groups."""
+        """How often closed tables were put in place."""
         self.restores = 0
-        """How often the tables were put back after another program had removed them."""
+        """How often that was because another program had removed or changed them."""
 
     def inherit(self, parked: Iterable[bytes]) -> None:
         """Begin with addresses that a process before this one fenced, and another program keeps on this machine.
@@ -70,34 +93,59 @@ class Fence:
 
     def describe(self) -> dict[str, object]:
         """Return the state that `adopt` needs to go on with the tables, JSON-compatible."""
-        return describe_fence(self._groups, self._parked, SHARING_LAYOUT if self._has_shared_chains else FIRST_LAYOUT)
+        return {
+            "layout": layouts.LAYOUT,
+            "groups": layouts.describe_groups(self._groups),
+            "parked": [key.hex() for key in self._parked],
+            "has_shared_chains": self._has_shared_chains,
+            "secret": self._secret.hex(),
+            "tables": self._netlink.describe(),
+        }
 
     def adopt(self, described: Mapping[str, Any]) -> bool:
         """Go on with the tables that a process before this one left open; return False if the tables are not these.
 
         To be called in the place of `install`. An open group closes by itself when it was meant to, unless renewed.
+        After False this object is of no use.
 
-        :raises OSError: when the kernel refuses to list the tables.
+        :raises OSError: when the kernel refuses.
         """
-        generation = self._netlink.generation() - self._netlink.commits
-        if described["layout"] not in (FIRST_LAYOUT, SHARING_LAYOUT) or not self._is_whole():
+        if (layout := described["layout"]) not in layouts.PLACES_KEYS:
             return False
-        groups = {name: read_group(group) for name, group in described["groups"].items()}
-        first, second = GATE_NAMES
-        if any(group.gate == groups[second].number for group in groups.values()):
-            groups[first], groups[second] = groups[second], groups[first]  # the next lease gets the first one
+        groups = {name: layouts.read_group(group) for name, group in described["groups"].items()}
         self._groups.update(groups)
+        first, second = GATE_NAMES
+        if any(group.gate == groups[second].number for group in groups.values()):  # the next lease gets the first one
+            self._groups[first], self._groups[second] = groups[second], groups[first]
         self._group_of = {packed: group for group in groups.values() for packed in group.addresses}
-        self._generation, self._has_shared_chains = generation, described["layout"] == SHARING_LAYOUT
-        self._parked = {*map(bytes.fromhex, described["parked"])}
+        self._parked = layouts.read_addresses(described["parked"])
+        self._has_shared_chains = described.get("has_shared_chains", layout == layouts.SHARING_LAYOUT)
+        if layout == layouts.LAYOUT:
+            self._netlink.adopt(described["tables"])
+            self._secret = bytes.fromhex(described["secret"])
+            self._orders.begin(self._secret)
+            return self._is_intact()
+        if not layouts.copy_keys(described["groups"], groups, self._tables, self._netlink, self._clock):
+            return False
+        self._write(layouts.clear_earlier_tables(self._tables.name))
+        self._try_orders()
         return True
 
     def install(self) -> None:
         """Replace the tables by new ones with all known groups and addresses, all closed, in one transaction.
 
-        :raises OSError: when the kernel refuses.
+        :raises OSError: when the kernel refuses, or the tables take no orders.
         """
-        changes = self._tables.install()
+        self._write()
+        for group in self._groups.values():
+            group.note_closed()
+        self.installs += 1
+        self._try_orders()
+
+    def _write(self, clearing: Iterable[Change] | None = None) -> None:
+        """Write the tables with a new secret, so that no order from before has any effect."""
+        secret = new_secret()
+        changes = self._tables.install(secret)
         if self._has_shared_chains:
             changes += self._tables.add_shared_chains()
         for group in self._groups.values():
@@ -105,21 +153,20 @@ class Fence:
                 changes += self._tables.add_group(group.number)
         members = [(group.chains, packed) for group in self._groups.values() for packed in group.addresses]
         changes += self._tables.add_addresses(members, self._parked)
-        led = [(it.number, it.gate) for it in self._groups.values() if it.has_chains and it.gate is not None]
-        if led:
-            changes += self._tables.lead(led)
-        generation = self._netlink.generation() - self._netlink.commits
-        self._netlink.commit(changes)
-        self._generation = generation  # read before, so that a change in between is not overlooked
-        for group in self._groups.values():
-            group.slot, group.is_settled = None, True
-            group.dirty.clear()
-        self.installs += 1
+        changes += self._tables.lead(_led(self._groups.values()))
+        self._netlink.install(FAMILIES, changes, clearing)
+        self._secret = secret
+
+    def _try_orders(self) -> None:
+        """Send an order without effect. As the first packet in the chain `original`, it also makes copies harmless."""
+        self._orders.begin(self._secret)
+        if not self._orders.carry_out([order(DELETE_KEY, CLOSED, 0)], _FIRST_ORDER_SECONDS):
+            raise OSError(errno.ETIME, "its packets on lo do not arrive (ip link set lo up arp on)")
 
     def probe(self, sleep: Callable[[float], None] = time.sleep) -> None:  # noqa: TID251 at start, in its own thread
-        """Open a dummy group, let it run out, and see the kernel refuse to renew it.
+        """Open a dummy group, and see its keys run out.
 
-        :raises FenceError: when the kernel renews it all the same.
+        :raises FenceError: when they do not.
         :raises OSError: when the kernel lacks something.
         """
         self.add([(_PROBE, b"")])
@@ -129,12 +176,10 @@ class Fence:
         else:
             raise FenceError("an element of a timed set cannot be renewed")
         sleep(seconds + 3 * TICK_SECONDS + 0.01)
-        try:
-            if self._keys.is_alive(_PROBE):
-                raise FenceError("an element of a timed set does not run out")
-        finally:
-            self._keys.close([_PROBE])
-            del self._groups[_PROBE]
+        group = self._groups.pop(_PROBE)
+        key = key_in_set(group.number, group.guard)
+        if any(self._netlink.has_element(family, self._tables.name, OPEN, key) for family in FAMILIES):
+            raise FenceError("an element of a timed set does not run out")
 
     def add(self, members: Iterable[tuple[str, bytes]]) -> None:
         """Fence addresses (4 or 16 bytes; empty: none yet), each with a group. Nothing passes until it is renewed.
@@ -166,7 +211,7 @@ class Fence:
         changes += self._tables.remove_addresses(old, self._parked)
         changes += self._tables.add_addresses([(chains, packed) for packed, chains in new.items()], self._parked)
         if changes:
-            self._keys.commit(changes)
+            self._commit(changes)
 
     def park(self, changes: Mapping[bytes, bool]) -> None:
         """Let packets to addresses pass that another program keeps on this machine (True), or not any more (False).
@@ -184,7 +229,7 @@ class Fence:
         stopped = [member for member in fenced if member[1] not in self._parked]
         if fenced:
             try:
-                self._keys.commit(self._tables.let_packets_pass(passing) + self._tables.stop_packets(stopped))
+                self._commit(self._tables.let_packets_pass(passing) + self._tables.stop_packets(stopped))
             except OSError:
                 self._parked = before
                 raise
@@ -204,7 +249,7 @@ class Fence:
         if not new:
             return
         self.add((name, b"") for name in new)
-        self.close(name for name in new if self._groups[name].gate is not None or self._groups[name].slot is not None)
+        self.close(name for name in new if self._groups[name].gate is not None or self._groups[name].guard_ends_by)
         self._unclosed = new.keys()  # after an error the kernel may have tied them all the same
         self._set_gates(new)
         self._unclosed = ()
@@ -227,14 +272,14 @@ class Fence:
                 self._group_of.pop(packed, None)
                 old.append((group.chains, packed))
         if changes := self._tables.remove_addresses(old, self._parked):
-            self._keys.commit(changes)
+            self._commit(changes)
 
     def renew(self, until: Mapping[str, float], longest_seconds: float = LONGEST_SECONDS) -> Renewal:
         """Let each group through until its time; a time that is too near, or past, closes it.
 
         :param until: the time for each group by name; unknown groups are ignored.
         :param longest_seconds: no group is open for longer.
-        :raises OSError: when the kernel refuses for another reason than that something ran out or is gone.
+        :raises OSError: when the kernel refuses.
         """
         if self._unclosed:
             self._close_again()
@@ -257,15 +302,11 @@ class Fence:
         self._unclosed = ()
 
     def check(self) -> None:
-        """Put the tables back, closed, if another program removed or emptied them. Cheap otherwise.
+        """Put the tables back, closed, if another program removed, replaced or changed them. Cheap otherwise.
 
         :raises OSError: when the kernel refuses.
         """
-        generation = self._netlink.generation() - self._netlink.commits
-        if generation == self._generation:
-            return  # no other process changed a rule
-        if not self._restore():
-            self._generation = generation
+        self._restore()
 
     def remove(self) -> None:
         """Remove the tables; where another program keeps a fenced address on this machine leave them closed.
@@ -283,12 +324,13 @@ class Fence:
         else:
             self._netlink.commit(self._tables.remove())
 
-    def fileno(self) -> int:
-        """Return the descriptor of the fence's socket."""
-        return self._netlink.fileno()
+    def descriptors(self) -> list[int]:
+        """Return the descriptors of the fence's sockets; the kernel takes its time to close them."""
+        return [sock.fileno() for sock in (self._netlink, *self._orders.sockets)]
 
-    def close_socket(self) -> None:
-        """Close the fence's socket; the tables stay."""
+    def close_sockets(self) -> None:
+        """Close the fence's sockets; the tables stay."""
+        self._orders.close()
         self._netlink.close()
 
     def _close_again(self) -> None:
@@ -314,15 +356,14 @@ class Fence:
         """
         groups = [self._groups[name] for name in gates]
         before = [group.gate for group in groups]
-        left = [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
+        orders = [order(LEAVE_GATE, number, GATES.index(gate)) for number, gate in _led(groups)]
         for group, gate in zip(groups, gates.values(), strict=True):
             group.gate = gate
-        led = [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
-        changes = self._tables.stop_leading(left) + self._tables.lead(led)
-        changes += self._redirect(group for group in groups if not group.has_chains)
+        orders += [order(JOIN_GATE, number, GATES.index(gate)) for number, gate in _led(groups)]
+        changes = self._redirect(group for group in groups if not group.has_chains)
         try:
-            if changes:
-                self._keys.commit(changes)
+            if self._carry_out(orders) and changes:
+                self._commit(changes)
         except OSError:
             for group, gate in zip(groups, before, strict=True):
                 if group.gate is None:
@@ -338,7 +379,7 @@ class Fence:
             group.has_chains = True
             changes += self._tables.add_group(group.number)
         try:
-            self._keys.commit(changes + self._redirect(lacking.values()))
+            self._commit(changes + self._redirect(lacking.values()))
         except OSError:
             for group in lacking.values():
                 group.has_chains = False
@@ -348,20 +389,33 @@ class Fence:
         """Return the changes that lead the addresses of groups to the chains that these use now."""
         return self._tables.redirect([(it.chains, packed) for it in groups for packed in it.addresses], self._parked)
 
+    def _commit(self, changes: Sequence[Change]) -> None:
+        """Make changes that the groups have already; where the tables are not as expected, put them back, closed."""
+        try:
+            self._netlink.commit(changes)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.EEXIST, errno.EBUSY) or not self._restore():
+                raise
+
+    def _carry_out(self, orders: Sequence[bytes]) -> bool:
+        """Return True when the kernel has carried out all orders; else put new tables in place, closed."""
+        if self._orders.carry_out(orders):
+            return True
+        if not self._restore():
+            _logger.warning("fence: the kernel lost a packet on lo, or was very late; the tables are written again")
+            self.install()
+        return False
+
     def _restore(self) -> bool:
-        """Put the tables back, closed, if they are gone; return whether they were."""
-        if self._is_whole():
+        """Put the tables back, closed, unless they are intact; return whether that was needed."""
+        if self._is_intact():
             return False
         self.install()
         self.restores += 1
         return True
 
-    def _is_whole(self) -> bool:
-        return all(
-            self._netlink.rules_in_chain(family, self._tables.name, chain) == count
-            for family in FAMILIES
-            for chain, count in base_rules(family).items()
-        )
+    def _is_intact(self) -> bool:
+        return self._netlink.is_intact(lambda: sizes_of(self._group_of, self._parked))
 
 
 def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
@@ -371,6 +425,11 @@ def fenced_addresses(netlink: NftablesSocket, name: str) -> list[bytes]:
     """
     listed = [*netlink.elements(ARP, name, "claims"), *netlink.elements(INET, name, "target6")]
     return [key for elements in listed for key in keys_of(elements)]
+
+
+def _led(groups: Iterable[FencedGroup]) -> list[tuple[int, int]]:
+    """Return the number and the gate of each group that has both chains and a gate."""
+    return [(group.number, group.gate) for group in groups if group.has_chains and group.gate is not None]
 
 
 def _gates() -> dict[str, FencedGroup]:

@@ -1,46 +1,47 @@
-"""The tables of a fence and every change of them, as nf_tables transactions. Pure, standard library only.
+"""The tables of a fence, every change of them, and the orders that they take. Pure, standard library only.
 
 A fence is two tables of one name, `arp NAME` and `inet NAME`. In each
 
     map  group4, group6, target6   address -> goto the chain of its group
     map  link6, linktarget6        the same for link-local addresses, each with its device
-    set  alive                     keys of groups; every element times out
-    set  active                    which of a group's two keys counts
-    set  led0, led1                groups that a gate opens
-    chain g<N>                     passes when a key of group N, or of a gate that opens it, is both alive and active;
-                                   else drops
+    set  open                      the two keys of each open group; they time out, and `keys.py` says how
+    set  led                       groups that a gate opens, each with its gate
+    chain g<N>, n<N>               pass while both keys of group N, or of a gate that opens it, are alive; else drop
+    chain orders                   changes `open` and `led` when an order arrives; `done` counts the orders
+
+Transactions add and remove addresses and chains. Orders open, renew and close: they are packets on `lo`, which wait for
+no other program and disturb none (`kubevip_netfilter.nftables_orders`). A saved copy of the tables drops nothing
+(`kubevip_netfilter.nftables_writer`).
 
 Where one lease holds a thousand groups, a gate opens all of them: it has two keys as a group has, and a renewal is that
 of one group. The kernel goes through all chains at each transaction, so most of a thousand groups have none. Their
-addresses lead to shared chains: those of their gate, or closed ones.
+addresses lead to shared chains: those of their gate, or closed ones. It takes a transaction to move them there.
 
-Opening and renewing take two steps, which alternate between the two keys of a group (its slots):
-
-    1. `begin`: the other key becomes alive for so many milliseconds. It does not count yet. The clock is read after
-       the commit, so how long the element can live at most is known before it has any effect.
-    2. `switch`: the other key counts, the old one does not; the old element must still be alive, or the kernel
-       refuses the whole.
-
-Even if something stops the process between any two instructions, an element that counts ends when it was meant to: a
-`switch` that comes late makes a key count that has run out. A single step could not promise that, since the lifetime
-would be computed before the kernel takes it; nor could a permit that the renewal deletes, since the kernel (6.8 and
-later) judges every element of a transaction by the time at which the transaction began.
+Every rule and set is one that nft(8) can list and load again, from version 1.0.6 on.
 """
 
 from __future__ import annotations
 
+import math
 import struct
+import time
+from collections import Counter
+from functools import cache
 from ipaddress import IPv4Address, IPv6Address
 from typing import TYPE_CHECKING
 
 from kubevip_netfilter import nftables as nft
+from kubevip_netfilter import nftables_sets as sets
 from kubevip_netfilter.netlink import attribute
-from kubevip_netfilter.nftables import ARP, INET, Change, Transaction
+from kubevip_netfilter.nftables import ARP, INET, Change
+from kubevip_netfilter.nftables_orders import is_order, load_word
+from kubevip_netfilter.nftables_sets import ACCEPT_IN_A_COPY
 
 if TYPE_CHECKING:
-    from collections.abc import Container, Iterable, Mapping, Sequence
+    from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
 
-Key = tuple[int, int]  # the number of a group, and a slot: 0 or 1
+    from kubevip_netfilter.nftables_sets import Sizes
+
 _Memberships = dict[int, tuple[tuple[int, str, str], ...]]
 
 FAMILIES = (ARP, INET)
@@ -49,15 +50,35 @@ GATES = (1 << 30, (1 << 30) + 1)
 #: The number of the shared chains that let nothing pass.
 CLOSED = (1 << 30) + 2
 PRIORITY = -400  # before raw, defragmentation, connection tracking and any destination NAT
-#: While the same groups are held, a renewal is one of few steps: two switches, and a lifetime of some milliseconds for
-#: each of two keys.
-_MOST_STEPS = 100
-DEFAULT_LIFETIME_MS = 1000  # of an element that any program adds without one: none is ever permanent
+OPEN, LED, ORDERS, DONE = "open", "led", "orders", "done"
+
+#: One jiffy of the kernel in seconds: 1, 4 or 10 ms. Lifetimes are counted in it.
+TICK_SECONDS = time.clock_getres(6)  # CLOCK_MONOTONIC_COARSE, which the time module does not name
+#: The timeout of the set `open`: longer than an upgrade keeps the fence open.
+_LONGEST_MS = 45_000
+
+
+def _lifetimes_ms() -> Iterator[int]:
+    ticks = math.ceil(max(2, 0.008 / TICK_SECONDS - 0.1))  # the kernel takes less than a tick for "none"
+    while (milliseconds := math.ceil(ticks * TICK_SECONDS * 1000)) < _LONGEST_MS:
+        yield milliseconds
+        ticks = max(ticks + 1, int(ticks * (1.07 if milliseconds < 1000 else 1.15)))
+
+
+#: The lifetimes that an order can give a key. A rule's timeout is a constant, so each lifetime takes a rule.
+LIFETIMES_MS = tuple(_lifetimes_ms())
+#: The other orders.
+DELETE_KEY, JOIN_GATE, LEAVE_GATE = 0, 1, 2
+
+#: Is added to the number of a device. nft would list the plain number as a name, and refuse the whole saved firewall
+#: at a boot, before that device exists.
+_DEVICE_FLAG = 1 << 30
 
 ARP_REQUEST = b"\0\1"
 ARP_SENDER, ARP_TARGET, ARP_OPERATION = 14, 24, 6  # offsets for Ethernet and IPv4 (RFC 826)
 IPV4, IPV6, ICMPV6 = b"\x02", b"\x0a", b"\x3a"
 SOLICITATION, ADVERTISEMENT = b"\x87", b"\x88"  # RFC 4861 4.3, 4.4
+_SOURCE6, _DESTINATION6 = 8, 24
 
 
 def _is_icmpv6(kind: bytes) -> bytes:
@@ -68,6 +89,12 @@ def _is_icmpv6(kind: bytes) -> bytes:
         + nft.load(nft.TRANSPORT, 0, 1)
         + nft.equals(kind)
     )
+
+
+def _goes_by_link(name: str, device: int, offset: int) -> bytes:
+    """Apply the verdict that a map has for a packet's device and one of its addresses of IPv6."""
+    loads = nft.load_with_device(device, nft.NETWORK, offset, 16, flag=_DEVICE_FLAG)
+    return loads + nft.goes_by_device(name)
 
 
 _RULES_IN = {
@@ -81,16 +108,32 @@ _RULES_IN = {
     ),
     INET: (
         nft.meta_is(nft.META_NFPROTO, IPV4) + nft.load(nft.NETWORK, 16, 4) + nft.goes_by("group4"),
-        nft.meta_is(nft.META_NFPROTO, IPV6) + nft.load(nft.NETWORK, 24, 16) + nft.goes_by("group6"),
-        _is_icmpv6(SOLICITATION) + nft.load(nft.TRANSPORT, 8, 16) + nft.goes_by("target6"),
-        nft.meta_is(nft.META_NFPROTO, IPV6)
-        + nft.load_with_device(nft.META_IIF, nft.NETWORK, 24, 16)
-        + nft.goes_by_device("link6"),
-        _is_icmpv6(SOLICITATION)
-        + nft.load_with_device(nft.META_IIF, nft.TRANSPORT, 8, 16)
-        + nft.goes_by_device("linktarget6"),
+        nft.meta_is(nft.META_NFPROTO, IPV6) + nft.load(nft.NETWORK, _DESTINATION6, 16) + nft.goes_by("group6"),
+        nft.meta_is(nft.META_NFPROTO, IPV6) + _goes_by_link("link6", nft.META_IIF, _DESTINATION6),
     ),
 }
+# The unprompted packets of a host with the address would win back its neighbours: an ARP request that names the VIP as
+# its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
+# Linux advertises its own address from that address (ndisc_send_na), so the source tells. The target would tell too,
+# but nft 1.0.6 cannot load a rule that looks it up.
+_RULES_OUT = {
+    ARP: (nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.goes_by("group4"),),
+    INET: tuple(
+        _is_icmpv6(kind) + goes
+        for kind in (ADVERTISEMENT, SOLICITATION)
+        for goes in (
+            nft.load(nft.NETWORK, _SOURCE6, 16) + nft.goes_by("target6"),
+            _goes_by_link("linktarget6", nft.META_OIF, _SOURCE6),
+        )
+    ),
+}
+_BASE_CHAINS = {
+    ARP: (("input", 0, _RULES_IN[ARP]), ("output", 1, _RULES_OUT[ARP])),
+    INET: (("prerouting", 0, _RULES_IN[INET]), ("output", 3, _RULES_OUT[INET])),
+}
+#: The base chain whose first rule takes the orders.
+TAKES_ORDERS = {ARP: "input", INET: "output"}
+
 # By the size of a key: family, map or set, and the first letter of the chain it leads to.
 _ANSWERS: _Memberships = {
     4: ((ARP, "claims", ""), (ARP, "group4", "g")),
@@ -98,40 +141,48 @@ _ANSWERS: _Memberships = {
     20: ((INET, "linktarget6", "n"),),
 }
 _PACKETS: _Memberships = {4: ((INET, "group4", "g"),), 16: ((INET, "group6", "g"),), 20: ((INET, "link6", "g"),)}
-_ANSWER_MAPS: _Memberships = {size: tuple(it for it in sets if it[2]) for size, sets in _ANSWERS.items()}
-# The unprompted packets of a host with the address would win back its neighbours: an ARP request that names the VIP as
-# its sender (a retransmission on an open connection is enough to send one), a solicitation or advertisement.
-_RULES_OUT = {
-    ARP: (nft.load(nft.NETWORK, ARP_SENDER, 4) + nft.goes_by("group4"),),
-    INET: (
-        _is_icmpv6(ADVERTISEMENT) + nft.load(nft.TRANSPORT, 8, 16) + nft.goes_by("target6"),
-        _is_icmpv6(SOLICITATION) + nft.load(nft.NETWORK, 8, 16) + nft.goes_by("target6"),
-        _is_icmpv6(ADVERTISEMENT)
-        + nft.load_with_device(nft.META_OIF, nft.TRANSPORT, 8, 16)
-        + nft.goes_by_device("linktarget6"),
-        _is_icmpv6(SOLICITATION)
-        + nft.load_with_device(nft.META_OIF, nft.NETWORK, 8, 16)
-        + nft.goes_by_device("linktarget6"),
-    ),
-}
-_BASE_CHAINS = {ARP: (("input", 0, _RULES_IN[ARP]), ("output", 1, _RULES_OUT[ARP]))}
-_BASE_CHAINS[INET] = (("prerouting", 0, _RULES_IN[INET]), ("output", 3, _RULES_OUT[INET]))
+_ANSWER_MAPS: _Memberships = {size: tuple(it for it in found if it[2]) for size, found in _ANSWERS.items()}
+_KEY_TYPES = {4: nft.TYPE_IPV4, 16: nft.TYPE_IPV6, 20: nft.TYPE_DEVICE_AND_IPV6}
 
-# The parts of a group's rules that are the same for thousands of groups.
-_PASSES = nft.is_in("alive") + nft.is_in("active") + nft.verdict(nft.ACCEPT)
-_PASSES_BY_GATES = tuple(
-    nft.is_in(f"led{number}") + nft.constant(gate << 1 | slot) + _PASSES
-    for number, gate in enumerate(GATES)
-    for slot in (0, 1)
-)
 _DROPS = nft.verdict(nft.DROP)
 _DROPS_FOR_THIS_HOST = nft.is_for_this_host() + _DROPS
 
 _NAME = "kubevip_fence_"
 
 
-def _passes_by_keys(group: int) -> list[bytes]:
-    return [nft.constant(group << 1 | slot) + _PASSES for slot in (0, 1)]
+def order(what: int, group: int, which: int) -> bytes:
+    """Return an order: a lifetime or DELETE_KEY for a group's key 0 or 1; else to join or leave gate 0 or 1."""
+    return struct.pack("!I", what) + key_in_set(group, which)
+
+
+def key_in_set(group: int, which: int) -> bytes:
+    """Return the element of `open` for a group's key, or that of `led` for its gate."""
+    return struct.pack("=I", group << 1 | which)
+
+
+def _passes_by_keys(group: int) -> bytes:
+    return b"".join(nft.constant(group << 1 | slot) + nft.is_in(OPEN) for slot in (0, 1)) + nft.verdict(nft.ACCEPT)
+
+
+_PASSES_BY_GATES = tuple(nft.is_in(LED) + _passes_by_keys(gate) for gate in GATES)
+
+
+@cache
+def _rules_for_orders(family: int) -> list[bytes]:
+    def rule(what: int, action: bytes) -> bytes:
+        is_asked = load_word(family, 0) + nft.equals(struct.pack("!I", what))
+        return is_asked + load_word(family, 1) + action + nft.verdict(nft.GOTO, DONE)
+
+    return [
+        rule(DELETE_KEY, sets.change_set(sets.DELETE, OPEN)),
+        rule(JOIN_GATE, sets.change_set(sets.ADD, LED)),
+        rule(LEAVE_GATE, sets.change_set(sets.DELETE, LED)),
+        # An element keeps the timeout that it was made with, and nft cannot load one that expires after it. So a key
+        # is made with the longest one, which is safe because only a spare key is ever written.
+        load_word(family, 1) + sets.change_set(sets.UPDATE, OPEN),
+        *(rule(lifetime, sets.change_set(sets.UPDATE, OPEN, lifetime)) for lifetime in LIFETIMES_MS),
+        _DROPS,
+    ]
 
 
 def table_name(instance: str) -> str:
@@ -150,7 +201,12 @@ def key_of(address: IPv4Address | IPv6Address) -> bytes:
     A link-local address is another one on another device, and may belong to another group there.
     """
     scope = address.scope_id if isinstance(address, IPv6Address) else None
-    return address.packed if scope is None else struct.pack("=I", int(scope)) + address.packed
+    return address.packed if scope is None else flag_device(struct.pack("=I", int(scope)) + address.packed)
+
+
+def flag_device(key: bytes) -> bytes:
+    """Return the key of an address with `_DEVICE_FLAG`, if it has a device."""
+    return struct.pack("=I", struct.unpack_from("=I", key)[0] | _DEVICE_FLAG) + key[4:] if len(key) == 20 else key
 
 
 def map_of(key: bytes) -> str:
@@ -159,9 +215,14 @@ def map_of(key: bytes) -> str:
     return name
 
 
-def base_rules(family: int) -> dict[str, int]:
-    """Return the number of rules in each base chain, which distinguishes an emptied table from a whole one."""
-    return {name: len(rules) for name, _, rules in _BASE_CHAINS[family]}
+def sizes_of(addresses: Iterable[bytes], parked: Container[bytes]) -> Sizes:
+    """Return how many elements each map and set of addresses has while these addresses are fenced."""
+    kinds = Counter((len(key), key in parked) for key in addresses)
+    sizes: Sizes = {}
+    for size in _KEY_TYPES:
+        sizes |= {(family, name): kinds[size, True] + kinds[size, False] for family, name, _ in _ANSWERS[size]}
+        sizes |= {(family, name): kinds[size, False] for family, name, _ in _PACKETS[size]}
+    return sizes
 
 
 class FenceTables:
@@ -169,28 +230,30 @@ class FenceTables:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self._table = nft.text(1, name)
-        self._steps: dict[tuple[tuple[object, ...], tuple[object, ...]], Transaction] = {}
 
-    def install(self) -> list[Change]:
-        """Replace the tables by empty ones, in one transaction: never a moment without a fence."""
-        changes = self.remove()
+    def install(self, secret: bytes) -> list[Change]:
+        """Fill new tables with their sets and base chains; they take the orders that have `secret`."""
+        changes = self.add_keys({})
+        for size, key_type in _KEY_TYPES.items():
+            for family, name, goto in (*_ANSWERS[size], *_PACKETS[size]):
+                flags, verdicts = (nft.SET_MAP, nft.number(6, nft.TYPE_VERDICT)) if goto else (0, b"")
+                changes.append(sets.add_set(family, self.name, name, key_type, size, flags, verdicts))
         for family in FAMILIES:
-            changes.append(Change(family, nft.NEWTABLE, nft.CREATE, self._table))
-            changes.append(self._set(family, 1, "alive", nft.SET_TIMEOUT, nft.TYPE_MARK, 4, DEFAULT_LIFETIME_MS))
-            changes.append(self._set(family, 2, "active", 0, nft.TYPE_MARK, 4))
-            changes.append(self._set(family, 3, "group4", nft.SET_MAP, nft.TYPE_IPV4, 4))
-            for number in range(len(GATES)):
-                changes.append(self._set(family, 6 + number, f"led{number}", 0, nft.TYPE_MARK, 4))
-        changes.append(self._set(ARP, 4, "claims", 0, nft.TYPE_IPV4, 4))
-        changes.append(self._set(INET, 4, "group6", nft.SET_MAP, nft.TYPE_IPV6, 16))
-        changes.append(self._set(INET, 5, "target6", nft.SET_MAP, nft.TYPE_IPV6, 16))
-        for number, name in enumerate(("link6", "linktarget6"), start=6 + len(GATES)):
-            changes.append(self._set(INET, number, name, nft.SET_MAP, nft.TYPE_DEVICE_AND_IPV6, 20))
-        for family in FAMILIES:
+            changes.append(sets.add_set(family, self.name, LED, nft.TYPE_MARK, 4, sets.DYNAMIC))
+            # A copy counts no order, so it is never taken for the original.
+            changes += nft.add_chain(family, self.name, DONE, (ACCEPT_IN_A_COPY, nft.expression("counter") + _DROPS))
+            changes += nft.add_chain(family, self.name, ORDERS, _rules_for_orders(family))
             for name, hook, rules in _BASE_CHAINS[family]:
-                changes += nft.add_chain(family, self.name, name, rules, nft.hook("filter", hook, PRIORITY))
+                first = [is_order(family, secret) + nft.verdict(nft.GOTO, ORDERS)] * (name == TAKES_ORDERS[family])
+                changes += nft.add_chain(family, self.name, name, (*first, *rules), nft.hook("filter", hook, PRIORITY))
         return changes
+
+    def add_keys(self, lifetimes_ms: Mapping[int, int]) -> list[Change]:
+        """Add the set `open` if need be, with both keys of some groups. Unsafe where a rule looks at the set."""
+        keys = [_timed(key_in_set(group, slot), ms) for group, ms in lifetimes_ms.items() for slot in (0, 1)]
+        timeout = sets.lasting(_LONGEST_MS)
+        made = [sets.add_set(it, self.name, OPEN, nft.TYPE_MARK, 4, sets.DYNAMIC, timeout) for it in FAMILIES]
+        return made + self._elements(OPEN, keys)
 
     def remove(self) -> list[Change]:
         """Remove both tables, whether they are there or not."""
@@ -198,15 +261,16 @@ class FenceTables:
 
     def add_group(self, group: int) -> list[Change]:
         """Add the chains of a group, closed."""
-        own = nft.constant(group)
-        return self._chains(group, _passes_by_keys(group) + [own + rest for rest in _PASSES_BY_GATES])
+        by_gates = [nft.constant(group << 1 | which) + rest for which, rest in enumerate(_PASSES_BY_GATES)]
+        return self._chains(group, [_passes_by_keys(group), *by_gates])
 
     def add_shared_chains(self) -> list[Change]:
         """Add the chains of the gates, and the closed ones."""
-        gates = [change for gate in GATES for change in self._chains(gate, _passes_by_keys(gate))]
+        gates = [change for gate in GATES for change in self._chains(gate, [_passes_by_keys(gate)])]
         return gates + self._chains(CLOSED, [])
 
     def _chains(self, group: int, passes: list[bytes]) -> list[Change]:
+        passes = [*passes, ACCEPT_IN_A_COPY]
         return [
             *nft.add_chain(ARP, self.name, f"g{group}", (*passes, _DROPS)),
             # without `fib` a follower that routes traffic for the address would drop it
@@ -245,65 +309,12 @@ class FenceTables:
         ]
 
     def lead(self, members: Iterable[tuple[int, int]]) -> list[Change]:
-        """Let groups pass whenever a gate does: (group, gate)."""
-        return self._led(nft.NEWSETELEM, members)
-
-    def stop_leading(self, members: Sequence[tuple[int, int]]) -> list[Change]:
-        """Let groups pass by their own keys alone, whether their gates opened them or not: (group, gate)."""
-        return self._led(nft.NEWSETELEM, members) + self._led(nft.DELSETELEM, members)
-
-    def begin(self, lifetimes_ms: Mapping[Key, int]) -> Transaction:
-        """Let keys live for so many milliseconds, without effect until `switch`."""
-        step = tuple(lifetimes_ms), tuple(lifetimes_ms.values())
-        return self._steps.get(step) or self._keep(
-            step,
-            self._elements(nft.NEWSETELEM, "alive", [_timed(key, lifetime) for key, lifetime in lifetimes_ms.items()]),
-        )
-
-    def discard(self, keys: Iterable[Key]) -> list[Change]:
-        """Delete the elements of keys, whether they live or not."""
-        dirty = list(keys)
-        lasting = [_timed(key, DEFAULT_LIFETIME_MS) for key in dirty]
-        return self._elements(nft.NEWSETELEM, "alive", lasting) + self._keys(nft.DELSETELEM, "alive", dirty)
-
-    def switch(self, keys: Iterable[Key], instead_of: Iterable[Key]) -> Transaction:
-        """Make `keys` count, and `instead_of`, all of which must still be alive, not any more."""
-        new, old = step = tuple(keys), tuple(instead_of)
-        return self._steps.get(step) or self._keep(
-            step,
-            [
-                *self._keys(nft.DELSETELEM, "alive", old),
-                *self._keys(nft.DELSETELEM, "active", old),
-                *self._keys(nft.NEWSETELEM, "active", new),
-            ],
-        )
-
-    def _keep(self, step: tuple[tuple[object, ...], tuple[object, ...]], changes: list[Change]) -> Transaction:
-        """Return the changes of a step, and keep them: encoding them again would make a renewal a third slower."""
-        if len(self._steps) >= _MOST_STEPS:
-            self._steps.clear()
-        self._steps[step] = transaction = Transaction(changes)
-        return transaction
-
-    def close(self, groups: Iterable[int]) -> list[Change]:
-        """Make no key of these groups count any more."""
-        keys = [(group, slot) for group in groups for slot in (0, 1)]
-        return self._keys(nft.NEWSETELEM, "active", keys) + self._keys(nft.DELSETELEM, "active", keys)
+        """Let groups pass whenever a gate does, as the order JOIN_GATE would: (group, gate)."""
+        return self._elements(LED, [nft.element(key_in_set(group, GATES.index(gate))) for group, gate in members])
 
     def close_all(self) -> list[Change]:
-        """Make no key of any group count."""
-        return [Change(family, nft.DELSETELEM, 0, self._table + nft.text(2, "active")) for family in FAMILIES]
-
-    def _set(
-        self, family: int, identity: int, name: str, flags: int, key_type: int, key_size: int, lifetime_ms: int = 0
-    ) -> Change:
-        body = self._table + nft.text(2, name) + nft.number(3, flags) + nft.number(4, key_type)
-        body += nft.number(5, key_size)
-        if flags & nft.SET_MAP:
-            body += nft.number(6, nft.TYPE_VERDICT)
-        if lifetime_ms:
-            body += attribute(11, struct.pack("!Q", lifetime_ms))
-        return Change(family, nft.NEWSET, nft.CREATE, body + nft.number(10, identity))
+        """Delete the keys of all groups."""
+        return [Change(family, nft.DELSETELEM, 0, nft.text(1, self.name) + nft.text(2, OPEN)) for family in FAMILIES]
 
     def _members(self, kind: int, memberships: _Memberships, members: Iterable[tuple[int, bytes]]) -> list[Change]:
         alike: dict[tuple[int, int], list[bytes]] = {}
@@ -321,31 +332,13 @@ class FenceTables:
             for change in nft.change_elements(kind, family, self.name, name, elements)
         ]
 
-    def _led(self, kind: int, members: Iterable[tuple[int, int]]) -> list[Change]:
-        by_gate: dict[int, list[bytes]] = {}
-        for group, gate in members:
-            by_gate.setdefault(gate, []).append(nft.element(_mark(group)))
+    def _elements(self, name: str, elements: list[bytes]) -> list[Change]:
         return [
-            change
-            for gate, elements in by_gate.items()
-            for change in self._elements(kind, f"led{GATES.index(gate)}", elements)
-        ]
-
-    def _keys(self, kind: int, name: str, keys: Iterable[Key]) -> list[Change]:
-        return self._elements(kind, name, [nft.element(_mark(group << 1 | slot)) for group, slot in keys])
-
-    def _elements(self, kind: int, name: str, elements: list[bytes]) -> list[Change]:
-        return [
-            change for family in FAMILIES for change in nft.change_elements(kind, family, self.name, name, elements)
+            it for family in FAMILIES for it in nft.change_elements(nft.NEWSETELEM, family, self.name, name, elements)
         ]
 
 
-def _mark(number: int) -> bytes:
-    return struct.pack("=I", number)
-
-
-def _timed(key: Key, lifetime_ms: int) -> bytes:
-    """Encode the element of a key with its lifetime."""
-    group, slot = key
-    named = nft.nested(1, attribute(1, _mark(group << 1 | slot)))
-    return nft.nested(1, named, attribute(4, struct.pack("!Q", lifetime_ms)))
+def _timed(key: bytes, lifetime_ms: int) -> bytes:
+    """Encode an element with the longest timeout, which expires after its lifetime."""
+    timeout, expiration = (struct.pack("!Q", ms) for ms in (_LONGEST_MS, lifetime_ms))
+    return nft.nested(1, nft.nested(1, attribute(1, key)), attribute(4, timeout), attribute(5, expiration))

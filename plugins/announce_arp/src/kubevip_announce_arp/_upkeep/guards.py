@@ -127,8 +127,8 @@ class FenceState:
             whose = "each group of a shared lease" if has_gate else f"group={name_groups(outcome.lapsed)}"
             _logger.warning("fence: %s was silent for a moment, its renewal came late", whose)
         if outcome.was_removed:
-            _logger.warning("fence: somebody removed the tables %s; they are back", self._table)
-            self._passing = "somebody removed its tables, they were put back"
+            _logger.warning("fence: somebody removed or changed the tables %s; they are back", self._table)
+            self._passing = "somebody removed or changed its tables, they were put back"
         elif outcome.fence_error:
             if outcome.fence_error != self._passing:
                 _logger.error("fence: %s", outcome.fence_error)

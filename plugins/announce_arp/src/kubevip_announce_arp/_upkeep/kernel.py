@@ -95,7 +95,7 @@ class Outcome:
     lapsed: frozenset[str] = frozenset()
     """Groups that were silent for a while, because their renewal came late."""
     was_removed: bool = False
-    """Whether another program had removed the fence; it is back."""
+    """Whether another program had removed or changed the fence; it is back."""
     fence_error: str = ""
 
 
@@ -171,7 +171,7 @@ class Kernel:
         installs, restores = fence.installs, fence.restores
         try:
             if (now := time.monotonic()) >= self._next_check:
-                self._next_check = now + CHECK_SECONDS
+                self._next_check = now + CHECK_SECONDS / 2  # or a call that is a little early would be skipped
                 fence.check()
             renewal = fence.renew(until)
             if fence.installs != installs:  # new tables are closed for all groups

@@ -1,0 +1,97 @@
+"""Sends orders to both tables of a fence, and waits until the kernel has carried them out. Standard library only.
+
+Each table counts the orders that it has carried out, and the fence counts those that it has sent. Reading a counter is
+no transaction, and waits for none.
+"""
+
+from __future__ import annotations
+
+import struct
+import time
+
+from kubevip_announce_arp._fence.tables import DONE, FAMILIES
+from kubevip_netfilter.netlink import attributes_of
+from kubevip_netfilter.nftables import expressions_of
+from kubevip_netfilter.nftables_orders import OrderSocket
+
+TYPE_CHECKING = False  # the module typing is not worth its memory in a will
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from kubevip_netfilter.nftables_socket import NftablesSocket
+
+#: After this time an order counts as lost. The kernel nearly always carries it out within `send`; under load it leaves
+#: the frame to ksoftirqd, and drops it when netdev_max_backlog (1,000) frames wait.
+PATIENCE_SECONDS = 0.05
+_FIRST_PAUSE_SECONDS = 0.00005
+_AT_ONCE = 128
+
+
+class Orders:
+    """The way by which orders reach the tables called `table`.
+
+    :raises OSError: EPERM without CAP_NET_RAW.
+    """
+
+    def __init__(
+        self,
+        netlink: NftablesSocket,
+        table: str,
+        sleep: Callable[[float], None] = time.sleep,  # noqa: TID251 in the fence's own thread, or in a will
+        open_socket: Callable[[int], OrderSocket] = OrderSocket,
+    ) -> None:
+        self._netlink, self._table, self._sleep = netlink, table, sleep
+        self.sockets = [open_socket(family) for family in FAMILIES]
+        self._sent: Sequence[int | None] | None = None  # by family; None: an order may be under way
+
+    def begin(self, secret: bytes) -> None:
+        """Send all further orders to the tables that have this secret, and to which no order is under way."""
+        for sock in self.sockets:
+            sock.use(secret)
+        counted = self._count()
+        self._sent = None if None in counted else counted
+
+    def carry_out(self, orders: Sequence[bytes], patience_seconds: float = PATIENCE_SECONDS) -> bool:
+        """Return whether both tables have carried out all orders. After one failure nothing is sent until `begin`."""
+        for start in range(0, len(orders), _AT_ONCE):
+            sent, self._sent = self._sent, None
+            if sent is None:
+                return False
+            some = orders[start : start + _AT_ONCE]
+            try:
+                for sock in self.sockets:
+                    for order in some:
+                        sock.order(order)
+            except OSError:
+                return False
+            sent = [(count or 0) + len(some) for count in sent]
+            if not self._wait_for(sent, patience_seconds):
+                return False
+            self._sent = sent
+        return True
+
+    def close(self) -> None:
+        """Close the sockets."""
+        for sock in self.sockets:
+            sock.close()
+
+    def _wait_for(self, sent: Sequence[int | None], patience_seconds: float) -> bool:
+        """Pauses are counted, and not the clock: a process that was frozen looks once more."""
+        pause = _FIRST_PAUSE_SECONDS
+        while (counted := self._count()) != sent:
+            if None in counted or pause > patience_seconds:
+                return False
+            self._sleep(pause)
+            pause *= 2
+        return True
+
+    def _count(self) -> list[int | None]:
+        """Return how many orders each table has carried out; None for one that is gone."""
+        return [self._count_in(family) for family in FAMILIES]
+
+    def _count_in(self, family: int) -> int | None:
+        for rule in reversed(self._netlink.rules(family, self._table, DONE)):
+            for name, attributes in expressions_of(rule):
+                if name == b"counter":
+                    return int(struct.unpack("!Q", attributes_of(attributes, 0)[2])[0])
+        return None
