@@ -33,8 +33,8 @@ for address, subnet in ((four, ip_network("192.0.2.0/24")), (six, ip_network("20
     print(route.set_route(subnet, address, 3, lifetime_seconds=10).hex())
     print(sock_diag.program_for([address]).hex())
 print(Envelope(cluster="x", sender=Process(name="n1", incarnation=1 << 40, disk_id=1 << 47)).enclose(Ping()).hex())
-print(nftables.batch(FenceTables("x").install(), 1)[0].hex())
-print(nftables.batch(FenceTables("x").begin({(1, 0): 150}), 1)[0].hex())
+print(nftables.batch(FenceTables("x").install(bytes(12)), 1)[0].hex())
+print(nftables.batch(FenceTables("x").add_keys({1: 150}), 1)[0].hex())
 """
 
 #: What an administrator types first.

@@ -211,11 +211,11 @@ async def test_no_group_stays_at_the_gate_after_its_lease(wire: Any, shell: Any,
     async with prepared(tmp_path) as (address, _, _ready):
         await address.raise_all([(vip, led[vip.group]) for vip in sorted(VIPS, key=lambda vip: vip.group)])
         table = shell("nft list tables arp").split()[-1]
-        assert shell(f"nft list set arp {table} led0").count("0x") == 3
+        assert shell(f"nft list set arp {table} led").count("0x") == 3
         led["g0"].lease._valid_until = 0.0  # time has passed, and no follower is called
         await address._reconciler._turns.flush()
         assert await address.silence_all(led.values())
-        assert "0x" not in shell(f"nft list set arp {table} led0")
+        assert "0x" not in shell(f"nft list set arp {table} led")
 
 
 async def test_node_sends_no_probe_after_its_tenure(wire: Any, tmp_path: Any) -> None:
@@ -228,7 +228,7 @@ async def test_node_sends_no_probe_after_its_tenure(wire: Any, tmp_path: Any) ->
     assert [frame for frame in probes if not any(frame[42:])] == []  # a standby's probe bears a mark
 
 
-@pytest.mark.parametrize(("layout", "staying"), [(2, 20), (99, 0)])
+@pytest.mark.parametrize(("layout", "staying"), [(3, 20), (99, 0)])
 async def test_next_version_keeps_addresses_only_with_a_fence(wire, shell, tmp_path, monkeypatch, layout, staying):
     host, lease = make_host(tmp_path), Lease(anyio.current_time() + 60)
     vips = [evolve(vip, group=vip.name) for vip in VIPS[:20]]
