@@ -416,3 +416,12 @@ async def test_health_of_a_new_tenure_ignores_the_end_of_the_last(wire: Wire, sh
             wire.heard()
             await sleep(1)
             assert taken(wire) == ["request", "reply"]
+
+
+async def test_announcer_takes_changed_keys_while_it_holds(wire: Wire, tmp_path: Path) -> None:
+    appliers = []
+    async with ARP.open(ArpConfig(count=1), attrs.evolve(make_host(tmp_path), on_reconfigure=appliers.append)) as arp:
+        async with arp.announce(VIP4, make_tenure(group="api"), lambda health: None):
+            assert taken(wire) == ["request", "reply"]
+            assert appliers[0](ArpConfig(count=1, refresh=Duration(1), on_conflict=OnConflict.IGNORE, rate=100))
+            assert await wire.hears(VIP4.address.packed, seconds=10)  # and not after a minute

@@ -9,10 +9,10 @@ from functools import cache, lru_cache
 from typing import TYPE_CHECKING
 
 from anyio import Event, create_task_group, current_time, move_on_at, sleep
-from attrs import define
 
-from kubevip import Handover, Health, Level
+from kubevip import Handover, Health
 from kubevip.errors import AnnounceError
+from kubevip_announce_arp._arp.announced import Announced
 from kubevip_announce_arp._arp.bursts import PAUSE_SECONDS, Announcement, Bursts
 from kubevip_announce_arp._arp.doubts import Doubts, PauseWatch
 from kubevip_announce_arp._arp.marks import Marks, Sender
@@ -45,35 +45,6 @@ _GONE_SECONDS = 0.1
 _announcement = lru_cache(maxsize=10_000)(announcement)
 
 
-@define(eq=False)
-class _Announced:
-    """An announced address: its schedule, and the machine that claims it too."""
-
-    vip: VirtualIP
-    tenure: Tenure
-    report: Callable[[Health], None]
-    segment: Segment
-    schedule: AnnouncementSchedule
-    conflict: ConflictPolicy
-    rival: bytes = b""
-    rival_name: str = ""
-    trouble: str = ""
-    """Why the last frames could not be sent; "" when they could."""
-    is_gone: bool = False
-    """Whether the address went from its device and has not come back."""
-    is_held_back: bool = False
-    """Whether an announcement is due, and waits until the election confirms the tenure."""
-    report_gone_at: float = math.inf
-    """When to report that the address is gone; infinite when that is done."""
-    health: Health | None = None
-
-    def due_at(self) -> float:
-        """Return when the next frame or report is due."""
-        send_at = math.inf if self.is_gone or self.is_held_back else self.schedule.due_at
-        settled_at = self.conflict.settled_at if self.rival else math.inf
-        return min(send_at, settled_at, self.report_gone_at)
-
-
 @asynccontextmanager
 async def open_instance(config: ArpConfig, host: Host) -> AsyncGenerator[ArpAnnouncer]:
     """Open the announcer."""
@@ -82,6 +53,7 @@ async def open_instance(config: ArpConfig, host: Host) -> AsyncGenerator[ArpAnno
         await devices.open()
         async with create_task_group() as tg:
             announcer = ArpAnnouncer(config, devices, tg, host)
+            host.on_reconfigure(announcer.reconfigure)
             tg.start_soon(devices.run)
             tg.start_soon(announcer.run)
             try:
@@ -100,15 +72,15 @@ class ArpAnnouncer:
     def __init__(self, config: ArpConfig, devices: Devices, tasks: TaskGroup, host: Host) -> None:
         self._config, self._devices = config, devices
         self._marks = Marks(host)
-        self._announced: dict[IPAddress, _Announced] = {}
+        self._announced: dict[IPAddress, Announced] = {}
         self._unclaimed: dict[IPAddress, tuple[Tenure, float]] = {}  # announced with others: in which tenure, and when
         self._prepared: dict[IPAddress, int] = {}  # the index of the device that each is to be announced on
-        self._timetable: Timetable[_Announced] = Timetable()
+        self._timetable: Timetable[Announced] = Timetable()
         self._changed = Event()
         self._segments = Segments(
             tasks,
             lambda device: Segment(
-                device, config.rate, self._on_claim, host.keep_open, is_interested=lambda: bool(self._announced)
+                device, self._config.rate, self._on_claim, host.keep_open, is_interested=lambda: bool(self._announced)
             ),
         )
         self._advice: dict[IPAddress, str] = {}  # advice for addresses that can be announced all the same
@@ -117,6 +89,19 @@ class ArpAnnouncer:
         self._stop_listening = devices.listen(self._on_event)
         self._conflict_count = 0
         self._pauses, self._doubts = PauseWatch(), Doubts(self._release)
+
+    def reconfigure(self, config: ArpConfig) -> bool:
+        """Take changed keys while all addresses stay; see `Host.on_reconfigure`."""
+        self._config = config
+        for segment in self._segments.values():
+            segment.set_rate(config.rate)
+        for announced in self._announced.values():
+            announced.schedule.set_pace(config.count, config.interval, config.refresh)
+            announced.conflict.may_defend = config.on_conflict is OnConflict.DEFEND
+            if announced.tenure not in self._bursts.silenced:
+                self._timetable.set(announced, announced.due_at())
+        self._changed.set()
+        return True
 
     def status(self) -> Mapping[str, object]:
         """Return how often another machine claimed an address that is held here."""
@@ -214,7 +199,7 @@ class ArpAnnouncer:
         device, vip = await self._placed(vip)
         if (segment := self._segments.get(device.ifindex)) is not None:
             await segment.catch_up()  # or the last announcements of the holder before would count as a conflict
-        announced = _Announced(
+        announced = Announced(
             vip=vip,
             tenure=tenure,
             report=report,
@@ -255,17 +240,17 @@ class ArpAnnouncer:
     def _log_level(self) -> int:
         return logging.DEBUG if len(self._prepared) > FEW else logging.INFO
 
-    def _make_due(self, announced: _Announced) -> None:
+    def _make_due(self, announced: Announced) -> None:
         """Make an address due at once, and wake `run`."""
         self._timetable.set(announced, current_time())
         self._changed.set()
 
-    def _release(self, announced: _Announced) -> None:
+    def _release(self, announced: Announced) -> None:
         announced.is_held_back = False
         if self._announced.get(announced.vip.address) is announced:
             self._make_due(announced)
 
-    async def _handle_due(self, announced: _Announced) -> None:
+    async def _handle_due(self, announced: Announced) -> None:
         now = current_time()
         if announced.rival and now >= announced.conflict.settled_at:
             announced.rival = b""
@@ -285,7 +270,7 @@ class ArpAnnouncer:
         if self._announced.get(announced.vip.address) is announced:
             self._timetable.set(announced, announced.due_at())
 
-    async def _send(self, announced: _Announced) -> None:
+    async def _send(self, announced: Announced) -> None:
         """Send the frames of one announcement, when the pace allows; none once the tenure is over."""
         vip, segment = announced.vip, announced.segment
         frames = self._frames_of(vip, segment)
@@ -349,7 +334,7 @@ class ArpAnnouncer:
             announced.schedule.restart(now)
         self._make_due(announced)
 
-    def _name_rival(self, announced: _Announced, claim: Claim) -> str:
+    def _name_rival(self, announced: Announced, claim: Claim) -> str:
         """Describe the machine that claims an address too, with a remedy where one is known."""
         who = show(claim.hardware_address)
         if own := self._devices.with_hardware_address(claim.hardware_address):
@@ -379,7 +364,7 @@ class ArpAnnouncer:
             if announced.is_gone:
                 self._check_presence(announced)
 
-    def _check_presence(self, announced: _Announced) -> None:
+    def _check_presence(self, announced: Announced) -> None:
         """Check whether an address has left its device, or is back on it."""
         if not self._devices.has(announced.segment.device.ifindex, announced.vip.address):
             if not announced.is_gone:
@@ -406,25 +391,12 @@ class ArpAnnouncer:
             for announced in mine:
                 self._restart_schedule(announced)
 
-    def _restart_schedule(self, announced: _Announced) -> None:
+    def _restart_schedule(self, announced: Announced) -> None:
         announced.schedule.restart(current_time())
         self._make_due(announced)
 
-    def _report_health(self, announced: _Announced) -> None:
-        if announced.is_gone and announced.report_gone_at == math.inf:
-            reason = f"{announced.vip.address} is gone from its device"
-            health = Health(level=Level.DEGRADED, reason=reason)
-        elif announced.trouble:
-            health = Health(level=Level.DEGRADED, reason=announced.trouble)
-        elif announced.rival:
-            # not a reason to leave: it would be claimed from the next node just the same
-            reason = f"{announced.vip.address}: {announced.rival_name}"
-            health = Health(level=Level.GOOD, reason=reason)
-        else:
-            health = Health(reason=self._advice.get(announced.vip.address, ""))
-        if health != announced.health:
-            announced.health = health
-            announced.report(health)
+    def _report_health(self, announced: Announced) -> None:
+        announced.report_health(self._advice.get(announced.vip.address, ""))
 
 
 def _frames(

@@ -26,10 +26,16 @@ class AnnouncementSchedule:
     def sent(self, now: float) -> None:
         """Note that the address was announced, and set when it is due again."""
         self._sent, self._sent_at = self._sent + 1, now
-        if self._sent < self._count:
-            self.due_at = now + self._interval
-        else:
-            self.due_at = now + self._refresh if self._refresh else math.inf
+        self.due_at = now + self._pause()
+
+    def set_pace(self, count: int, interval: float, refresh: float) -> None:
+        """Go on with other settings, as if they had held at the last announcement."""
+        self._count, self._interval, self._refresh = count, interval, refresh
+        if self._sent:
+            self.due_at = self._sent_at + self._pause()
+
+    def _pause(self) -> float:
+        return self._interval if self._sent < self._count else self._refresh or math.inf
 
     def hasten(self, now: float) -> None:
         """Make the announcement due now, because a node asks; not within ANSWER_INTERVAL of the last one."""
@@ -64,7 +70,7 @@ class ConflictPolicy:
     QUIET_SECONDS = 60.0  # after that the conflict counts as settled
 
     def __init__(self, *, may_defend: bool) -> None:
-        self._may_defend = may_defend
+        self.may_defend = may_defend
         self._defended_at = self._logged_at = self._seen_at = -math.inf
 
     def note_claim(self, now: float) -> tuple[bool, bool]:
@@ -73,7 +79,7 @@ class ConflictPolicy:
         should_log = now - self._logged_at >= self.DEFEND_INTERVAL
         if should_log:
             self._logged_at = now
-        defend = self._may_defend and now - self._defended_at >= self.DEFEND_INTERVAL
+        defend = self.may_defend and now - self._defended_at >= self.DEFEND_INTERVAL
         if defend:
             self._defended_at = now
         return should_log, defend

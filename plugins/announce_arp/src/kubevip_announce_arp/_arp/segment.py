@@ -71,7 +71,7 @@ class Segment:
         self._with_marked, self._is_interested = with_marked, is_interested
         self._on_claim, self._keep_open = heard, keep_open
         self._let_go: list[Callable[[], None]] = []
-        self._bucket = TokenBucket(rate, max(min(rate, _BURST_FRAMES), rate * _BURST_SECONDS), current_time())
+        self.set_rate(rate)
         self._watched: dict[int, Counter[IPAddress]] = {ETHERTYPE_ARP: Counter(), ETHERTYPE_IPV6: Counter()}
         self._sockets: dict[int, socket.socket] = {}
         self._unsettled: set[int] = set()  # ethertypes of which more is heard than is watched
@@ -131,6 +131,10 @@ class Segment:
             if min(before, before + step) == 0:
                 changed.add(ethertype)
         return changed
+
+    def set_rate(self, rate: float) -> None:
+        """Let so many frames leave in a second."""
+        self._bucket = TokenBucket(rate, max(min(rate, _BURST_FRAMES), rate * _BURST_SECONDS), current_time())
 
     def delay(self, frames: int) -> float:
         """Reserve a turn for so many frames; return the seconds until it comes."""
