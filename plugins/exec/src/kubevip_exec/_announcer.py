@@ -145,7 +145,7 @@ class CommandAnnouncer:
         )
         logger.info("running program=%s event=%s group=%s", words[0], key, group)
         try:
-            await run_command(words, environment, self._config.timeout)
+            await run_command(words, environment, self._config.timeout, is_privileged=self._config.privileged)
         except CommandError as error:
             return str(error)
         return ""

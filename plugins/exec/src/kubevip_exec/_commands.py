@@ -1,7 +1,16 @@
-"""Runs a command, also as a health check: without a shell or privileges, and without blocking the event loop."""
+"""Runs a command, also as a health check: without a shell, and without blocking the event loop.
+
+| the command | runs |
+|---|---|
+| ordinary | as a child without capabilities (`_launcher.py`); one that names ping keeps CAP_NET_RAW |
+| privileged, under systemd | as root with all capabilities, in a unit of its own (`_outside.py`) |
+| privileged, elsewhere | as a child with the daemon's capabilities |
+"""
 
 from __future__ import annotations
 
+import errno
+import json
 import os
 import signal
 import subprocess
@@ -13,6 +22,7 @@ from typing import TYPE_CHECKING
 from anyio import move_on_after, sleep, to_thread
 
 from kubevip import CheckResult
+from kubevip_exec._needs import REMEDY, sends_pings
 from kubevip_exec._programs import PATH, CommandError, find_program
 
 if TYPE_CHECKING:
@@ -23,11 +33,21 @@ if TYPE_CHECKING:
 
 _LAUNCHER = (sys.executable, "-I", "-S", str(Path(__file__).with_name("_launcher.py")))
 
+#: systemd-run(1). A program that the command leaves behind goes on, and a hook may run while the machine shuts down.
+_OUTSIDE = (
+    *("systemd-run", "--quiet", "--pipe", "--wait", "--collect", "--description=A command of kubevip"),
+    *(f"--property={it}" for it in ("KillMode=process", "DefaultDependencies=no", "LogLevelMax=warning")),
+    *(sys.executable, "-I", "-m", "kubevip_exec._outside"),
+)
+_CAP_NET_RAW = 1 << 13
+#: How programs say that they lack a privilege.
+_DENIALS = tuple(map(os.strerror, (errno.EACCES, errno.EPERM, errno.EROFS)))
+
 #: The output is read at this interval, one pipe's worth at most, so a command that floods it only slows itself down.
 POLL_SECONDS, PIPE_BYTES = 0.02, 65536
 
-#: So much of the end of the output is kept, for the message of a failure.
-KEPT_BYTES = 200
+#: So much of the end of the output is searched for the cause of a failure, and so much of its last line is shown.
+KEPT_BYTES, LINE_CHARACTERS = 4096, 200
 
 #: How long a killed command is waited for. A command that hangs in the kernel is left behind.
 KILL_SECONDS = 1.0
@@ -38,11 +58,12 @@ class CommandCheck:
 
     def __init__(self, config: CheckConfig, host: Host) -> None:
         self._words, self._environment = config.command, make_environment(host, config.environment)
+        self._is_privileged = config.privileged
 
     async def probe(self, target: Target) -> CheckResult:
         """Run the command; the core cancels it when its time is over."""
         try:
-            await run_command(self._words, self._environment, None)
+            await run_command(self._words, self._environment, None, is_privileged=self._is_privileged)
         except CommandError as error:
             return CheckResult(is_good=False, reason=str(error))
         return CheckResult(is_good=True)
@@ -55,42 +76,73 @@ def make_environment(host: Host, configured: Mapping[str, str], **facts: str) ->
     return {"PATH": PATH, **configured, **described}
 
 
-async def run_command(words: Sequence[str], environment: Mapping[str, str], timeout_seconds: float | None) -> None:
+def is_under_systemd() -> bool:
+    """Return whether this process is a service of systemd, and may ask it to start others (sd_booted(3))."""
+    return "INVOCATION_ID" in os.environ and os.geteuid() == 0 and os.path.isdir("/run/systemd/system")
+
+
+async def run_command(
+    words: Sequence[str], environment: Mapping[str, str], timeout_seconds: float | None, *, is_privileged: bool = False
+) -> None:
     """Run a command to its end. A timeout or a cancellation kills it together with its process group.
 
     :raises CommandError: when it is refused, exits with a status other than 0, or takes too long.
     """
     with move_on_after(timeout_seconds):
-        program = await to_thread.run_sync(find_program, words, environment, abandon_on_cancel=True)
-        process = await to_thread.run_sync(_start, program, words, environment)
+        if is_privileged and is_under_systemd():
+            process = await to_thread.run_sync(_start_outside, words, environment)
+        else:
+            launch = await to_thread.run_sync(_plan_launch, words, environment, is_privileged, abandon_on_cancel=True)
+            process = await to_thread.run_sync(_start, words[0], launch, environment, subprocess.DEVNULL)
         try:
-            last_line = await _wait(process)
+            output = await _wait(process)
         finally:
             await _clean_up(process)
         if status := process.returncode:
             how = f"exited with status {status}" if status > 0 else f"was ended by signal {-status}"
-            raise CommandError(f"{words[0]} {how}: {last_line}" if last_line else f"{words[0]} {how}")
+            hint = f"; {REMEDY}" if not is_privileged and any(it in output for it in _DENIALS) else ""
+            raise CommandError(
+                f"{words[0]} {how}: {line}{hint}" if (line := _last_line(output)) else f"{words[0]} {how}"
+            )
         return
     raise CommandError(f"{words[0]} did not end within {timeout_seconds:g} s, and was killed")
 
 
-def _start(program: str, words: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
+def _plan_launch(words: Sequence[str], environment: Mapping[str, str], is_privileged: bool) -> list[str]:
+    """Return the launcher's arguments for a command. Reads the disk."""
+    program = find_program(words, environment)
+    kept = "all" if is_privileged else str(_CAP_NET_RAW if sends_pings(program, words) else 0)
+    return [*_LAUNCHER, kept, program, *words]
+
+
+def _start_outside(words: Sequence[str], environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
+    order = json.dumps([words, dict(environment)]).encode() + b"\n"
+    if len(order) > PIPE_BYTES:  # or the write could block
+        raise CommandError(f"{words[0]} cannot be started: its words and variables have over {PIPE_BYTES:,} bytes")
+    process = _start(words[0], _OUTSIDE, {"PATH": PATH}, subprocess.PIPE)
+    assert process.stdin is not None
+    with suppress(BrokenPipeError):  # systemd-run has failed, and its output says why
+        os.write(process.stdin.fileno(), order)
+    return process
+
+
+def _start(name: str, arguments: Sequence[str], environment: Mapping[str, str], stdin: int) -> subprocess.Popen[bytes]:
     try:
         return subprocess.Popen(
-            [*_LAUNCHER, program, *words],
+            arguments,
             env=environment,
             cwd="/",
-            stdin=subprocess.DEVNULL,
+            stdin=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
             start_new_session=True,
         )
     except OSError as error:
-        raise CommandError(f"{words[0]} cannot be started: {error.strerror}") from error
+        raise CommandError(f"{name} cannot be started: {error.strerror}") from error
 
 
 async def _wait(process: subprocess.Popen[bytes]) -> str:
-    """Return the last line of output when the process has ended, even if a child of it keeps the pipe open."""
+    """Return the end of the output when the process has ended, even if a child of it keeps the pipe open."""
     assert process.stdout is not None
     os.set_blocking(process.stdout.fileno(), False)
     output, has_ended = b"", False
@@ -99,13 +151,19 @@ async def _wait(process: subprocess.Popen[bytes]) -> str:
         has_ended = process.poll() is not None
         with suppress(BlockingIOError):
             output = (output + os.read(process.stdout.fileno(), PIPE_BYTES))[-KEPT_BYTES:]
-    line = output.decode(errors="replace").strip().rpartition("\n")[2]
+    return output.decode(errors="replace")
+
+
+def _last_line(output: str) -> str:
+    line = output.strip().rpartition("\n")[2][-LINE_CHARACTERS:]
     return "".join(character if character.isprintable() else " " for character in line)
 
 
 async def _clean_up(process: subprocess.Popen[bytes]) -> None:
     assert process.stdout is not None
     process.stdout.close()
+    if process.stdin is not None:
+        process.stdin.close()  # this kills a command that runs outside
     if process.returncode is None:  # not reaped, so the number of the group is still its own
         with suppress(ProcessLookupError):
             os.killpg(process.pid, signal.SIGKILL)

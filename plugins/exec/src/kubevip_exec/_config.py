@@ -41,6 +41,8 @@ class CheckConfig:
     """The program and its arguments."""
     environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
     """Further variables. A command inherits none of kubevip's own."""
+    privileged: bool = False
+    """Whether the command runs as root's own shell would run it: with capabilities, and outside the unit's sandbox."""
 
     def __attrs_post_init__(self) -> None:
         if not self.command:
@@ -78,6 +80,8 @@ class HookConfig:
     """How long each command may take before it is killed."""
     environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
     """As in `CheckConfig`."""
+    privileged: bool = False
+    """As in `CheckConfig`."""
 
     def __attrs_post_init__(self) -> None:
         if not self.commands:
@@ -106,6 +110,8 @@ class AnnouncerConfig:
     reserve: Duration = field(default=Duration(5.0))
     """With raft, how long the next holder waits for `after` at most. It waits as long for a machine that is lost."""
     environment: Mapping[str, str] = field(factory=dict[str, str], validator=_check_environment)
+    """As in `CheckConfig`."""
+    privileged: bool = False
     """As in `CheckConfig`."""
 
     def __attrs_post_init__(self) -> None:

@@ -44,7 +44,7 @@ class Hooks:
         for words in self._commands_for(change):
             logger.info("running program=%s event=%s group=%s", words[0], change.event, change.group)
             try:
-                await run_command(words, environment, self._config.timeout)
+                await run_command(words, environment, self._config.timeout, is_privileged=self._config.privileged)
             except CommandError as error:
                 failures.append(str(error))
         if failures:

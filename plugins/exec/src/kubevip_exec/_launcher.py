@@ -1,4 +1,6 @@
-"""Gives up the privileges that it inherited from kubevip, then becomes a command: `_launcher.py PROGRAM WORD...`.
+"""Gives up the privileges that it inherited from kubevip, then becomes a command.
+
+`_launcher.py KEPT PROGRAM WORD...`: KEPT is the mask of the capabilities to keep, or "all".
 
 It runs in an interpreter of its own, because a process with threads cannot safely do this between fork and exec.
 The kernel has already reset real-time scheduling (SCHED_RESET_ON_FORK).
@@ -14,16 +16,27 @@ _PR_SET_NO_NEW_PRIVS = 38  # linux/prctl.h
 _CAPABILITY_VERSION_3 = 0x20080522  # linux/capability.h
 
 
-def drop_privileges() -> None:
-    """Give up all capabilities for good, and the right to real time and to a better niceness.
+def drop_capabilities(kept: int) -> None:
+    """Give up all capabilities for good, except those of the first 32 that the mask `kept` has.
 
     Without no_new_privs, root would get its capabilities back at the next exec (capabilities(7)).
     """
     if sys.platform == "linux":
         libc = ctypes.CDLL(None, use_errno=True)
-        header, empty_sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
-        if libc.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0))) or libc.capset(header, empty_sets):
+        header, sets = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION_3, 0), (ctypes.c_uint32 * 6)()
+        has_failed = libc.capget(header, sets)
+        sets = (ctypes.c_uint32 * 6)(*(mask & kept for mask in sets[:3]))  # effective, permitted, inheritable; twice
+        if (
+            has_failed
+            or libc.prctl(_PR_SET_NO_NEW_PRIVS, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+            or libc.capset(header, sets)
+        ):
             raise OSError(ctypes.get_errno(), "the capabilities cannot be dropped")
+
+
+def drop_priority() -> None:
+    """Give up the right to real time and to a better niceness."""
+    if sys.platform == "linux":
         for limit in (resource.RLIMIT_RTPRIO, resource.RLIMIT_NICE):
             resource.setrlimit(limit, (0, 0))
 
@@ -38,9 +51,11 @@ def reset_signals() -> None:
 
 if __name__ == "__main__":
     try:
-        drop_privileges()
+        if sys.argv[1] != "all":
+            drop_capabilities(int(sys.argv[1]))
+        drop_priority()
         reset_signals()
-        os.execv(sys.argv[1], sys.argv[2:])
+        os.execv(sys.argv[2], sys.argv[3:])
     except OSError as error:
         print(f"cannot be run: {error.strerror}", file=sys.stderr)
         sys.exit(126)

@@ -40,13 +40,17 @@ def find_program(words: Sequence[str], environment: Mapping[str, str]) -> str:
                 f"{words[0]} is not executable" if os.path.exists(words[0]) else f"{words[0]} is missing"
             )
         _refuse_writable(Path(program).absolute())
-        if _INTERPRETER.fullmatch(Path(program).name):
-            script = next((word for word in words[1:] if not word.startswith("-")), "")
-            if "-c" not in words and os.path.isfile(path := Path("/", script)):
-                _refuse_writable(path)
+        if script := find_script(program, words):
+            _refuse_writable(script)
     except OSError as error:
         raise CommandError(f"{error.filename}: {error.strerror}") from error
     return program
+
+
+def find_script(program: str, words: Sequence[str]) -> Path | None:
+    """Return the file that a command gives its interpreter to run; None if it has none."""
+    path = Path("/", next((word for word in words[1:] if not word.startswith("-")), ""))
+    return path if _INTERPRETER.fullmatch(Path(program).name) and "-c" not in words and os.path.isfile(path) else None
 
 
 def _refuse_writable(file: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
-from kubevip import Description, Place, Problem, Provider, Severity, hookimpl
+from kubevip import Description, Place, Problem, Provider, hookimpl
 from kubevip_exec._config import AnnouncerConfig, CheckConfig, HookConfig
 
 if TYPE_CHECKING:
@@ -45,16 +45,14 @@ async def open_announcer(config: AnnouncerConfig, host: Host) -> AsyncGenerator[
 
 
 def describe_commands(config: CheckConfig | HookConfig | AnnouncerConfig, outlook: Outlook) -> Description:
-    """Name the programs, without their arguments, which may be secret. Refuse unsafe ones, and warn of missing ones."""
-    from kubevip_exec._programs import CommandError, UnsafeProgramError, find_program
+    """Name the programs, without their arguments, which may be secret; and say which of them will not work."""
+    from kubevip_exec._foresight import find_problems
 
-    problems: list[Problem] = []
-    for key, words in config.commands.items():
-        try:
-            find_program(words, config.environment)
-        except CommandError as error:
-            severity = Severity.ERROR if isinstance(error, UnsafeProgramError) else Severity.WARNING
-            problems.append(Problem(place=Place(file="", path=(key,)), message=str(error), severity=severity))
+    problems = [
+        Problem(place=Place(file="", path=(key,)), message=message, severity=severity)
+        for key, words in config.commands.items()
+        for severity, message in find_problems(words, config, outlook)
+    ]
     lines = (
         f"{key} {program}{' ... (arguments are not shown: they may be secret)' if arguments else ''}"
         for key, (program, *arguments) in config.commands.items()

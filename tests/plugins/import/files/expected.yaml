@@ -119,7 +119,7 @@ observers:
 # - the check asks by GET, with no other field than Host
 #     haproxy.cfg:28: option httpchk HEAD /ping "HTTP/1.1\r\nHost: www.example.org"
 #     haproxy.cfg:34: option httpchk HEAD /ping "HTTP/1.1\r\nHost: www.example.org"
-# - a hook runs without capabilities: it cannot change routes or addresses
+# - a hook runs without capabilities: add `privileged: true` if it needs root's
 #     keepalived.conf:19: notify_master "/usr/local/bin/routes up"
 # - of an address's options only `dev` is kept
 #     keepalived.conf:29: 192.0.2.1/24 dev eth0 label eth0:1

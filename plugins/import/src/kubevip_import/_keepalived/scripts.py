@@ -121,7 +121,9 @@ class Trackers:
             draft.remark(
                 Fate.CHANGED, script, "kept; remove this check if it looks for HAProxy, which kubevip replaces"
             )
-        draft.remark(Fate.CHANGED, script, "a check runs without capabilities: it cannot signal other users' processes")
+        draft.remark(
+            Fate.CHANGED, script, "a check runs without capabilities: add `privileged: true` if it needs root's"
+        )
         return {"type": "exec", "command": command, **pace}
 
     def _read_process(self, block: Statement) -> Section | None:
@@ -151,7 +153,7 @@ def convert_hooks(group: str, owners: Sequence[Statement], draft: Draft) -> None
             if command := _read_command(line, line.word(1), draft):
                 hook |= dict.fromkeys(keys, command)
                 draft.remark(
-                    Fate.CHANGED, line, "a hook runs without capabilities: it cannot change routes or addresses"
+                    Fate.CHANGED, line, "a hook runs without capabilities: add `privileged: true` if it needs root's"
                 )
             if line.words[2:]:
                 draft.remark(Fate.CHANGED, line, "words after the script name a user, and are left out")
@@ -170,7 +172,7 @@ def _read_command(origin: Statement, text: str, draft: Draft) -> list[str]:
         words = []
     if re.search(r"(^|\s)/(root|home)/", text):
         draft.remark(
-            Fate.CHANGED, origin, "kubevip's unit hides /root and /home; move the script, as to /usr/local/bin"
+            Fate.CHANGED, origin, "kubevip's unit hides /root and /home; move the script, or add `privileged: true`"
         )
     if words and text.isprintable() and re.search(r"[|&;<>`$]", text):
         return ["bash" if re.search(r"&>|</dev/tcp|\[\[", text) else "sh", "-c", text]

@@ -1,0 +1,127 @@
+"""Reads a command, and the shell script that it names, for what it will need: files, privileges, raw sockets.
+
+No reader of scripts can be complete. This one knows what ordinary checks and notify scripts do, so that `kubevip check`
+can say beforehand what will fail. Where it misses something, the failure names the same remedy.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import shutil
+import stat
+from contextlib import suppress
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+from kubevip_exec._programs import PATH, find_script
+from kubevip_netfilter.unit import Obstacle
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator, Mapping, Sequence
+
+    from kubevip_netfilter.unit import Unit
+
+REMEDY = "add `privileged: true` to its section"
+SCRIPT_BYTES = 65536  # more of a script is not read
+
+_SHELL = re.compile(r"(ba|da|a|k|z)?sh")
+_SHEBANG_OF_SHELL = re.compile(rf"#!.*\b{_SHELL.pattern}\b")
+_PING = re.compile(r"\b(ping[46]?|fping6?|arping)\b")
+_ASSIGNMENT, _VARIABLE = re.compile(r"([A-Za-z_]\w*)=(.*)"), re.compile(r"\$\{?([A-Za-z_]\w*)\}?")
+#: Words that stand before a command.
+_KEYWORDS = ("if", "elif", "then", "else", "while", "until", "do", "!", "{")
+_PREFIXES = (*_KEYWORDS, "exec", "command", "env", "export", "nohup", "nice", "time", "timeout")
+_WRITERS = ("tee", "touch", "mkdir", "rm", "truncate")
+#: Programs that need capabilities. Each has the words of which one has to be among its arguments; none: always.
+_PRIVILEGED: Mapping[str, Sequence[str]] = {
+    **dict.fromkeys(("sudo", "su", "runuser", "chown", "mount", "umount", "modprobe", "drbdadm"), ()),
+    **dict.fromkeys(("mail", "mailx", "sendmail", "mutt"), ()),  # the mail server changes its user
+    **dict.fromkeys(("nginx", "apachectl", "apache2ctl", "httpd"), ()),  # a test opens the logs of another user
+    **dict.fromkeys(("iptables", "ip6tables", "nft", "ipset", "ipvsadm", "conntrack", "conntrackd", "wg-quick"), ()),
+    **dict.fromkeys(("killall", "pkill"), ()),  # for the processes of other users
+    "ip": ("add", "del", "delete", "replace", "change", "set", "flush"),
+    "sysctl": ("-w", "-p"),
+}
+
+
+class _Simple(NamedTuple):
+    """One command of a script: its words, and the files that its output is sent to."""
+
+    words: Sequence[str]
+    outputs: Sequence[str] = ()
+
+
+def sends_pings(program: str, words: Sequence[str]) -> bool:
+    """Return whether a command or its script names ping, which needs a raw socket. Reads the disk."""
+    return any(_PING.search(text) for text in (*words, _read_script(find_script(program, words) or Path(program))))
+
+
+def find_obstacles(words: Sequence[str], environment: Mapping[str, str], unit: Unit | None) -> Iterator[Obstacle]:
+    """Yield what keeps a command without privileges from working. Reads the disk.
+
+    :param unit: the unit that the daemon runs under; None: there is none.
+    """
+    for simple in _list_commands(words, environment):
+        name, arguments = Path(simple.words[0]).name if simple.words else "", simple.words[1:]
+        program = shutil.which(simple.words[0], path=environment.get("PATH", PATH)) if simple.words else None
+        is_known = name in _PRIVILEGED and (not _PRIVILEGED[name] or {*arguments} & {*_PRIVILEGED[name]})
+        if is_known or (program and os.stat(program).st_mode & stat.S_ISUID and not _PING.fullmatch(name)):
+            yield Obstacle(f"{name} needs privileges")
+        if unit is not None:
+            written = (*simple.outputs, *(arguments if name in _WRITERS else ()))
+            obstacles = [unit.refuses_writing(Path(it)) for it in written if it.startswith("/")]
+            read = (it for it in (program or "", *simple.words) if it.startswith("/") and it not in written)
+            obstacles += [unit.refuses_reading(Path(it), with_capabilities=False) for it in read if os.path.exists(it)]
+            yield from filter(None, obstacles)
+
+
+def _list_commands(words: Sequence[str], environment: Mapping[str, str]) -> Iterator[_Simple]:
+    """Yield a command, and those of its shell script."""
+    yield from _strip_prefixes([*words], [], dict(environment))
+    program = shutil.which(words[0], path=environment.get("PATH", PATH)) or words[0]
+    if not _SHELL.fullmatch(Path(program).name):
+        text = _read_script(Path(program))
+        text = text if _SHEBANG_OF_SHELL.match(text) else ""
+    elif script := find_script(program, words):
+        text = _read_script(script)
+    else:
+        text = next((word for word in words[1:] if not word.startswith("-")), "")
+    yield from _parse(text, dict(environment))
+
+
+def _read_script(path: Path) -> str:
+    with suppress(OSError):
+        if path.is_file():
+            with path.open("rb") as file:
+                data = file.read(SCRIPT_BYTES)
+            return "" if b"\0" in data else data.decode(errors="replace")
+    return ""
+
+
+def _parse(script: str, variables: dict[str, str]) -> Iterator[_Simple]:
+    """Yield the commands of a shell script, line by line, with the variables that it sets to plain text filled in."""
+    for line in script.replace("\\\n", " ").splitlines():
+        lexer = shlex.shlex(line.replace("`", ";"), posix=True, punctuation_chars=True)
+        lexer.whitespace_split = True
+        words, outputs, before = list[str](), list[str](), ""
+        with suppress(ValueError):  # a quote that goes on in the next line
+            for token in (*lexer, ";"):
+                word = _VARIABLE.sub(lambda found: variables.get(found[1], found[0]), token)
+                if token and not token.strip("();|&"):
+                    yield from _strip_prefixes(words, outputs, variables)
+                    words, outputs = [], []
+                elif token.strip("<>&|"):
+                    (outputs if before.strip("&|") in (">", ">>") else words).append(word)
+                before = token
+
+
+def _strip_prefixes(words: list[str], outputs: list[str], variables: dict[str, str]) -> Iterator[_Simple]:
+    """Yield a command without the keywords and assignments before it; note the assignments in `variables`."""
+    while words and ((assigned := _ASSIGNMENT.fullmatch(words[0])) or words[0] in _PREFIXES or words[0][:1].isdigit()):
+        if assigned:
+            variables[assigned[1]] = assigned[2]
+        del words[0]
+    if words or outputs:
+        yield _Simple(words, outputs)
