@@ -10,7 +10,7 @@ BIN := .venv/bin
 STAMP := .venv/.kubevip-setup
 
 .DEFAULT_GOAL := help
-.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster wheels image reference charts site simulate constraints clean
+.PHONY: help apiserver armhf setup demo test lint check-style check-imports cluster test-cluster test-machines wheels image reference charts site simulate constraints clean
 
 help:            ## Show what there is to make
 	@sed -n 's/^\([a-z%-]*\):.*## /\1\t/p' $(MAKEFILE_LIST) | expand -t 20
@@ -44,6 +44,10 @@ test-cluster: setup ## As root: the documentation's commands in such clusters; T
 	@$(BIN)/python -m pytest --timeout 5400 --verbose --capture no $(ARGS) \
 		$(patsubst %,tests/cluster/test_%.py,$(or $(TESTS),guides upgrade recipes routing anycast manager))
 
+test-machines: setup ## As root: the commands of bare-metal.md on a virtual machine, beside real firewalls; see tools/machines
+	@tools/machines/machines prepare
+	@$(BIN)/python -m pytest --timeout 1800 --verbose --exitfirst $(ARGS) tests/machines/test_bare_metal.py
+
 lint: setup      ## Run linters and type checkers
 	@$(MAKE) --no-print-directory --jobs=4 --output-sync check-style check-imports build/checked/mypy build/checked/pyright
 
@@ -62,7 +66,7 @@ TYPED = $(shell find $(SOURCE) -name __pycache__ -prune -o -print) pyproject.tom
 build/checked/mypy: $(TYPED)
 	@mkdir -p $(@D) && touch $@.begun
 	$(BIN)/mypy $(filter %/src,$(SOURCE))
-	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install # apart: benchmarks/http.py would hide the module http
+	$(BIN)/mypy --scripts-are-modules $(wildcard benchmarks/*.py) tools/scenarios tools/reference.py tools/charts.py tools/install tools/machines/agent.py # apart: benchmarks/http.py would hide the module http
 	$(BIN)/mypy --platform darwin --cache-dir .mypy_cache/darwin core/src
 	@mv $@.begun $@
 

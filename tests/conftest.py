@@ -44,7 +44,7 @@ settings.load_profile("kubevip")
 sys.dont_write_bytecode = False
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 
-collect_ignore = ["cluster"]  # `make test-cluster` names its files
+collect_ignore = ["cluster", "machines"]  # `make test-cluster` and `make test-machines` name their files
 
 CLONE_NEWUSER, CLONE_NEWNET = 0x10000000, 0x40000000
 
